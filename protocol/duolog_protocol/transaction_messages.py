@@ -76,6 +76,36 @@ class EndTxnResponse(NamedTuple):
     error_code: int
 
 
+class TxnMarker(NamedTuple):
+    """The result of one transaction, to be written to its partitions."""
+
+    producer_id: int
+    producer_epoch: int
+    is_committed: bool
+    partitions: tuple[TopicPartitionName, ...]
+    coordinator_epoch: int
+    """Leader epoch of the coordinator's partition. An operator takes it from DescribeProducers."""
+
+
+class WriteTxnMarkersRequest(NamedTuple):
+    """End transactions in partitions. A coordinator or an operator sends it to their leader."""
+
+    markers: tuple[TxnMarker, ...]
+
+
+class TxnMarkerResult(NamedTuple):
+    """The results for the partitions of one marker."""
+
+    producer_id: int
+    partitions: tuple[PartitionResult, ...]
+
+
+class WriteTxnMarkersResponse(NamedTuple):
+    """One entry per marker, in the order of the request."""
+
+    markers: tuple[TxnMarkerResult, ...]
+
+
 class TxnOffsetCommitRequest(NamedTuple):
     """Commit offsets of a group as part of a transaction."""
 
@@ -195,6 +225,9 @@ ADD_OFFSETS_TO_TXN: Final = _api(
     25, "AddOffsetsToTxn", AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
 )
 END_TXN: Final = _api(26, "EndTxn", EndTxnRequest, EndTxnResponse)
+WRITE_TXN_MARKERS: Final = _api(
+    27, "WriteTxnMarkers", WriteTxnMarkersRequest, WriteTxnMarkersResponse
+)
 TXN_OFFSET_COMMIT: Final = _api(
     28, "TxnOffsetCommit", TxnOffsetCommitRequest, TxnOffsetCommitResponse
 )
@@ -211,7 +244,7 @@ LIST_TRANSACTIONS: Final = _api(
 TRANSACTION_APIS: Final[dict[int, AnyApi]] = {
     api.key: api
     for api in (
-        *(ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN, END_TXN, TXN_OFFSET_COMMIT),
+        *(ADD_PARTITIONS_TO_TXN, ADD_OFFSETS_TO_TXN, END_TXN, WRITE_TXN_MARKERS, TXN_OFFSET_COMMIT),
         *(DESCRIBE_PRODUCERS, DESCRIBE_TRANSACTIONS, LIST_TRANSACTIONS),
     )
 }

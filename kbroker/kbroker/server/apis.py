@@ -14,6 +14,7 @@ from duolog_protocol.apis import (
 )
 from duolog_protocol.broker_messages import BROKER_APIS
 from duolog_protocol.group_messages import GROUP_APIS
+from duolog_protocol.transaction_messages import TRANSACTION_APIS
 
 from .requests import Handler, RequestContext
 
@@ -28,7 +29,7 @@ class Apis:
         for family in handlers:
             assert not self.handlers.keys() & family.keys(), family
             self.handlers |= family
-        known = BROKER_APIS | GROUP_APIS | ADMIN_APIS
+        known = BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS
         self.served: dict[int, AnyApi] = {key: known[key] for key in sorted(self.handlers)}
         assert self.served.keys() >= BROKER_APIS.keys()
         self._versions = ApiVersionsResponse(

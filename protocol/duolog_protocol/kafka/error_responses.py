@@ -212,6 +212,16 @@ def _add_partitions_to_txn(
     return txn.AddPartitionsToTxnResponse(code, tuple(results))
 
 
+def _write_txn_markers(
+    request: txn.WriteTxnMarkersRequest, code: int, _text: str
+) -> txn.WriteTxnMarkersResponse:
+    results = [
+        txn.TxnMarkerResult(each.producer_id, _results(each.partitions, code))
+        for each in request.markers
+    ]
+    return txn.WriteTxnMarkersResponse(tuple(results))
+
+
 def _describe_producers(
     request: txn.DescribeProducersRequest, code: int, text: str
 ) -> txn.DescribeProducersResponse:
@@ -271,6 +281,7 @@ ERROR_RESPONSES: Final[dict[int, ErrorResponse]] = {
     txn.ADD_PARTITIONS_TO_TXN.key: _add_partitions_to_txn,
     txn.ADD_OFFSETS_TO_TXN.key: lambda _, code, _text: txn.AddOffsetsToTxnResponse(code),
     txn.END_TXN.key: lambda _, code, _text: txn.EndTxnResponse(code),
+    txn.WRITE_TXN_MARKERS.key: _write_txn_markers,
     txn.TXN_OFFSET_COMMIT.key: lambda request, code, _text: txn.TxnOffsetCommitResponse(
         _results(request.partitions, code)
     ),

@@ -148,6 +148,11 @@ LAYOUTS: Final = """
   transactional_id s, producer_id l, producer_epoch h, is_committed z
   throttle_time_ms i, error_code h
 
+27 WriteTxnMarkers 0-1 flexible 1
+  markers [producer_id l, producer_epoch h, is_committed z, partitions [topic s, *partition [i]],
+    coordinator_epoch i]
+  markers [producer_id l, partitions [topic s, *[partition i, error_code h]]]
+
 28 TxnOffsetCommit 0-4 flexible 3
   transactional_id s, group_id s, producer_id l, producer_epoch h, generation_id i@3+=-1,
     member_id s@3+="", group_instance_id s?@3+=None, partitions [topic s, *[partition i, offset l,

@@ -17,9 +17,11 @@ from duolog_protocol.apis import (
 )
 from duolog_protocol.group_messages import GROUP_APIS
 from duolog_protocol.long_requests import encode_fields
+from duolog_protocol.transaction_messages import TRANSACTION_APIS
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, Stat
 from tests.unit.protocol.admin_samples import ADMIN_REQUESTS, ADMIN_RESPONSES
 from tests.unit.protocol.group_samples import GROUP_REQUESTS, GROUP_RESPONSES
+from tests.unit.protocol.transaction_samples import TRANSACTION_REQUESTS, TRANSACTION_RESPONSES
 
 STAT = Stat(
     czxid=(1 << 32) + 5,
@@ -227,9 +229,13 @@ BROKER_RESPONSES: dict[int, list[Any]] = {
         )
     ],
 }
-REQUESTS = ZK_REQUESTS | BROKER_REQUESTS | GROUP_REQUESTS | ADMIN_REQUESTS
-RESPONSES = ZK_RESPONSES | BROKER_RESPONSES | GROUP_RESPONSES | ADMIN_RESPONSES
-NATIVE_APIS: dict[int, AnyApi] = zk.ZK_APIS | kb.BROKER_APIS | GROUP_APIS | ADMIN_APIS
+REQUESTS = ZK_REQUESTS | BROKER_REQUESTS | GROUP_REQUESTS | ADMIN_REQUESTS | TRANSACTION_REQUESTS
+RESPONSES = (
+    ZK_RESPONSES | BROKER_RESPONSES | GROUP_RESPONSES | ADMIN_RESPONSES | TRANSACTION_RESPONSES
+)
+NATIVE_APIS: dict[int, AnyApi] = (
+    zk.ZK_APIS | kb.BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS
+)
 ALL_APIS = list(NATIVE_APIS.values())
 
 _ZXID = (3 << 32) + 7

@@ -84,6 +84,12 @@ NATIVE_NAMES = {
         "v3_and_below_producer_epoch": "producer_epoch",
     },
     26: {"committed": "is_committed"},
+    27: {
+        "name": "topic",
+        "partition_index": "partition",
+        "partition_indexes": "partition",
+        "transaction_result": "is_committed",
+    },
     28: {
         "name": "topic",
         "partition_index": "partition",
