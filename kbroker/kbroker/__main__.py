@@ -52,7 +52,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 stop,
                 lambda: announce(
                     service="kbroker",
-                    host=config.host,
+                    host=broker.host,
                     port=broker.port,
                     pid=os.getpid(),
                     data=config.data,

@@ -9,6 +9,7 @@ from duolog.core.zk_session import parse_hosts
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.config import is_loopback
 
+from .controller.listeners import ALL_INTERFACES, PLAINTEXT, Listener, parse_listeners
 from .groups.settings import GroupSettings
 from .partitions.setting_types import INT64_MAX, InvalidSettingError, text_of
 from .partitions.topic_config import TopicConfig
@@ -60,11 +61,20 @@ class BrokerConfig:
     """Settings of one broker process."""
 
     host: str = "127.0.0.1"
-    """Address to listen on (Kafka: `listeners`)."""
+    """Address to listen on."""
     port: int = 9092
     """Port to listen on; 0 means any free port."""
     advertised_host: str = ""
-    """Address that clients use to connect; empty means `host` (Kafka: `advertised.listeners`)."""
+    """Address that clients use to connect; empty means `host`."""
+    listeners: str = ""
+    """Addresses to listen on instead of `host` and `port`: NAME://HOST:PORT[,...] (Kafka:
+    `listeners`)."""
+    advertised_listeners: str = ""
+    """Address that clients use for each listener: NAME://HOST:PORT[,...]. The listener of `host`
+    and `port` has the name PLAINTEXT (Kafka: `advertised.listeners`)."""
+    inter_broker_listener_name: str = ""
+    """Listener to which other brokers connect; empty means the first one (Kafka:
+    `inter.broker.listener.name`)."""
     insecure: bool = False
     """Allow a non-loopback address, although clients are not authenticated."""
     data: str = ""
@@ -232,9 +242,7 @@ class BrokerConfig:
         if self.broker_id < -1:
             rule = "must be at least 0, or -1 for a generated id"
             raise ConfigError("broker_id", self.broker_id, rule)
-        if not is_loopback(self.host) and not self.insecure:
-            rule = "is not a loopback address, and clients are not authenticated: add --insecure"
-            raise ConfigError("host", self.host, rule)
+        self._check_listeners()
         for name in (
             "zookeeper_session_timeout_ms",
             "zookeeper_connection_timeout_ms",
@@ -279,6 +287,40 @@ class BrokerConfig:
             )
         self.topic_defaults().check_consistency()
         self.group_settings()
+
+    def _check_listeners(self) -> None:
+        opened = self.opened_listeners()
+        hosts = [("host", self.host), *[("listeners", each.host) for each in opened.values()]]
+        for setting, host in hosts:
+            if not is_loopback(host) and not self.insecure:
+                rule = (
+                    "is not a loopback address, and clients are not authenticated: add --insecure"
+                )
+                raise ConfigError(setting, host, rule)
+        ports = [each.port for each in opened.values() if each.port]
+        if len(set(ports)) < len(ports):
+            raise ConfigError("listeners", self.listeners, "must have different ports")
+        unknown = f"must have the name of a listener: {', '.join(opened)}"
+        for each in parse_listeners("advertised_listeners", self.advertised_listeners).values():
+            if each.name not in opened:
+                raise ConfigError("advertised_listeners", str(each), unknown)
+            if each.host in ALL_INTERFACES:
+                rule = "must have a host to which clients can connect"
+                raise ConfigError("advertised_listeners", str(each), rule)
+        name = self.inter_broker_listener_name
+        if name and name.upper() not in opened:
+            raise ConfigError("inter_broker_listener_name", name, unknown)
+
+    def opened_listeners(self) -> dict[str, Listener]:
+        """Return the addresses to listen on, by name. Raises ConfigError."""
+        single = Listener(PLAINTEXT, self.host, self.port)
+        return parse_listeners("listeners", self.listeners) or {PLAINTEXT: single}
+
+    def advertised(self) -> dict[str, Listener]:
+        """Return the addresses for clients of the listeners that have one, by name."""
+        opened = self.opened_listeners() if self.advertised_host else {}
+        found = {name: each._replace(host=self.advertised_host) for name, each in opened.items()}
+        return found | parse_listeners("advertised_listeners", self.advertised_listeners)
 
     def topic_defaults(self) -> TopicConfig:
         """Return the default settings of topics. Raises ConfigError."""

@@ -10,7 +10,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
+from .listeners import Listener
+
 NO_LEADER: Final = -1
+THIS_EPOCH: Final = 0
+"""In a registration, stands for its own broker epoch, which is unknown before it is written."""
 
 
 class BrokerInfo(NamedTuple):
@@ -18,6 +22,7 @@ class BrokerInfo(NamedTuple):
 
     broker_id: int
     host: str
+    """With `port`, the address to which other brokers connect."""
     port: int
     rack: str | None
     epoch: int
@@ -31,6 +36,8 @@ class BrokerInfo(NamedTuple):
 
     Records that were not synced to disk are lost then.
     """
+    listeners: tuple[Listener, ...] = ()
+    """Addresses for clients."""
 
     def has_log_since(self, epoch: int, *, loses_unsynced: bool) -> bool:
         """Return whether the broker still has the records it stored in this broker epoch.

@@ -17,7 +17,8 @@ from typing import Any, Final, NamedTuple
 from duolog_protocol.errors import CorruptRecordError
 from duolog_protocol.types import Stat
 
-from .metadata_image import NO_LEADER, BrokerInfo, PartitionImage
+from .listeners import PLAINTEXT, Listener, parse_listener
+from .metadata_image import NO_LEADER, THIS_EPOCH, BrokerInfo, PartitionImage
 
 CONTROLLER: Final = "/controller"
 CONTROLLER_EPOCH: Final = "/controller_epoch"
@@ -104,21 +105,35 @@ def delete_topic_path(topic: str) -> str:
 
 
 def encode_broker(
-    host: str, port: int, rack: str | None, timestamp_ms: int, *, is_stopping: bool = False
+    host: str,
+    port: int,
+    rack: str | None,
+    timestamp_ms: int,
+    *,
+    is_stopping: bool = False,
+    listeners: tuple[Listener, ...] = (),
+    log_epochs: tuple[int, int] | None = None,
 ) -> bytes:
-    """Encode a broker's registration, version 5. Kafka has no field for `is_stopping`."""
+    """Encode a broker's registration, version 5.
+
+    `log_epochs` has the directory epoch and the crash epoch. Kafka has no fields for them and for
+    `is_stopping`.
+    """
+    listeners = listeners or (Listener(PLAINTEXT, host, port),)
     value: dict[str, Any] = {
         "version": 5,
         "host": host,
         "port": port,
         "jmx_port": -1,
         "timestamp": str(timestamp_ms),
-        "endpoints": [f"PLAINTEXT://{host}:{port}"],
-        "listener_security_protocol_map": {"PLAINTEXT": "PLAINTEXT"},
+        "endpoints": [str(each) for each in listeners],
+        "listener_security_protocol_map": {each.name: PLAINTEXT for each in listeners},
         "features": {},
     }
     if rack is not None:
         value["rack"] = rack
+    if log_epochs is not None:
+        value["directory_epoch"], value["crash_epoch"] = log_epochs
     if is_stopping:
         value["stopping"] = True
     return _encode(value)
@@ -131,6 +146,12 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
     rack = value.get("rack")
     if rack is not None and not isinstance(rack, str):
         raise CorruptZnodeError(path, 0, "its rack is not a string")
+    endpoints = _field(path, value, "endpoints", list) if "endpoints" in value else []
+
+    def log_epoch(name: str) -> int:
+        epoch: int = _field(path, value, name, int) if name in value else -1
+        return stat.czxid if epoch == THIS_EPOCH else epoch
+
     return BrokerInfo(
         broker_id,
         _field(path, value, "host", str),
@@ -138,6 +159,9 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
         rack,
         stat.czxid,
         value.get("stopping") is True,
+        log_epoch("directory_epoch"),
+        log_epoch("crash_epoch"),
+        tuple(filter(None, [parse_listener(str(each)) for each in endpoints])),
     )
 
 

@@ -28,6 +28,7 @@ from duolog_protocol.errors import (
     StorageError,
     TransportError,
 )
+from duolog_runtime.boot import machine_boot_id
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskExecutor, run_on_disk
 from duolog_runtime.files import Files
@@ -37,6 +38,7 @@ from duolog_runtime.logs import Logger
 from duolog_runtime.tasks import first_of
 
 from ..config import BrokerConfig
+from ..controller.listeners import Listener
 from ..controller.topic_names import CONSUMER_OFFSETS
 from ..metrics import metrics_endpoint
 from ..partitions.purgatory import Purgatory
@@ -49,7 +51,7 @@ from .broker_settings import BrokerSettings
 from .cluster_control import ClusterControl
 from .config_apis import ConfigApis
 from .connections import Connections, Limits
-from .controller_link import ControllerLink, Registration
+from .controller_link import ControllerLink
 from .data_apis import MAX_WAIT_MS, DataApis
 from .group_apis import GroupApis
 from .group_coordinator import GroupCoordinator
@@ -57,6 +59,7 @@ from .log_cleaner import LogCleaner
 from .log_manager import LogManager
 from .offsets_topic import OffsetsTopic
 from .partition_logs import PartitionLogs
+from .registration import Registration
 from .replica_fetcher import FetchLimits
 from .replica_manager import ReplicaManager
 from .replication import ReplicationLinks
@@ -83,12 +86,19 @@ class Broker:
         log: Logger,
         version: str,
         compaction: DiskExecutor | None = None,
+        boot_id: str | None = None,
     ) -> None:
-        """`compaction` runs the compaction of logs; by default, `disk` does."""
+        """`compaction` runs the compaction of logs; by default, `disk` does.
+
+        `boot_id` is a word that changes whenever `files` may have lost unsynced data; by default,
+        whenever this machine boots.
+        """
         self.config = config
-        self.host = config.host
+        self.host = next(iter(config.opened_listeners().values())).host
         self.port = 0
-        """Port on which the broker listens; 0 until `serve` has opened it."""
+        """Port of the first listener; 0 until `serve` has opened it."""
+        self._servers: list[asyncio.Server] = []
+        self._boot_id = boot_id or machine_boot_id()
         self._files = files
         self._disk = disk
         self._clock = clock
@@ -137,7 +147,7 @@ class Broker:
             memory_bytes=config.log_cleaner_dedupe_buffer_size,
             max_bytes_per_second=config.log_cleaner_io_max_bytes_per_second or float("inf"),
         )
-        self._addresses = Addresses(is_advertised=bool(config.advertised_host))
+        self._addresses = Addresses()
         self.connections: Connections | None = None
         self.control: ClusterControl | None = None
         self._replication: ReplicationLinks | None = None
@@ -185,12 +195,12 @@ class Broker:
         )
         connections = self._new_connections(tasks)
         self.connections = connections
-        server = await self._listen(connections)
         try:
+            await self._listen(connections)
             self._wire(connections, zk, broker_id, None if owner is None else owner.cluster_id)
             on_listening()
             await self._run(tasks, zk, stop)
-            server.close()
+            self._close_ports()
             connections.stop()
             if self._groups is not None:
                 self._groups.stop()
@@ -204,7 +214,7 @@ class Broker:
                 self._halted.result()  # raises the error of a sync that failed meanwhile
             self._log.info("broker_stopped")
         finally:
-            server.close()
+            self._close_ports()
             connections.abort()
             zk.remove_listener(self._on_session_state)
             zk.abandon()  # has no effect after `close`
@@ -305,22 +315,37 @@ class Broker:
         connections.hold_kafka_clients()
         return connections
 
-    async def _listen(self, connections: Connections) -> asyncio.Server:
-        host, port = self.config.host, self.config.port
-        server = await listen(self._loop, connections.new_link, host, port, "port", backlog=1024)
-        self.port = port_of(server)
-        return server
+    async def _listen(self, connections: Connections) -> None:
+        advertised = self.config.advertised()
+        setting = "listeners" if self.config.listeners else "port"
+        for name, host, port in self.config.opened_listeners().values():
+            server = await listen(
+                self._loop, connections.new_link, host, port, setting, backlog=1024
+            )
+            self._servers.append(server)
+            self._addresses.add(Listener(name, host, port_of(server)), advertised.get(name))
+        self.port = port_of(self._servers[0])
+
+    def _close_ports(self) -> None:
+        for server in self._servers:
+            server.close()
+
+    def _registration(self, broker_id: int) -> Registration:
+        listeners = tuple(self._addresses.listeners.values())
+        name = self.config.inter_broker_listener_name.upper() or listeners[0].name
+        _, host, port = next(each for each in listeners if each.name == name)
+        continuity = self.logs.read_continuity(self._boot_id)
+        return Registration(broker_id, host, port, self.config.rack or None, listeners, continuity)
 
     def _wire(
         self, connections: Connections, zk: ZkClient, broker_id: int, cluster_id: str | None
     ) -> None:
         """Create the control plane and the handlers, which need the port of the broker."""
         config = self.config
-        host = config.advertised_host or config.host
         settings = BrokerSettings(replace(config, port=self.port))
         self.control = control = ClusterControl(
             zk,
-            Registration(broker_id, host, self.port, config.rack or None),
+            self._registration(broker_id),
             self.replicas,
             settings,
             default_partitions=config.num_partitions,

@@ -145,7 +145,6 @@ def documentation_of_all() -> Mapping[str, str]:
     """Map Kafka's name of each setting to its description."""
     docs = {name: " ".join(text.split()) for name, text in field_docs(BrokerConfig).items()}
     found = {_RENAMED.get(name, name.replace("_", ".")): text for name, text in docs.items()}
-    found["listeners"], found["advertised.listeners"] = docs["host"], docs["advertised_host"]
     topics = documentation()
     return {broker: topics[topic] for broker, topic in _TOPIC_SETTINGS.items()} | found
 
@@ -163,7 +162,6 @@ def _texts(config: BrokerConfig) -> dict[str, str]:
         if field.name not in _LISTENERS:
             name = _RENAMED.get(field.name, field.name.replace("_", "."))
             found[name] = text_of(getattr(config, field.name))
-    found["listeners"] = f"PLAINTEXT://{config.host}:{config.port}"
-    host = config.advertised_host
-    found["advertised.listeners"] = f"PLAINTEXT://{host}:{config.port}" if host else ""
+    found["listeners"] = ",".join(map(str, config.opened_listeners().values()))
+    found["advertised.listeners"] = ",".join(map(str, config.advertised().values()))
     return found

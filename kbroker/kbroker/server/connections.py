@@ -367,6 +367,7 @@ class Connections:
         limits = self._limits
         if (
             self._stopping
+            or not self.handlers  # another listener is still being opened
             or len(self._links) > limits.max_connections
             or self._per_address[address] > limits.max_connections_per_ip
         ):

@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, TypeVar
 
 from duolog.zk import SessionState, WatchedEvent, ZkClient
 from duolog_protocol.broker_messages import (
@@ -57,6 +57,7 @@ from ..partitions.topic_config import TopicConfig
 from .broker_monitor import BrokerMonitor
 from .control_plane import DataPlane
 from .isr_writer import IsrWriter
+from .registration import Registration
 from .topic_changes import TopicChanges
 from .znode_reader import ZnodeReader
 from .znode_writer import ControllerLost, ZnodeWriter, first_error_raised
@@ -69,16 +70,6 @@ _NOT_BEGUN: Final = "the request timed out before this topic was processed: noth
 
 T = TypeVar("T")
 R = TypeVar("R")
-
-
-class Registration(NamedTuple):
-    """Id, address and rack with which the broker registers."""
-
-    broker_id: int
-    """-1 means that zkserver generates the id: 1001 or higher, as in Kafka."""
-    host: str
-    port: int
-    rack: str | None
 
 
 class _Again(Exception):
@@ -362,7 +353,7 @@ class ControllerLink:
         await self._join_cluster()
         me = self._registration
         path = znodes.broker_path(me.broker_id)
-        data = znodes.encode_broker(me.host, me.port, me.rack, self._clock.wall_ms())
+        data = me.encode(self._clock.wall_ms())
         try:
             await self._zk.create(path, data, ephemeral=True)
         except NodeExistsError:
@@ -370,6 +361,8 @@ class ControllerLink:
         stat = await self._zk.exists(path)
         if stat is None or stat.ephemeral_owner != self._session_id():
             raise _Again
+        if me.continuity is not None:
+            me.continuity.on_registered(stat.czxid)
         self._broker_epoch = stat.czxid
 
     async def _wait_for_our_place(self, path: str) -> None:
@@ -680,6 +673,3 @@ def _not_created(request: NewTopicRequest, code: int, message: str) -> CreateTop
 
 def _words(error: Exception) -> str:
     return str(error) or type(error).__name__
-
-
-__all__ = ["ControllerLink", "Registration"]

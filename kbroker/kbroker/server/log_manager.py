@@ -34,6 +34,7 @@ from ..partitions.producer_state import ProducerStates
 from ..partitions.topic_config import TopicConfig
 from ..storage import checkpoints as marks
 from ..storage.compaction_plan import CompactionConfig
+from ..storage.continuity import Continuity
 from ..storage.flush import FlushTarget
 from ..storage.log import DeletedSegment, Log, LogConfig
 from ..storage.log_types import NO_ROOM
@@ -171,6 +172,11 @@ class LogManager:
             if name.endswith(DELETED_DIR_SUFFIX):
                 self._remove_directory(name)
         return owner
+
+    def read_continuity(self, boot_id: str) -> Continuity:
+        """Return since when the open directory has lost no records; blocking."""
+        with self.marking_failed_syncs():
+            return Continuity(self._files, self.directory, boot_id, was_clean=self._was_clean)
 
     def claim_directory(self, broker_id: int, cluster_id: str) -> None:
         """Write the owner of a new directory, or check it; blocking. Raises DataDirectoryError."""

@@ -41,7 +41,8 @@ from ..controller.partition_changes import (
 from ..controller.planning import Refusal, StateChange
 from .broker_settings import BrokerSettings
 from .control_plane import DataPlane
-from .controller_link import ControllerLink, Registration
+from .controller_link import ControllerLink
+from .registration import Registration
 from .topic_defaults import DynamicTopicDefaults
 from .znode_writer import ControllerLost
 
@@ -112,9 +113,7 @@ class PartitionControl(ControllerLink):
         if self._broker_epoch == -1 or not must_hand_over(self._image, self.broker_id):
             return
         me = self._registration
-        data = znodes.encode_broker(
-            me.host, me.port, me.rack, self._clock.wall_ms(), is_stopping=True
-        )
+        data = me.encode(self._clock.wall_ms(), is_stopping=True)
         await self._zk.set(znodes.broker_path(me.broker_id), data, -1)
         await self.wait_for(lambda image: not must_hand_over(image, me.broker_id))
         self._log.info("leaderships_handed_over", broker_id=me.broker_id)

@@ -139,7 +139,7 @@ class GroupServer:
             rng=random.Random(1),
             log=self.log,
         )
-        addresses = Addresses(is_advertised=False)
+        addresses = Addresses()
         addresses.broker_id = 1
         control: Any = FakeControl()
         self.handlers = GroupApis(self.coordinator, control, addresses).handlers

@@ -141,7 +141,7 @@ class World:
         )
         self.topic_apis = TopicApis(
             self.control,
-            Addresses(is_advertised=False),
+            Addresses(),
             creation=TopicCreation(self.control, BrokerConfig(data="/")),
             topic_defaults=TopicConfig,
         )

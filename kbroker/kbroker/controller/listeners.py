@@ -1,0 +1,51 @@
+"""Listeners in Kafka's notation, NAME://HOST:PORT, for settings and registrations. Pure.
+
+Source: KIP-103.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from duolog_protocol.errors import ConfigError
+
+PLAINTEXT: Final = "PLAINTEXT"
+ALL_INTERFACES: Final = ("0.0.0.0", "::")
+_SECURED: Final = ("SSL", "SASL_PLAINTEXT", "SASL_SSL")
+_LISTENER: Final = re.compile(r"([\w-]+)://\[?([\w.:%-]*)\]?:(\d{1,5})", re.ASCII)
+
+
+class Listener(NamedTuple):
+    """A named address of a broker."""
+
+    name: str
+    host: str
+    port: int
+
+    def __str__(self) -> str:
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{self.name}://{host}:{self.port}"
+
+
+def parse_listener(text: str) -> Listener | None:
+    """Return the listener, None if the text is invalid. An empty host means all interfaces."""
+    found = _LISTENER.fullmatch(text.strip())
+    if found is None or int(found[3]) > 65_535:
+        return None
+    return Listener(found[1].upper(), found[2] or ALL_INTERFACES[0], int(found[3]))
+
+
+def parse_listeners(setting: str, text: str) -> dict[str, Listener]:
+    """Return the comma-separated listeners of a setting by name. Raises ConfigError."""
+    listeners: dict[str, Listener] = {}
+    for part in filter(str.strip, text.split(",")):
+        listener = parse_listener(part)
+        if listener is None:
+            raise ConfigError(setting, part, "must be NAME://HOST:PORT")
+        if listener.name in _SECURED:
+            rule = f"kbroker has no TLS and no SASL: use {PLAINTEXT} or a name of your own"
+            raise ConfigError(setting, part, rule)
+        if listeners.setdefault(listener.name, listener) is not listener:
+            raise ConfigError(setting, text, f"has {listener.name} twice: use different names")
+    return listeners
