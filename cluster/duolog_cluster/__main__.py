@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from typing import Final
 
 VERBS: Final = {
-    "up": ("cli.up", "start a zkserver and a kbroker on this machine until Ctrl-C"),
+    "up": ("cli.up", "start zkservers and kbrokers on this machine until Ctrl-C"),
     "topic": ("cli.topic", "create, list, describe, alter and delete topics"),
     "produce": ("cli.produce", "send lines of text to a topic"),
     "consume": ("cli.consume", "print the records of a topic"),

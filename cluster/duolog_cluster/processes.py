@@ -14,17 +14,20 @@ import random
 import signal
 import sys
 from collections.abc import Collection, Sequence
+from pathlib import Path
 from typing import Any, Final, Self
 
 from duolog_protocol.errors import ConfigError, Error
 
-from .zk_members import client_port, keep_members, members_in, new_members
+from .zk_members import client_port, free_ports, keep_members, members_in, new_members, ports_of
 from .zk_words import Reach, ServerState, state_of
 
 START_SECONDS: Final = 30.0
 STOP_SECONDS: Final = 15.0
 POLL_SECONDS: Final = 0.02
 """Interval between two checks of a server that does not serve yet."""
+BROKER_COUNT_FILE: Final = "kbroker-count"
+"""Number of brokers of a cluster. Their directories cannot show it, because one may be lost."""
 _ERROR_BYTES: Final = 16 * 1024
 
 
@@ -413,8 +416,23 @@ async def _start_all(daemons: Sequence[Daemon | ZkEnsemble]) -> None:
             raise outcome
 
 
+def kbrokers_in(data: str) -> int:
+    """Return how many brokers of `Pair` have data in this directory. Raises ConfigError."""
+    path = Path(data, BROKER_COUNT_FILE)
+    try:
+        return int(path.read_text())
+    except FileNotFoundError:
+        return int(os.path.isdir(f"{data}/kbroker"))
+    except ValueError:
+        raise ConfigError("data", data, f"write the number of brokers into {path}") from None
+
+
 class Pair:
-    """A kbroker with a zkserver, or an ensemble of them, as an async context manager."""
+    """One or more kbrokers with their zkservers, as an async context manager.
+
+    Several brokers have the ids 1, 2 and so on, and give new topics up to three replicas. With
+    three replicas, `min.insync.replicas` is 2. `kbroker_arguments` can override both defaults.
+    """
 
     def __init__(
         self,
@@ -423,17 +441,41 @@ class Pair:
         port: int = 0,
         zk_port: int = 0,
         zk: int = 1,
+        brokers: int = 1,
         zkserver_arguments: Sequence[str] = (),
         kbroker_arguments: Sequence[str] = (),
         quiet: bool = True,
     ) -> None:
-        """`zk` is the number of zkservers. Raises ConfigError, as `ZkEnsemble` does."""
+        """`zk` and `brokers` are the numbers of servers; their ports follow `zk_port` and `port`.
+
+        Raises ConfigError if the directory belongs to a cluster of another size.
+        """
+        if brokers < 1:
+            raise ConfigError("brokers", brokers, "must be at least 1")
+        if (stored := kbrokers_in(data)) not in (0, brokers):
+            rule = f"{data} holds the data of {stored}: use that number, or another directory"
+            raise ConfigError("brokers", brokers, rule)
+        self._data = data
         self.ensemble: Final = ZkEnsemble(
             data, zk, port=zk_port, arguments=zkserver_arguments, quiet=quiet
         )
-        self.kbroker = kbroker(
-            f"{data}/kbroker", port, self.ensemble.address, kbroker_arguments, quiet=quiet
-        )
+        self.kbrokers: list[Daemon] = []
+        """The processes, ordered by broker id."""
+        ports = list(range(port, port + brokers))
+        if port == 0 and brokers > 1:
+            ports = free_ports(brokers, reserved=ports_of(self.ensemble.members))
+        for broker_id, each in enumerate(ports, 1):
+            directory, arguments = f"{data}/kbroker", list(kbroker_arguments)
+            if brokers > 1:
+                directory += f"-{broker_id}"
+                arguments[:0] = [
+                    f"--broker-id={broker_id}",
+                    f"--default-replication-factor={min(brokers, 3)}",
+                    f"--min-insync-replicas={min(brokers - 1, 2)}",
+                ]
+            self.kbrokers.append(kbroker(directory, each, self.zookeeper, arguments, quiet=quiet))
+        self.kbroker = self.kbrokers[0]
+        """The first broker."""
 
     @property
     def zkserver(self) -> Daemon:
@@ -442,8 +484,8 @@ class Pair:
 
     @property
     def bootstrap_servers(self) -> str:
-        """Address of the broker."""
-        return self.kbroker.address
+        """Addresses of the brokers, separated by commas."""
+        return ",".join(each.address for each in self.kbrokers)
 
     @property
     def zookeeper(self) -> str:
@@ -451,22 +493,57 @@ class Pair:
         return self.ensemble.address
 
     async def __aenter__(self) -> Self:
-        """Start all processes concurrently; the broker itself waits for zkserver.
+        """Start all processes concurrently; the brokers wait for zkserver.
 
         On an error every process is stopped. Raises DaemonFailedError.
         """
         try:
-            await _start_all([self.ensemble, self.kbroker])
+            await _start_all([self.ensemble, *self.kbrokers])
+            if len(self.kbrokers) > 1:
+                await self._until_brokers_know_each_other()
+                if not kbrokers_in(self._data):
+                    Path(self._data, BROKER_COUNT_FILE).write_text(f"{len(self.kbrokers)}\n")
         except BaseException:
             await self.stop()
             raise
         return self
 
+    async def _until_brokers_know_each_other(self) -> None:
+        """Wait for all registrations: before that, a topic cannot get all its replicas."""
+        from duolog import Admin
+
+        async def until_all_are_known(broker: Daemon) -> None:
+            async with Admin(bootstrap_servers=broker.address, retry_backoff_ms=10) as admin:
+                while True:
+                    found = await admin.describe_cluster()
+                    if len(found.brokers) >= len(self.kbrokers) and found.controller_id != -1:
+                        return
+                    await asyncio.sleep(POLL_SECONDS)
+
+        async def ask_all() -> None:
+            for each in self.kbrokers:
+                await until_all_are_known(each)
+
+        asking = asyncio.create_task(ask_all())
+        tasks = [asking, *(asyncio.create_task(each.wait()) for each in self.kbrokers)]
+        try:
+            await asyncio.wait(tasks, timeout=START_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+            for broker_id, each in enumerate(self.kbrokers, 1):
+                if not each.is_running:
+                    raise DaemonFailedError(f"kbroker {broker_id} has ended: {each.reason}")
+            if not asking.done():
+                raise DaemonFailedError(f"the brokers did not register within {START_SECONDS} s")
+            asking.result()
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
     async def __aexit__(self, *_exc: object) -> None:
-        """Stop all processes, the broker first."""
+        """Stop all processes, the brokers first."""
         await self.stop()
 
     async def stop(self) -> None:
-        """Stop all processes, the broker first. Idempotent."""
-        await self.kbroker.stop()
+        """Stop all processes, the brokers first. Idempotent."""
+        await asyncio.gather(*(each.stop() for each in self.kbrokers))
         await self.ensemble.close()

@@ -9,8 +9,9 @@ from __future__ import annotations
 import contextlib
 import os
 import random
+import re
 import socket
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
@@ -44,6 +45,11 @@ def client_port(member: str) -> int:
     return int(member.rpartition(":")[2])
 
 
+def ports_of(members: Sequence[str]) -> set[int]:
+    """Return the peer ports and the client ports of members."""
+    return {int(port) for each in members for port in re.findall(r":(\d+)", each)}
+
+
 def members_in(data: str) -> list[str]:
     """Return the members stored in a directory; empty if it has no ensemble."""
     try:
@@ -60,8 +66,8 @@ def keep_members(data: str, members: Sequence[str]) -> None:
     new.replace(Path(data, MEMBERS_FILE))
 
 
-def free_ports(count: int) -> list[int]:
-    """Return different loopback ports that are free at this moment. Raises Error.
+def free_ports(count: int, reserved: Collection[int] = ()) -> list[int]:
+    """Return different loopback ports that are free now and not `reserved`. Raises Error.
 
     The ports are below the ephemeral range of the system. While a server is down, its peers keep
     connecting to its port, and an outgoing connection with that same local port would occupy it, or
@@ -74,6 +80,8 @@ def free_ports(count: int) -> list[int]:
             if len(found) == count:
                 return found
             port = rng.randrange(*PORTS)
+            if port in reserved:
+                continue
             probe = stack.enter_context(socket.socket())
             with contextlib.suppress(OSError):
                 probe.bind(("127.0.0.1", port))

@@ -17,7 +17,9 @@ from typing import Any
 
 import pytest
 
-from duolog import Consumer, Producer, ZkClient
+from duolog import Admin, ConfigError, Consumer, Producer, ZkClient
+from duolog.values import PartitionDescription
+from duolog_cluster.processes import Pair
 from duolog_cluster.zk_words import state_of
 from tests.integration.test_command import without_notices
 from tests.integration.test_processes import source_roots
@@ -88,6 +90,11 @@ async def read(servers: str, count: int) -> list[bytes | None]:
         Consumer("t", bootstrap_servers=servers, auto_offset_reset="earliest") as consumer,
     ):
         return [(await consumer.getone()).value for _ in range(count)]
+
+
+async def first_partition(servers: str) -> PartitionDescription:
+    async with Admin(bootstrap_servers=servers) as admin:
+        return (await admin.describe_topics("t"))[0].partitions[0]
 
 
 async def create(zookeeper: str, path: str) -> None:
@@ -181,6 +188,28 @@ def test_an_ensemble_continues_without_one_server_and_keeps_its_data(tmp_path: P
         _, errors = process.communicate(timeout=SECONDS)
         assert process.returncode == 2
         assert errors.startswith("duolog: setting zk = 5") and "holds the data of 3" in errors
+
+
+def test_three_brokers_continue_without_one_and_keep_their_number(tmp_path: Path) -> None:
+    words = ("up", "--port", "0", "--data", str(tmp_path), "--json")
+    with started(*words, "--brokers", "3") as process:
+        told = ready(process)
+        servers = told["bootstrap_servers"]
+        assert [*told["pids"]] == ["zkserver", "kbroker-1", "kbroker-2", "kbroker-3"]
+        assert asyncio.run(send(servers, b"0")) == 0
+        partition = asyncio.run(first_partition(servers))
+        assert sorted(partition.replicas) == [1, 2, 3]
+        os.kill(told["pids"][f"kbroker-{partition.leader_id}"], signal.SIGKILL)
+        assert "killed by SIGKILL; 2 of 3 are left" in next_report(process)
+        assert asyncio.run(send(servers, b"1")) == 1
+        process.send_signal(signal.SIGUSR1)
+        assert "is up again" in next_report(process)
+        assert asyncio.run(read(servers, 2)) == [b"0", b"1"]
+        process.send_signal(signal.SIGINT)
+        assert process.wait(SECONDS) == 0
+    assert not any(is_alive(pid) for pid in told["pids"].values())
+    with pytest.raises(ConfigError, match="holds the data of 3: use that number"):
+        Pair(str(tmp_path), brokers=2)
 
 
 def test_up_ends_when_the_ensemble_loses_its_quorum(tmp_path: Path) -> None:

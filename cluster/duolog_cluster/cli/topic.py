@@ -38,6 +38,14 @@ def _parser() -> argparse.ArgumentParser:
         help="number of partitions (default: the broker's setting)",
     )
     create.add_argument(
+        "-r",
+        "--replication-factor",
+        type=int,
+        default=-1,
+        metavar="N",
+        help="number of replicas of each partition (default: the broker's setting)",
+    )
+    create.add_argument(
         "-c",
         "--config",
         action="append",
@@ -91,7 +99,7 @@ async def _create(options: argparse.Namespace) -> None:
     configs = _settings(options.config)
     async with admin_of(options.bootstrap_servers) as admin:
         topics = [
-            NewTopic(name, num_partitions=options.partitions, topic_configs=configs)
+            NewTopic(name, options.partitions, options.replication_factor, topic_configs=configs)
             for name in options.names
         ]
         await admin.create_topics(topics)

@@ -1,8 +1,8 @@
-"""`duolog up`: run a broker and its zkservers as child processes, in the foreground.
+"""`duolog up`: run brokers and their zkservers as child processes, in the foreground.
 
-An ensemble continues without a server that has ended as long as a quorum is left. The command
-reports the loss, and restarts the server on SIGUSR1. When the broker or the quorum has ended, the
-command stops everything.
+The cluster continues without a server that has ended as long as a broker and a quorum of zkservers
+are left. The command reports the loss, and restarts the server on SIGUSR1. When the last broker or
+the quorum has ended, the command stops everything.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from duolog_protocol.errors import ConfigError, Error
 
-from ..processes import Daemon, DaemonFailedError, Pair, zkservers_in
+from ..processes import Daemon, DaemonFailedError, Pair, kbrokers_in, zkservers_in
 from .common import parser
 from .interrupts import STATUS
 from .notices import notice
@@ -44,14 +44,16 @@ def _parser() -> argparse.ArgumentParser:
         "Start a zkserver and a kbroker on 127.0.0.1, and run them until Ctrl-C.\n"
         "ZooKeeper and Kafka clients can connect to the printed addresses.\n\n"
         "With --zk 3 or --zk 5 the zkservers form an ensemble, which serves clients as long as\n"
-        "more than half of them run. Kill one to watch the failover: the command then prints\n"
-        "how to restart it.",
+        "more than half of them run. With --brokers 3, topics have three replicas and survive the\n"
+        "loss of one broker. Kill a server to watch the failover: the command then prints how to\n"
+        "restart it.",
     )
     found.add_argument(
         "--port",
         type=int,
         default=9092,
-        help="port of the broker (default %(default)s); 0 means any free port, also for zkserver",
+        help="port of the first broker (default %(default)s); the others use the ports after it. "
+        "0 means any free ports, also for zkserver",
     )
     found.add_argument(
         "--zk-port",
@@ -66,6 +68,13 @@ def _parser() -> argparse.ArgumentParser:
         type=int,
         choices=SIZES,
         help="number of zkservers (default: as many as DIR already contains, otherwise 1)",
+    )
+    found.add_argument(
+        "--brokers",
+        type=int,
+        metavar="N",
+        help="number of brokers (default: as many as DIR already contains, otherwise 1). Topics "
+        "get up to three replicas; with three, two must store each record",
     )
     found.add_argument(
         "--data",
@@ -107,10 +116,12 @@ class _Up:
             port=options.port,
             zk_port=zk_port,
             zk=count,
+            brokers=(kbrokers_in(data) or 1) if options.brokers is None else options.brokers,
             kbroker_arguments=["--durability", options.durability] if options.durability else [],
             quiet=not options.verbose,
         )
         self._ensemble = self._pair.ensemble
+        self._names = {**_named(self._ensemble.servers), **_named(self._pair.kbrokers)}
         self._stop = asyncio.Event()
         self._starting: asyncio.Task[Any] | None = None
         """The task that starts the servers, which a stop signal cancels."""
@@ -153,8 +164,7 @@ class _Up:
 
         Raises DaemonFailedError when the remaining servers cannot serve.
         """
-        daemons = [*self._ensemble.servers, self._pair.kbroker]
-        ends = {asyncio.create_task(each.wait()): each for each in daemons}
+        ends = {asyncio.create_task(each.wait()): each for each in self._names}
         stopping = asyncio.create_task(self._stop.wait())
         restart = asyncio.create_task(self._restart.wait())
         try:
@@ -178,13 +188,16 @@ class _Up:
 
         Raises DaemonFailedError if the remaining ones cannot serve without it.
         """
-        servers = self._ensemble.servers
-        if ended is self._pair.kbroker or len(servers) == 1:
+        is_broker = ended in self._pair.kbrokers
+        servers = self._pair.kbrokers if is_broker else self._ensemble.servers
+        if len(servers) == 1:
             raise DaemonFailedError(f"{ended.module} has ended: {ended.reason}")
         running = sum(each.is_running for each in servers)
-        report = f"zkserver {servers.index(ended) + 1} ({ended.address}) has ended: {ended.reason}"
+        report = f"{self._names[ended]} ({ended.address}) has ended: {ended.reason}"
         report += f"; {running} of {len(servers)} are left"
-        if running <= len(servers) // 2:
+        if is_broker and not running:
+            raise DaemonFailedError(f"{report}: stopping all processes")
+        if not is_broker and running <= len(servers) // 2:
             raise DaemonFailedError(f"{report}, which is no quorum: stopping all processes")
         _warn(f"{report}; kill -USR1 {os.getpid()} starts it again")
 
@@ -194,43 +207,49 @@ class _Up:
         `watched` contains the processes whose end has not been reported yet.
         """
         started = []
-        for server_id, each in enumerate(self._ensemble.servers, 1):
+        for each, name in self._names.items():
             if each in watched:
                 continue
             try:
                 await each.start()
             except Error as error:
-                _warn(f"zkserver {server_id} failed to start: {error}")
+                _warn(f"{name} failed to start: {error}")
             else:
                 started.append(each)
-                _warn(f"zkserver {server_id} ({each.address}) is up again, process {each.pid}")
+                _warn(f"{name} ({each.address}) is up again, process {each.pid}")
         return started
 
     def _announce(self) -> None:
-        pair, servers = self._pair, self._ensemble.servers
-        alone = len(servers) == 1
-        named = {"zkserver" if alone else f"zkserver-{n}": d for n, d in enumerate(servers, 1)}
+        pair = self._pair
+        names = {each: name.replace(" ", "-") for each, name in self._names.items()}
         if self._options.json:
             ready = {
                 "zookeeper": pair.zookeeper,
                 "bootstrap_servers": pair.bootstrap_servers,
                 "data": self._data,
-                "pids": {
-                    name: each.pid for name, each in (*named.items(), ("kbroker", pair.kbroker))
-                },
+                "pids": {name: each.pid for each, name in names.items()},
             }
             print(json.dumps(ready), flush=True)
             return
-        rows = {name: each.address for name, each in named.items()}
-        if not alone:
-            rows = {name: f"{value} (process {named[name].pid})" for name, value in rows.items()}
-            rows["zookeeper"] = pair.zookeeper
-        rows["kbroker"] = pair.bootstrap_servers
+        rows: dict[str, str] = {}
+        for title, servers in ("zookeeper", self._ensemble.servers), ("bootstrap", pair.kbrokers):
+            if len(servers) == 1:
+                rows[names[servers[0]]] = servers[0].address
+            else:
+                rows |= {names[each]: f"{each.address} (process {each.pid})" for each in servers}
+                rows[title] = ",".join(each.address for each in servers)
         rows["data"] = f"{self._data}{'' if self._options.data else ' (temporary)'}"
         width = max(map(len, rows))
         for name, value in rows.items():
             print(f"{name:<{width}}  {value}")
-        print(f"Ctrl-C stops {'both' if alone else 'all'}.", flush=True)
+        print(f"Ctrl-C stops {'both' if len(names) == 2 else 'all'}.", flush=True)
+
+
+def _named(servers: Sequence[Daemon]) -> dict[Daemon, str]:
+    """Name the servers of one kind; several of them get numbers."""
+    if len(servers) == 1:
+        return {servers[0]: servers[0].module}
+    return {each: f"{each.module} {number}" for number, each in enumerate(servers, 1)}
 
 
 def _warn(text: str) -> None:
