@@ -1,4 +1,4 @@
-"""The operations of `Admin` on partitions: number, records, leaders and files."""
+"""The operations of `Admin` on partitions: number, records, leaders, replicas and files."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.types import TopicPartition
 
 from .admin_connection import AdminConnection
-from .arguments import Partitions, entries
+from .arguments import Partitions, entries, several
 from .arguments import partitions as as_partitions
 from .errors import group_error
 from .leader_calls import ask_leaders
@@ -114,6 +114,46 @@ class PartitionOperations(AdminConnection):
                 raise group_error(result.error_code, text)
             changed.add(TopicPartition(result.topic, result.partition))
         return changed
+
+    async def alter_partition_reassignments(
+        self,
+        replicas: Mapping[TopicPartition, Iterable[int] | None],
+        *,
+        timeout: float | None = None,
+    ) -> None:
+        """Begin to move partitions to the given brokers; the first one is the preferred leader.
+
+        None cancels the reassignment of a partition. `list_partition_reassignments` shows a
+        partition until all its new replicas are in sync. Raises the first error of a partition,
+        for example InvalidReplicaAssignmentError; the other partitions move nevertheless.
+        """
+        timeout_ms = self._timeout_ms(timeout)
+        wanted = [
+            am.NewReplicas(*each, None if ids is None else tuple(several("replicas", ids, int)))
+            for key, ids in entries("replicas", replicas)
+            for each in as_partitions([key])
+        ]
+        request = am.AlterReassignmentsRequest(timeout_ms, tuple(wanted))
+        response: am.AlterReassignmentsResponse = await self._controller(
+            am.ALTER_REASSIGNMENTS, request, timeout_ms
+        )
+        for topic, partition, code, text in response.partitions:
+            if code:
+                raise group_error(code, f"{topic}-{partition}: {text}")
+
+    async def list_partition_reassignments(
+        self, partitions: Partitions | None = None, *, timeout: float | None = None
+    ) -> dict[TopicPartition, am.Reassignment]:
+        """Return the reassignments in progress; None means those of all partitions."""
+        timeout_ms = self._timeout_ms(timeout)
+        wanted = None
+        if partitions is not None:
+            wanted = tuple([am.ElectionPartition(*each) for each in as_partitions(partitions)])
+        request = am.ListReassignmentsRequest(timeout_ms, wanted)
+        response: am.ListReassignmentsResponse = await self._controller(
+            am.LIST_REASSIGNMENTS, request, timeout_ms
+        )
+        return {TopicPartition(each.topic, each.partition): each for each in response.partitions}
 
     async def describe_log_dirs(
         self, broker_ids: int | Iterable[int] | None = None, *, timeout: float | None = None

@@ -104,6 +104,10 @@ class BrokerConfig:
     """Create missing topics on first use (Kafka: `auto.create.topics.enable`)."""
     default_replication_factor: int = 1
     """Default number of replicas of a new topic (Kafka: `default.replication.factor`)."""
+    auto_leader_rebalance_enable: bool = True
+    """Give partitions back to their preferred leaders (Kafka: `auto.leader.rebalance.enable`)."""
+    leader_imbalance_check_interval_seconds: int = 300
+    """Time between elections of preferred leaders (Kafka: same name)."""
     delete_topic_enable: bool = True
     """Allow the deletion of topics (Kafka: `delete.topic.enable`)."""
     max_connections: int = 10_000
@@ -247,6 +251,7 @@ class BrokerConfig:
             "zookeeper_session_timeout_ms",
             "zookeeper_connection_timeout_ms",
             "broker_session_timeout_ms",
+            "leader_imbalance_check_interval_seconds",
             "num_partitions",
             "default_replication_factor",
             "offsets_commit_timeout_ms",

@@ -289,6 +289,57 @@ class ElectLeadersResponse(NamedTuple):
     partitions: tuple[ElectionResult, ...]
 
 
+class NewReplicas(NamedTuple):
+    """The brokers to which a partition moves."""
+
+    topic: str
+    partition: int
+    replicas: tuple[int, ...] | None
+    """None cancels the reassignment in progress."""
+
+
+class AlterReassignmentsRequest(NamedTuple):
+    """Begin or cancel reassignments (KIP-455)."""
+
+    timeout_ms: int
+    partitions: tuple[NewReplicas, ...]
+
+
+class AlterReassignmentsResponse(NamedTuple):
+    """One result per partition."""
+
+    error_code: int
+    error_message: str | None
+    partitions: tuple[ElectionResult, ...]
+
+
+class ListReassignmentsRequest(NamedTuple):
+    """List the reassignments in progress."""
+
+    timeout_ms: int
+    partitions: tuple[ElectionPartition, ...] | None
+    """None means all partitions."""
+
+
+class Reassignment(NamedTuple):
+    """A reassignment in progress."""
+
+    topic: str
+    partition: int
+    replicas: tuple[int, ...]
+    """The old and the new replicas."""
+    adding_replicas: tuple[int, ...]
+    removing_replicas: tuple[int, ...]
+
+
+class ListReassignmentsResponse(NamedTuple):
+    """The reassignments in progress."""
+
+    error_code: int
+    error_message: str | None
+    partitions: tuple[Reassignment, ...]
+
+
 class DescribeClusterRequest(NamedTuple):
     """Describe the cluster."""
 
@@ -368,6 +419,12 @@ CREATE_PARTITIONS: Final = _api(
 )
 ELECT_LEADERS: Final = _api(43, "ElectLeaders", ElectLeadersRequest, ElectLeadersResponse)
 ALTER_CONFIGS: Final = _api(44, "AlterConfigs", AlterConfigsRequest, AlterConfigsResponse)
+ALTER_REASSIGNMENTS: Final = _api(
+    45, "AlterPartitionReassignments", AlterReassignmentsRequest, AlterReassignmentsResponse
+)
+LIST_REASSIGNMENTS: Final = _api(
+    46, "ListPartitionReassignments", ListReassignmentsRequest, ListReassignmentsResponse
+)
 DESCRIBE_CLUSTER: Final = _api(
     60, "DescribeCluster", DescribeClusterRequest, DescribeClusterResponse
 )
@@ -380,5 +437,6 @@ ADMIN_APIS: Final[dict[int, AnyApi]] = {
     for api in (
         *(DELETE_RECORDS, OFFSET_FOR_LEADER_EPOCH, DESCRIBE_LOG_DIRS, CREATE_PARTITIONS),
         *(ELECT_LEADERS, ALTER_CONFIGS, DESCRIBE_CLUSTER, DESCRIBE_RESOURCES),
+        *(ALTER_REASSIGNMENTS, LIST_REASSIGNMENTS),
     )
 }

@@ -316,9 +316,8 @@ class ReplicasWorld:
                 )
             except BrokerError as error:
                 self.mark(f"ISR refused {error.code.name}")
-                if error.code.name == "INELIGIBLE_REPLICA":
-                    machine.replicas.on_isr_refused(replica, change)
-                del machine.changes[key]
+                if error.code.name != "INELIGIBLE_REPLICA":
+                    del machine.changes[key]
                 continue
             self._write(written)
             if self.rng.random() < 0.2:

@@ -11,6 +11,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, FencedLeaderEpochError
 from duolog_protocol.types import TopicPartition
 
+from .leader_election import eligible_after
 from .metadata_image import BrokerInfo, PartitionImage
 from .planning import StateChange
 
@@ -22,6 +23,7 @@ def isr_change(
     partition_epoch: int,
     leader: tuple[int, int],
     brokers: Mapping[int, BrokerInfo],
+    min_isr: int = 1,
 ) -> StateChange:
     """Return the state with a new ISR; `partition` is the newest known state.
 
@@ -62,6 +64,8 @@ def isr_change(
         partition_epoch,
         partition.controller_epoch,
         tuple([epochs.get(each, -1) for each in isr]),
+        eligible_after(partition, isr, min_isr),
+        partition.assignment if partition.was_reassigned else None,
     )
 
 

@@ -47,6 +47,29 @@ class BrokerInfo(NamedTuple):
         return epoch >= self.directory_epoch and not (loses_unsynced and epoch < self.crash_epoch)
 
 
+class Assignment(NamedTuple):
+    """The replicas of a partition. During a reassignment, they are the old and the new ones."""
+
+    replicas: tuple[int, ...]
+    adding: tuple[int, ...] = ()
+    removing: tuple[int, ...] = ()
+
+    @property
+    def is_in_progress(self) -> bool:
+        """Whether a reassignment has begun and is not complete."""
+        return bool(self.adding or self.removing)
+
+    @property
+    def original(self) -> tuple[int, ...]:
+        """The replicas before the reassignment."""
+        return tuple([each for each in self.replicas if each not in self.adding])
+
+    @property
+    def target(self) -> tuple[int, ...]:
+        """The replicas after the reassignment."""
+        return tuple([each for each in self.replicas if each not in self.removing])
+
+
 class PartitionImage(NamedTuple):
     """State of one partition."""
 
@@ -71,6 +94,29 @@ class PartitionImage(NamedTuple):
     """Members of `replicas` that a reassignment in progress adds."""
     removing_replicas: tuple[int, ...] = ()
     """Members of `replicas` that are removed at the end of the reassignment."""
+    was_reassigned: bool = False
+    """The state znode has the assignment too, so that a broker reads it together with the ISR."""
+    eligible: tuple[tuple[int, int], ...] = ()
+    """Id and broker epoch of the eligible leader replicas (KIP-966).
+
+    They have left an ISR that is smaller than `min.insync.replicas` since then. The high watermark
+    stands still meanwhile, so they have all records below it.
+    """
+
+    @property
+    def assignment(self) -> Assignment:
+        """The replicas, and the reassignment in progress."""
+        return Assignment(self.replicas, self.adding_replicas, self.removing_replicas)
+
+    def with_assignment(self, assignment: Assignment) -> PartitionImage:
+        """Return the partition after a step of a reassignment."""
+        replicas, adding, removing = assignment
+        return self._replace(
+            replicas=replicas,
+            adding_replicas=adding,
+            removing_replicas=removing,
+            was_reassigned=True,
+        )
 
 
 class TopicImage(NamedTuple):

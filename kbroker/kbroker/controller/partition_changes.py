@@ -14,8 +14,10 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from .leader_election import Election, next_election, steady_members
 from .metadata_image import NO_LEADER, MetadataImage, PartitionImage, TopicImage
 from .planning import (
+    DEFAULT_RULES,
     MAX_PARTITIONS_PER_TOPIC,
     NO_STATE,
+    ElectionRules,
     Refusal,
     StateChange,
     racks_of,
@@ -92,13 +94,19 @@ def with_partitions(topic: TopicImage, added: dict[int, tuple[int, ...]]) -> Top
 
 
 def requested_election(
-    image: MetadataImage, topic: str, number: int, election_type: int, controller_epoch: int
+    image: MetadataImage,
+    topic: str,
+    number: int,
+    election_type: int,
+    controller_epoch: int,
+    defaults: ElectionRules = DEFAULT_RULES,
 ) -> StateChange | Refusal:
     """Return the state change for an ElectLeaders request, or the reason to refuse it."""
     partition = image.partition(topic, number)
     if partition is None:
         code = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         return Refusal(code, "The partition does not exist.")
+    rules = defaults.of(image.topics[topic])
     if election_type == ElectionType.PREFERRED:
         preferred = partition.replicas[0]
         is_needed = partition.leader_id != preferred
@@ -109,14 +117,31 @@ def requested_election(
         text = f"the preferred leader, broker {preferred}, is not available or not in sync"
     else:
         is_needed = partition.leader_id not in image.brokers
-        election = next_election(partition, image.brokers, unclean=True)
+        election = next_election(
+            partition, image.brokers, unclean=True, loses_unsynced=rules.loses_unsynced
+        )
         code = KafkaErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE
         text = "no replica of the partition is available"
     if not is_needed:
         return Refusal(KafkaErrorCode.ELECTION_NOT_NEEDED, "Leader election not needed.")
     if election.leader_id == NO_LEADER or partition.partition_epoch == NO_STATE:
         return Refusal(code, text)
-    return state_change(topic, number, partition, election, image, controller_epoch)
+    return state_change(topic, number, partition, election, image, controller_epoch, rules)
+
+
+def preferred_elections(
+    image: MetadataImage, controller_epoch: int, defaults: ElectionRules
+) -> list[StateChange]:
+    """Return the changes that give partitions back to their preferred leaders, where possible."""
+    found = [
+        requested_election(
+            image, topic.name, number, ElectionType.PREFERRED, controller_epoch, defaults
+        )
+        for topic in image.topics.values()
+        for number, partition in topic.partitions.items()
+        if partition.leader_id != partition.replicas[0] and not partition.assignment.is_in_progress
+    ]
+    return [each for each in found if isinstance(each, StateChange)]
 
 
 def must_hand_over(image: MetadataImage, broker_id: int) -> bool:

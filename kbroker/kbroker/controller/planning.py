@@ -21,8 +21,8 @@ from duolog_protocol.errors import ConfigError
 
 from ..partitions.topic_config import TopicConfig
 from . import znodes
-from .leader_election import Election, first_leader, next_election, steady_members
-from .metadata_image import NO_LEADER, MetadataImage, PartitionImage, TopicImage
+from .leader_election import Election, eligible_after, first_leader, next_election, steady_members
+from .metadata_image import NO_LEADER, Assignment, MetadataImage, PartitionImage, TopicImage
 from .replica_placement import place_replicas
 from .topic_names import colliding_name, name_problem
 
@@ -97,6 +97,9 @@ class StateChange(NamedTuple):
     controller_epoch: int
     isr_epochs: tuple[int, ...] = ()
     """Broker epochs of the members of `isr`, in the same order."""
+    eligible: tuple[tuple[int, int], ...] = ()
+    assignment: Assignment | None = None
+    """None if the partition was never reassigned."""
 
     @property
     def path(self) -> str:
@@ -107,8 +110,54 @@ class StateChange(NamedTuple):
     def data(self) -> bytes:
         """Data of the state znode."""
         return znodes.encode_state(
-            self.leader_id, self.leader_epoch, self.isr, self.controller_epoch, self.isr_epochs
+            self.leader_id,
+            self.leader_epoch,
+            self.isr,
+            self.controller_epoch,
+            self.isr_epochs,
+            self.eligible,
+            self.assignment,
         )
+
+    def applied_to(self, before: PartitionImage, version: int, zxid: int) -> PartitionImage:
+        """Return the partition after the write, from the new version and mzxid of the znode."""
+        assert self.leader_epoch >= before.leader_epoch, (self, before)
+        if self.assignment is not None:
+            before = before.with_assignment(self.assignment)
+        return before._replace(
+            leader_id=self.leader_id,
+            leader_epoch=self.leader_epoch,
+            isr=self.isr,
+            partition_epoch=version,
+            controller_epoch=self.controller_epoch,
+            state_zxid=zxid,
+            isr_epochs=self.isr_epochs,
+            eligible=self.eligible,
+        )
+
+
+class ElectionRules(NamedTuple):
+    """The settings of a topic on which its elections depend."""
+
+    is_unclean_allowed: bool = False
+    loses_unsynced: bool = False
+    """The topic has `durability=replicated`."""
+    min_isr: int = 1
+
+    def of(self, topic: TopicImage) -> ElectionRules:
+        """Return the rules of a topic; this object has the defaults."""
+        unclean, durability, min_isr = (
+            topic.configs.get(name, "").strip().lower()
+            for name in (UNCLEAN_ELECTION, "durability", "min.insync.replicas")
+        )
+        return ElectionRules(
+            unclean == "true" if unclean else self.is_unclean_allowed,
+            durability == "replicated" if durability else self.loses_unsynced,
+            int(min_isr) if min_isr.isdecimal() and len(min_isr) <= 10 else self.min_isr,
+        )
+
+
+DEFAULT_RULES: Final = ElectionRules()
 
 
 def plan_topic(
@@ -226,8 +275,7 @@ def elections(
     image: MetadataImage,
     controller_epoch: int,
     *,
-    is_unclean_allowed: bool = False,
-    default_durability: str = "fsync",
+    defaults: ElectionRules = DEFAULT_RULES,
     settled: MetadataImage | None = None,
 ) -> list[StateChange]:
     """Return the state changes for all partitions whose leader or ISR must change.
@@ -237,18 +285,15 @@ def elections(
     leader epoch: its log may have lost records, which lets consumers detect that (KIP-320). If the
     leader stays, brokers that are not in sync any more leave the ISR in the same leader epoch.
 
-    `is_unclean_allowed` and `default_durability` are the defaults of the topic settings
-    `unclean.leader.election.enable` and `durability`. `settled` is an image that needed no changes
-    with the same defaults: topics that are the same object in it are skipped.
+    `settled` is an image that needed no changes with the same defaults: topics that are the same
+    object in it are skipped.
     """
     changes: list[StateChange] = []
     known = settled.topics if settled and settled.brokers == image.brokers else {}
     for topic in image.topics.values():
         if known.get(topic.name) is topic:
             continue
-        text = topic.configs.get(UNCLEAN_ELECTION)
-        unclean = is_unclean_allowed if text is None else text.strip().lower() == "true"
-        durability = topic.configs.get("durability", default_durability).strip()
+        rules = defaults.of(topic)
         for number, partition in topic.partitions.items():
             if partition.partition_epoch == NO_STATE:
                 first = first_leader(partition.replicas, image.brokers)
@@ -260,19 +305,22 @@ def elections(
             election = next_election(
                 partition,
                 image.brokers,
-                unclean=unclean,
-                loses_unsynced=durability == "replicated",
+                unclean=rules.is_unclean_allowed,
+                loses_unsynced=rules.loses_unsynced,
             )
-            if is_change(partition, election, image):
+            has_lower_min_isr = partition.eligible and len(partition.isr) >= rules.min_isr
+            if has_lower_min_isr or is_change(partition, election, image):
                 changes.append(
-                    state_change(topic.name, number, partition, election, image, controller_epoch)
+                    state_change(
+                        topic.name, number, partition, election, image, controller_epoch, rules
+                    )
                 )
     return changes
 
 
 def is_change(partition: PartitionImage, election: Election, image: MetadataImage) -> bool:
     """Return whether the outcome of an election differs from the state of the partition."""
-    leader_id, isr = election
+    leader_id, isr, _ = election
     if leader_id != partition.leader_id or isr != partition.isr:
         return True
     return leader_id != NO_LEADER and leader_id not in steady_members(partition, image.brokers)
@@ -285,12 +333,13 @@ def state_change(
     election: Election,
     image: MetadataImage,
     controller_epoch: int,
+    rules: ElectionRules = DEFAULT_RULES,
 ) -> StateChange:
     """Return the change to the outcome of an election.
 
     The leader epoch stays the same if a leader keeps its role without interruption.
     """
-    leader_id, isr = election
+    leader_id, isr, is_unclean = election
     stays = leader_id == partition.leader_id and leader_id in steady_members(
         partition, image.brokers
     )
@@ -307,6 +356,8 @@ def state_change(
         partition.partition_epoch,
         controller_epoch,
         isr_epochs,
+        () if is_unclean else eligible_after(partition, isr, rules.min_isr),
+        partition.assignment if partition.was_reassigned else None,
     )
 
 
@@ -314,10 +365,11 @@ def batches(changes: Sequence[StateChange]) -> list[list[StateChange]]:
     """Split the changes into parts that each fit into one transaction. Keeps their order.
 
     The first state of a partition needs two operations: they create the partition's znode and the
-    state znode below it.
+    state znode below it. A reassignment can also write the znode of the topic.
     """
     return _split_to_fit(
-        changes, lambda each: [each.path] * (2 if each.expected_epoch == NO_STATE else 1)
+        changes,
+        lambda each: [each.path] * (2 if each.expected_epoch == NO_STATE or each.assignment else 1),
     )
 
 
@@ -359,18 +411,11 @@ def apply_states(
     """Return the image with the written states, given as (change, znode version, mzxid)."""
     by_topic: dict[str, dict[int, PartitionImage]] = {}
     for change, version, zxid in written:
-        topic = image.topics[change.topic]
-        partitions = by_topic.setdefault(change.topic, dict(topic.partitions))
-        before = partitions[change.partition]
-        assert change.leader_epoch >= before.leader_epoch, (change, before)
-        partitions[change.partition] = before._replace(
-            leader_id=change.leader_id,
-            leader_epoch=change.leader_epoch,
-            isr=change.isr,
-            partition_epoch=version,
-            controller_epoch=change.controller_epoch,
-            state_zxid=zxid,
-            isr_epochs=change.isr_epochs,
+        if change.topic not in by_topic:
+            by_topic[change.topic] = dict(image.topics[change.topic].partitions)
+        partitions = by_topic[change.topic]
+        partitions[change.partition] = change.applied_to(
+            partitions[change.partition], version, zxid
         )
     if not by_topic:
         return image

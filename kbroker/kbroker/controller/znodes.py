@@ -18,7 +18,7 @@ from duolog_protocol.errors import CorruptRecordError
 from duolog_protocol.types import Stat
 
 from .listeners import PLAINTEXT, Listener, parse_listener
-from .metadata_image import NO_LEADER, THIS_EPOCH, BrokerInfo, PartitionImage
+from .metadata_image import NO_LEADER, THIS_EPOCH, Assignment, BrokerInfo, PartitionImage
 
 CONTROLLER: Final = "/controller"
 CONTROLLER_EPOCH: Final = "/controller_epoch"
@@ -201,13 +201,19 @@ class TopicNode(NamedTuple):
 
 def encode_topic(topic_id: str, replicas: Mapping[int, tuple[int, ...]]) -> bytes:
     """Encode a topic's id and assignment, version 3."""
+    return encode_assignments(topic_id, {each: Assignment(replicas[each]) for each in replicas})
+
+
+def encode_assignments(topic_id: str, assignments: Mapping[int, Assignment]) -> bytes:
+    """Encode a topic's znode with the reassignments in progress."""
+    rows = [(str(number), assignments[number]) for number in sorted(assignments)]
     return _encode(
         {
             "version": 3,
             "topic_id": topic_id,
-            "partitions": {str(each): list(replicas[each]) for each in sorted(replicas)},
-            "adding_replicas": {},
-            "removing_replicas": {},
+            "partitions": {number: each.replicas for number, each in rows},
+            "adding_replicas": {number: each.adding for number, each in rows if each.adding},
+            "removing_replicas": {number: each.removing for number, each in rows if each.removing},
         }
     )
 
@@ -248,10 +254,12 @@ def encode_state(
     isr: tuple[int, ...],
     controller_epoch: int,
     isr_epochs: tuple[int, ...] = (),
+    eligible: tuple[tuple[int, int], ...] = (),
+    assignment: Assignment | None = None,
 ) -> bytes:
     """Encode a partition's state, version 1.
 
-    Kafka has no `isr_epochs` and ignores them; the field is left out if it is empty.
+    Kafka does not have the last three fields and ignores them. Empty ones are left out.
     """
     value: dict[str, Any] = {
         "controller_epoch": controller_epoch,
@@ -262,6 +270,10 @@ def encode_state(
     }
     if isr_epochs:
         value["isr_epochs"] = list(isr_epochs)
+    if eligible:
+        value["eligible"] = eligible
+    if assignment is not None:
+        value["assignment"] = assignment._asdict()
     return _encode(value)
 
 
@@ -280,7 +292,7 @@ def decode_state(
         raise CorruptZnodeError(path, 0, "its isr_epochs is not a list of numbers")
     if epochs and len(epochs) != len(isr):
         raise CorruptZnodeError(path, 0, f"has {len(epochs)} isr_epochs for an ISR of {len(isr)}")
-    return PartitionImage(
+    state = PartitionImage(
         replicas,
         leader_id,
         _number(path, value, "leader_epoch", 0, _EPOCH_MAX),
@@ -290,6 +302,20 @@ def decode_state(
         stat.mzxid,
         tuple(epochs),
     )
+    if "eligible" in value:
+        pairs = _field(path, value, "eligible", list)
+        if not all(type(each) is list and [*map(type, each)] == [int, int] for each in pairs):
+            raise CorruptZnodeError(path, 0, "its eligible is not a list of ids with epochs")
+        state = state._replace(eligible=tuple(map(tuple, pairs)))
+    if "assignment" in value:
+        found = _field(path, value, "assignment", dict)
+        assignment = Assignment(
+            *[_broker_ids(found.get(name)) or () for name in Assignment._fields]
+        )
+        if not (assignment.original and assignment.target and {*isr} <= {*assignment.replicas}):
+            raise CorruptZnodeError(path, 0, "its assignment has no replicas, or lacks the ISR")
+        state = state.with_assignment(assignment)
+    return state
 
 
 def encode_config(config: Mapping[str, str]) -> bytes:

@@ -88,6 +88,7 @@ class Partition:
         "_required",
         "epoch_start_offset",
         "followers",
+        "has_eligible",
         "high_watermark",
         "is_leader",
         "isr",
@@ -109,6 +110,9 @@ class Partition:
         """Partition epoch of `isr`."""
         self.min_isr = min_isr
         """`min.insync.replicas` of the topic."""
+        self.has_eligible = False
+        """Whether the state has eligible leader replicas. The high watermark then stands still,
+        also if `min_isr` was lowered meanwhile, because the controller may elect them."""
         self.followers: dict[int, FollowerState] = {}
         """The other replicas by broker id; empty unless this broker is the leader."""
         self.pending_change: IsrChange | None = None
@@ -315,6 +319,11 @@ class Partition:
         self.min_isr = min_isr
         return self.is_leader and bool(self.followers) and self._advance()
 
+    def on_eligible(self, has_eligible: bool) -> bool:
+        """Set `has_eligible` of a leader. Returns whether the high watermark rose."""
+        self.has_eligible = has_eligible
+        return self._advance()
+
     # ---- writes of the ISR ---------------------------------------------------------------------
 
     def begin_change(self, change: IsrChange) -> None:
@@ -380,7 +389,7 @@ class Partition:
 
     def _advance(self) -> bool:
         """Raise the high watermark to the records that the maximal ISR has stored."""
-        if len(self.isr) < min(self.min_isr, 1 + len(self.followers)):
+        if self.has_eligible or len(self.isr) < min(self.min_isr, 1 + len(self.followers)):
             return False
         end_offset = self.stored_end_offset
         for follower in self._required:

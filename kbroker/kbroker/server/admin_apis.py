@@ -8,12 +8,16 @@ from __future__ import annotations
 from typing import Final, Protocol
 
 from duolog_protocol.admin_messages import (
+    ALTER_REASSIGNMENTS,
     CREATE_PARTITIONS,
     DELETE_RECORDS,
     DESCRIBE_CLUSTER,
     DESCRIBE_LOG_DIRS,
     ELECT_LEADERS,
+    LIST_REASSIGNMENTS,
     OFFSET_FOR_LEADER_EPOCH,
+    AlterReassignmentsRequest,
+    AlterReassignmentsResponse,
     ClusterBroker,
     CreatePartitionsRequest,
     CreatePartitionsResponse,
@@ -29,10 +33,13 @@ from duolog_protocol.admin_messages import (
     ElectLeadersResponse,
     EpochEnd,
     EpochQuery,
+    ListReassignmentsRequest,
+    ListReassignmentsResponse,
     LogDir,
     OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse,
     PartitionOffset,
+    Reassignment,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 
@@ -83,6 +90,8 @@ class AdminApis:
         self._logs = logs
         self._addresses = addresses
         self.handlers: dict[int, Handler] = {
+            ALTER_REASSIGNMENTS.key: self.on_alter_reassignments,
+            LIST_REASSIGNMENTS.key: self.on_list_reassignments,
             CREATE_PARTITIONS.key: self.on_create_partitions,
             DELETE_RECORDS.key: self.on_delete_records,
             DESCRIBE_CLUSTER.key: self.on_describe_cluster,
@@ -106,6 +115,26 @@ class AdminApis:
             request.partitions, request.election_type, request.timeout_ms
         )
         context.answer(ElectLeadersResponse(0, elected))
+
+    async def on_alter_reassignments(
+        self, context: RequestContext, request: AlterReassignmentsRequest
+    ) -> None:
+        """Begin or cancel moves of partitions to other brokers."""
+        results = await self._administration.reassign(request.partitions, request.timeout_ms)
+        context.answer(AlterReassignmentsResponse(0, None, results))
+
+    def on_list_reassignments(
+        self, context: RequestContext, request: ListReassignmentsRequest
+    ) -> None:
+        """Return the reassignments in progress."""
+        wanted = None if request.partitions is None else set(request.partitions)
+        found = [
+            Reassignment(topic.name, number, *each.assignment)
+            for topic in self._control.image.topics.values()
+            for number, each in topic.partitions.items()
+            if each.assignment.is_in_progress and (wanted is None or (topic.name, number) in wanted)
+        ]
+        context.answer(ListReassignmentsResponse(0, None, tuple(found)))
 
     def on_describe_cluster(self, context: RequestContext, request: DescribeClusterRequest) -> None:
         """Return the cluster id, the brokers and the controller."""

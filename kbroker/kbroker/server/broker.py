@@ -264,6 +264,7 @@ class Broker:
             tasks.create_task(self.control.run(), name="control"),
             tasks.create_task(self._admit_kafka_clients(), name="admission"),
             tasks.create_task(self._upkeep(), name="upkeep"),
+            tasks.create_task(self._rebalance_leaders(self.control), name="rebalance"),
             tasks.create_task(self._groups.run(), name="groups"),
             tasks.create_task(self._replication.run(), name="replication"),
         ]
@@ -535,6 +536,11 @@ class Broker:
             if now_ms >= producers_ms:
                 self.replicas.expire_producers(config.producer_id_expiration_ms)
                 producers_ms = now_ms + int(PRODUCER_CHECK_SECONDS * 1000)
+
+    async def _rebalance_leaders(self, control: ClusterControl) -> None:
+        while self.config.auto_leader_rebalance_enable:
+            await asyncio.sleep(self.config.leader_imbalance_check_interval_seconds)
+            control.rebalance_leaders_soon()
 
     def _arm_timer(self) -> None:
         """Set the timer to the next deadline of a delayed operation."""

@@ -50,10 +50,10 @@ class BrokerMonitor:
     def follow(self, brokers: Iterable[BrokerInfo]) -> None:
         """Watch exactly these brokers."""
         wanted = {each._replace(is_stopping=False) for each in brokers}
-        for broker in self._tasks.keys() - wanted:
+        for broker in sorted(self._tasks.keys() - wanted):
             self._tasks.pop(broker).cancel()
             self._dead.discard((broker.broker_id, broker.epoch))
-        for broker in wanted - self._tasks.keys():
+        for broker in sorted(wanted - self._tasks.keys()):
             name = f"watch-broker-{broker.broker_id}"
             self._tasks[broker] = asyncio.create_task(self._watch(broker), name=name)
 

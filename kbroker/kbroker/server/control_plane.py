@@ -14,6 +14,7 @@ from duolog_protocol.admin_messages import (
     ElectionPartition,
     ElectionResult,
     NewPartitions,
+    NewReplicas,
     TopicResult,
 )
 from duolog_protocol.broker_messages import (
@@ -109,6 +110,12 @@ class Administration(Protocol):
         `partitions` None means all partitions; the result then omits those that need no election.
         Raises as `create_partitions`.
         """
+        ...
+
+    async def reassign(
+        self, partitions: tuple[NewReplicas, ...], timeout_ms: int
+    ) -> tuple[ElectionResult, ...]:
+        """Begin, replace or cancel reassignments. Raises as `create_partitions`."""
         ...
 
 

@@ -186,7 +186,13 @@ class ControllerLink:
         """See IsrControl."""
         self._check_registered()
         return await self._isrs.write(
-            self._image, self.broker_id, key, isr, partition_epoch, leader_epoch
+            self._image,
+            self.broker_id,
+            key,
+            isr,
+            partition_epoch,
+            leader_epoch,
+            self._writer.defaults,
         )
 
     async def allocate_producer_ids(self) -> range:

@@ -3,6 +3,9 @@
 The controller and the leader both write the state of a partition. Each write names the version of
 the znode that it expects, so the slower one fails and reads the state again.
 
+Versions begin at 0 again if a topic is deleted and created again. A write therefore also checks the
+version of `/brokers/topics`, which grows with each new topic.
+
 Source: Kafka `ZkAlterPartitionManager`, KIP-497.
 """
 
@@ -16,10 +19,13 @@ from duolog_protocol.errors import (
     NoNodeError,
     UnknownTopicOrPartitionError,
 )
-from duolog_protocol.types import TopicPartition
+from duolog_protocol.types import Stat, TopicPartition
 
+from ..controller import znodes
 from ..controller.isr_changes import invalid_version, isr_change
 from ..controller.metadata_image import MetadataImage, PartitionImage
+from ..controller.planning import ElectionRules, StateChange
+from .znode_writer import first_error_raised
 
 
 class IsrWriter:
@@ -38,6 +44,7 @@ class IsrWriter:
         isr: tuple[int, ...],
         partition_epoch: int,
         leader_epoch: int,
+        defaults: ElectionRules,
     ) -> int:
         """Write an ISR and return the new partition epoch. See `IsrControl.alter_isr`."""
         name = f"{key.topic}-{key.partition}"
@@ -48,22 +55,33 @@ class IsrWriter:
         if written is not None and written.state_zxid > known.state_zxid:
             known = written
         leader = broker_id, leader_epoch
-        change = isr_change(key, known, isr, partition_epoch, leader, image.brokers)
+        min_isr = defaults.of(image.topics[key.topic]).min_isr
+        change = isr_change(key, known, isr, partition_epoch, leader, image.brokers, min_isr)
         try:
-            stat = await self._zk.set(change.path, change.data, partition_epoch)
+            stat = await self._replace(known, change)
         except BadVersionError:
             raise invalid_version(name, partition_epoch) from None
         except NoNodeError:
             raise UnknownTopicOrPartitionError(f"{name} was deleted") from None
         except Error as error:
             raise BrokerNotAvailableError(f"the ISR of {name} is not written: {error}") from error
-        self._written[key] = known._replace(
-            isr=isr,
-            isr_epochs=change.isr_epochs,
-            partition_epoch=stat.version,
-            state_zxid=stat.mzxid,
-        )
-        return int(stat.version)
+        self._written[key] = change.applied_to(known, stat.version, stat.mzxid)
+        return stat.version
+
+    async def _replace(self, known: PartitionImage, change: StateChange) -> Stat:
+        """Write a state if the znode still has `known`. Raises the errors of `ZkClient`."""
+        _, topics = await self._zk.get(znodes.TOPICS)
+        _, state = await self._zk.get(change.path)
+        if state.czxid > known.state_zxid:
+            raise NoNodeError(f"{change.path} belongs to a newer topic")
+        transaction = self._zk.transaction()
+        transaction.check(znodes.TOPICS, topics.version)
+        transaction.set_data(change.path, change.data, change.expected_epoch)
+        results = await transaction.commit()
+        if isinstance(results[0], BadVersionError):
+            raise BrokerNotAvailableError("a topic was created at the same time: retry")
+        stat: Stat = first_error_raised(results)[1]
+        return stat
 
     def on_image(self, image: MetadataImage) -> None:
         """Forget the written states that the image has."""

@@ -1,4 +1,4 @@
-"""Control plane: creation of partitions, and leader elections on request.
+"""Control plane: creation and reassignment of partitions, and preferred leaders.
 
 Only the controller makes these changes. Other brokers refuse them with NOT_CONTROLLER, as in
 Kafka's ZooKeeper mode.
@@ -17,6 +17,7 @@ from duolog_protocol.admin_messages import (
     ElectionPartition,
     ElectionResult,
     NewPartitions,
+    NewReplicas,
     TopicResult,
 )
 from duolog_protocol.broker_messages import (
@@ -35,10 +36,13 @@ from ..controller.metadata_image import MetadataImage, TopicImage
 from ..controller.partition_changes import (
     must_hand_over,
     plan_partitions,
+    preferred_elections,
     requested_election,
     with_partitions,
 )
 from ..controller.planning import Refusal, StateChange
+from ..controller.reassignment import requested_reassignment
+from ..partitions.topic_config import Durability
 from .broker_settings import BrokerSettings
 from .control_plane import DataPlane
 from .controller_link import ControllerLink
@@ -80,16 +84,19 @@ class PartitionControl(ControllerLink):
             broker_timeout_ms=int(settings.value("broker.session.timeout.ms")),
         )
         self._settings = settings
+        self._is_rebalance_due = False
         self._published = asyncio.Event()
         """Set when an image is published, and replaced by a new event."""
         self._follow_defaults()
 
     def _follow_defaults(self) -> None:
         """Apply the defaults of topic settings, which can change at run time."""
-        self._topic_defaults = self._settings.topic_defaults
-        is_allowed = self._topic_defaults.unclean_leader_election_enable
-        self._writer.is_unclean_election_allowed = is_allowed
-        self._writer.default_durability = self._topic_defaults.durability.value
+        defaults = self._topic_defaults = self._settings.topic_defaults
+        self._writer.defaults = decide.ElectionRules(
+            defaults.unclean_leader_election_enable,
+            defaults.durability is Durability.REPLICATED,
+            defaults.min_insync_replicas,
+        )
 
     async def _publish(self, image: MetadataImage) -> bool:
         is_complete = await super()._publish(image)
@@ -215,6 +222,23 @@ class PartitionControl(ControllerLink):
 
     # ---- elections -----------------------------------------------------------------------------
 
+    def rebalance_leaders_soon(self) -> None:
+        """Give partitions back to their preferred leaders, if this broker is the controller."""
+        if self._is_controller:
+            self._is_rebalance_due = True
+            self._wake.set()
+
+    async def _settle_as_controller(self, image: MetadataImage) -> MetadataImage:
+        image = await super()._settle_as_controller(image)
+        if not self._is_rebalance_due:
+            return image
+        self._is_rebalance_due = False
+        writer = self._writer
+        return await writer.write_decided(
+            image,
+            lambda newest: preferred_elections(newest, writer.controller_epoch, writer.defaults),
+        )
+
     async def elect_leaders(
         self, partitions: tuple[ElectionPartition, ...] | None, election_type: int, timeout_ms: int
     ) -> tuple[ElectionResult, ...]:
@@ -231,45 +255,75 @@ class PartitionControl(ControllerLink):
                 ]
             )
 
-        def result(at: ElectionPartition, code: int, text: str | None) -> ElectionResult:
-            return ElectionResult(at.topic, at.partition, int(code), text)
+        def elect(image: MetadataImage, at: ElectionPartition) -> StateChange | Refusal:
+            writer = self._writer
+            return requested_election(
+                image, *at, election_type, writer.controller_epoch, writer.defaults
+            )
 
-        async def elect(wanted: tuple[ElectionPartition, ...]) -> list[ElectionResult]:
-            chosen: dict[ElectionPartition, StateChange | Refusal] = {}
+        found = await self._change_states(partitions, elect, timeout_ms)
+        return tuple([each for each in found if not (is_for_all and each.error_code == unneeded)])
 
-            def choose(image: MetadataImage) -> list[StateChange]:
-                """Decide each election; after a conflict, keep those that are already written."""
-                for at in wanted:
-                    epoch = self._writer.controller_epoch
-                    found = requested_election(image, *at, election_type, epoch)
-                    is_done = isinstance(found, Refusal) and found.error_code == unneeded
-                    if not (is_done and isinstance(chosen.get(at), StateChange)):
-                        chosen[at] = found
-                return [
-                    each
-                    for each in chosen.values()
-                    if isinstance(each, StateChange)
-                    and image.topics[each.topic].partitions[each.partition].partition_epoch
-                    == each.expected_epoch
-                ]
+    async def reassign(
+        self, partitions: tuple[NewReplicas, ...], timeout_ms: int
+    ) -> tuple[ElectionResult, ...]:
+        """See Administration."""
+        self._check_may_administer()
+        targets = {
+            ElectionPartition(each.topic, each.partition): each.replicas for each in partitions
+        }
 
-            failure: tuple[int, str | None] = 0, None
+        def begin(image: MetadataImage, at: ElectionPartition) -> StateChange | Refusal | None:
+            writer = self._writer
+            return requested_reassignment(
+                image, *at, targets[at], writer.controller_epoch, writer.defaults
+            )
+
+        return tuple(await self._change_states(tuple(targets), begin, timeout_ms))
+
+    async def _change_states(
+        self,
+        partitions: tuple[ElectionPartition, ...],
+        decide_one: Callable[[MetadataImage, ElectionPartition], StateChange | Refusal | None],
+        timeout_ms: int,
+    ) -> list[ElectionResult]:
+        """Write the change that `decide_one` returns for each partition; None needs no write."""
+        chosen: dict[ElectionPartition, StateChange | Refusal | None] = {}
+
+        def choose(image: MetadataImage) -> list[StateChange]:
+            """Decide each change; after a conflict, keep those that are already written."""
+            changes: list[StateChange] = []
+            for at in dict.fromkeys(partitions):
+                last, state = chosen.get(at), image.partition(*at)
+                if (
+                    isinstance(last, StateChange)
+                    and state
+                    and state.leader_epoch == last.leader_epoch
+                ):
+                    continue  # each of these changes begins a leader epoch
+                found = chosen[at] = decide_one(image, at)
+                if isinstance(found, StateChange):
+                    changes.append(found)
+            return changes
+
+        async def write(_partitions: object) -> list[ElectionResult]:
+            code, text = 0, None
             try:
                 image = await self._writer.write_decided(self._image, choose)
                 if image is not self._image:
                     await self._publish(image)
             except (Error, ControllerLost) as error:
-                failure = self._code_of(error), str(error) or type(error).__name__
+                code, text = int(self._code_of(error)), str(error) or type(error).__name__
             return [
-                result(at, each.error_code, each.message)
+                ElectionResult(*at, int(each.error_code), each.message)
                 if isinstance(each, Refusal)
-                else result(at, *failure)
+                else ElectionResult(*at, code, text)
                 for at, each in chosen.items()
             ]
 
-        def late(wanted: tuple[ElectionPartition, ...]) -> list[ElectionResult]:
-            text = "the request timed out before the election"
-            return [result(at, KafkaErrorCode.REQUEST_TIMED_OUT, text) for at in wanted]
+        def late(_partitions: object) -> list[ElectionResult]:
+            code, text = KafkaErrorCode.REQUEST_TIMED_OUT, "the request timed out before any change"
+            return [ElectionResult(*at, int(code), text) for at in partitions]
 
-        (found,) = await self._one_by_one([partitions], timeout_ms, elect, late)
-        return tuple([each for each in found if not (is_for_all and each.error_code == unneeded)])
+        (results,) = await self._one_by_one([partitions], timeout_ms, write, late)
+        return results

@@ -133,7 +133,9 @@ class ReplicaFetcher:
 
         `replica_id` and `replica_epoch` identify this broker.
         """
-        if self._requests_count > (_MAX_REQUESTS if self._session_id else 0):
+        first = self._first_request
+        has_new_epoch = first is not None and first.replica_epoch != replica_epoch
+        if has_new_epoch or self._requests_count > (_MAX_REQUESTS if self._session_id else 0):
             self.begin_session()
         now_ms = self._clock.now_ms()
         positions: list[FetchPartition] = []

@@ -90,7 +90,7 @@ class Replication(Protocol):
         ...
 
     def write_isr(self, replica: Replica, change: IsrChange) -> None:
-        """Write a change of the ISR, then call `on_isr_written` or `on_isr_refused`."""
+        """Write a change of the ISR, then call `on_isr_written`."""
         ...
 
 
@@ -170,6 +170,8 @@ class ReplicaManager:
         assert broker_epoch > self.broker_epoch, (broker_epoch, self.broker_epoch)
         self.broker_epoch = broker_epoch
         self._fenced = None
+        if self.replication is not None:
+            self.replication.on_brokers(self._image.brokers)  # the leaders need the new epoch
 
     @property
     def broker_id(self) -> int:
@@ -268,16 +270,22 @@ class ReplicaManager:
         self._update_isrs(partitions)
         # The leader epoch checkpoint must be durable before a batch of the epoch is acknowledged.
         led = [key for key, each in changed.items() if each.leader_id == self._broker_id]
-        ready: list[TopicPartition] = []
+        ready: set[TopicPartition] = set()
+        for key, partition in changed.items():
+            if partition.leader_id != self._broker_id:
+                self._take_role(self._replicas[key], partition)
+            elif self._fenced is None or not self._replicas[key].state.is_leader:
+                # No append may change the log while the disk thread writes its epoch.
+                self._end_role(self._replicas[key], self._replicas[key].state.leader)
 
         def assign_epoch(key: TopicPartition) -> None:
             self._replicas[key].log.assign_epoch(changed[key].leader_epoch)
-            ready.append(key)
+            ready.add(key)
 
         complete = await self._while_room(led, assign_epoch)
-        for key, partition in changed.items():
-            if partition.leader_id != self._broker_id or key in ready:
-                self._take_role(self._replicas[key], partition)
+        for key in led:
+            if key in ready:
+                self._take_role(self._replicas[key], changed[key])
         return complete
 
     def _awaits_election(self, replica: Replica, partition: PartitionImage) -> bool:
@@ -294,13 +302,19 @@ class ReplicaManager:
     def _update_isrs(self, partitions: Mapping[TopicPartition, PartitionImage]) -> None:
         """Apply newer partition epochs of the leader epochs in which this broker leads."""
         now_ms = self._clock.now_ms()
-        for key, (replicas, _, leader_epoch, isr, partition_epoch, *_) in partitions.items():
+        for key, partition in partitions.items():
             replica = self._replicas.get(key)
             if replica is None or not replica.state.is_leader:
                 continue
             state = replica.state
-            if leader_epoch == state.leader_epoch and partition_epoch > state.partition_epoch:
-                state.on_metadata(replicas, isr, partition_epoch, now_ms)
+            if partition.leader_epoch != state.leader_epoch:
+                continue
+            epoch, has_eligible = partition.partition_epoch, bool(partition.eligible)
+            if epoch > state.partition_epoch:
+                state.has_eligible = has_eligible
+                state.on_metadata(partition.replicas, partition.isr, epoch, now_ms)
+                self._purgatory.on_changed(key)
+            elif epoch == state.partition_epoch and state.on_eligible(has_eligible):
                 self._purgatory.on_changed(key)
 
     async def _while_room(
@@ -352,8 +366,7 @@ class ReplicaManager:
         leader = LeaderAndEpoch(partition.leader_id, partition.leader_epoch)
         log, has_led = replica.log, replica.state.is_leader
         if partition.leader_id == self._broker_id:
-            if self.replication is not None:
-                self.replication.unfollow(replica)
+            replica.state.has_eligible = bool(partition.eligible)
             replica.state.lead(
                 leader,
                 partition.isr,
@@ -392,16 +405,21 @@ class ReplicaManager:
             if replica is not None:
                 await self._drop(replica)
 
-    async def _drop(self, replica: Replica) -> None:
+    def _end_role(self, replica: Replica, leader: LeaderAndEpoch) -> None:
+        """Stop leading or following, and answer the requests that wait for the partition."""
         key, has_led = replica.key, replica.state.is_leader
-        del self._replicas[key]
         if self.replication is not None:
             self.replication.unfollow(replica)
-        replica.state.leave(NO_LEADER)
+        replica.state.leave(leader)
         self._purgatory.on_changed(key)
         self._tell_followers([key])
         if has_led and key.topic in self._listeners:
             self._listeners[key.topic].on_lost(key.partition)
+
+    async def _drop(self, replica: Replica) -> None:
+        key = replica.key
+        del self._replicas[key]
+        self._end_role(replica, NO_LEADER)
         log = self._logs.forget(key)
         await run_on_disk(self._disk, lambda: self._logs.delete(key, log))
         self._log.info("partition_dropped", topic=key.topic, partition=key.partition)
@@ -546,13 +564,14 @@ class ReplicaManager:
     def expand_isrs(self, replica_id: int) -> None:
         """Add a follower to the ISRs that it can join, for example because a write has ended."""
         for replica in self._replicas.values():
-            if replica_id in replica.state.followers:
+            state = replica.state
+            if replica_id in state.followers and replica_id not in state.isr:
                 self._expand_isr(replica, replica_id)
 
     def _expand_isr(self, replica: Replica, replica_id: int) -> None:
         if replica_id not in replica.state.isr:
             follower = self._image.brokers.get(replica_id)
-            epoch = None if follower is None else follower.epoch
+            epoch = None if follower is None or follower.is_stopping else follower.epoch
             change = replica.state.expansion(
                 replica_id,
                 epoch,
@@ -603,9 +622,11 @@ class ReplicaManager:
     def isr_to_write(self, replica: Replica, change: IsrChange) -> tuple[int, ...]:
         """Return the ISR of a change that is about to be written, perhaps again.
 
-        A follower that has restarted since the decision to add it is omitted (KIP-903).
+        A follower that stops, or has restarted since the decision to add it, is omitted (KIP-903).
         """
-        return replica.state.eligible(change, self._registered_epochs())
+        brokers = self._image.brokers.values()
+        epochs = {each.broker_id: each.epoch for each in brokers if not each.is_stopping}
+        return replica.state.eligible(change, epochs)
 
     def on_isr_written(
         self, replica: Replica, change: IsrChange, isr: tuple[int, ...], partition_epoch: int
@@ -622,12 +643,6 @@ class ReplicaManager:
             self._shrink_isr(replica)
             for each in replica.state.followers:
                 self._expand_isr(replica, each)
-
-    def on_isr_refused(self, replica: Replica, change: IsrChange) -> None:
-        """End a change that was not written and never will be."""
-        state = replica.state
-        if state.end_change(change, state.isr, state.partition_epoch):
-            self._purgatory.on_changed(replica.key)
 
     def _on_appended(self, key: TopicPartition) -> None:
         """Answer the waiting fetches of followers, after all requests of this turn."""

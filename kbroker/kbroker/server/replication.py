@@ -47,13 +47,14 @@ ANSWER_MS: Final = 30_000
 ISR_RETRY_SECONDS: Final = 0.2
 MAX_ISR_WRITES: Final = 100
 """Maximum number of concurrent writes to zkserver."""
-_NOT_WRITTEN: Final = (KafkaErrorCode.INELIGIBLE_REPLICA, KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 _FINAL: Final = (
-    *_NOT_WRITTEN,
+    KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
     KafkaErrorCode.INVALID_UPDATE_VERSION,
     KafkaErrorCode.FENCED_LEADER_EPOCH,
 )
-"""Errors after which a write is not repeated. After the last two, newer metadata ends the change.
+"""Errors after which a write is not repeated: newer metadata ends the change.
+
+No error ends a change by itself, because an earlier attempt may have succeeded.
 """
 
 
@@ -164,7 +165,14 @@ class ReplicationLinks:
 
     def on_brokers(self, brokers: Mapping[int, BrokerInfo]) -> None:
         """See Replication."""
-        self._brokers = brokers
+        known, self._brokers = self._brokers, brokers
+        for broker_id, source in self._sources.items():
+            old, new = known.get(broker_id), brokers.get(broker_id)
+            if old is None or new is None or old.epoch != new.epoch:
+                source.failures = source.retry_at_ms = 0
+                link, source.link = source.link, None
+                if link is not None:
+                    link.abort()  # the process at its other end may hang
         self._fetch_from_all()
 
     def _new_source(self, broker_id: int) -> _Source:
@@ -198,6 +206,8 @@ class ReplicationLinks:
         broker = self._brokers.get(source.broker_id)
         if broker is None or not len(source.fetcher) or self._tasks is None:
             return  # the next change of the metadata continues
+        if self._replicas.fenced is not None:
+            return  # the leader needs the next broker epoch
         address, now_ms = (broker.host, broker.port), self._clock.now_ms()
         link = source.link
         if link is not None and source.address != address:
@@ -345,8 +355,6 @@ class ReplicationLinks:
                 isr=isr,
                 error=str(error),
             )
-            if error.code in _NOT_WRITTEN:
-                self._replicas.on_isr_refused(replica, change)
             return error.code in _FINAL
         self._replicas.on_isr_written(replica, change, isr, partition_epoch)
         return True

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, TypeVar
 
 from duolog.zk import WatchedEvent, ZkClient
-from duolog_protocol.errors import NoNodeError
+from duolog_protocol.errors import NoNodeError, TransportError
 from duolog_protocol.types import Stat
 from duolog_runtime.logs import Logger
 from duolog_runtime.tasks import first_of
@@ -118,16 +118,15 @@ class ZnodeReader:
         return image._replace(topics=topics, unreadable=frozenset(unreadable))
 
     async def with_states(self, topic: TopicImage, numbers: Sequence[int]) -> TopicImage:
-        """Read the states of some partitions and return the updated topic."""
+        """Read the states of some partitions and return the updated topic.
 
-        async def read(number: int) -> PartitionImage:
-            known = topic.partitions[number]
-            state = await self._state(topic.name, number, known.replicas)
-            return state._replace(
-                adding_replicas=known.adding_replicas, removing_replicas=known.removing_replicas
-            )
-
-        states = await in_parallel(numbers, read)
+        Raises TransportError if the topic was deleted and created again meanwhile.
+        """
+        known = topic.partitions
+        states = await in_parallel(
+            numbers, lambda each: self._state(topic.name, each, known[each].replicas)
+        )
+        await self._check_topic_id(topic.name, topic.topic_id)
         changed = dict(zip(numbers, states, strict=True))
         return topic._replace(partitions={**topic.partitions, **changed})
 
@@ -155,7 +154,19 @@ class ZnodeReader:
         states = await in_parallel(
             numbers, lambda each: self._state(name, each, node.replicas[each])
         )
+        await self._check_topic_id(name, node.topic_id)
         return TopicImage(name, node.topic_id, dict(zip(numbers, states, strict=True)), configs)
+
+    async def _check_topic_id(self, name: str, topic_id: str) -> None:
+        try:
+            data, _ = await self._zk.get(znodes.topic_path(name))
+        except NoNodeError:
+            return  # the watch reports the deletion
+        if (
+            topic_id.encode() not in (data or b"")
+            and znodes.decode_topic(name, data).topic_id != topic_id
+        ):
+            raise TransportError(f"topic {name!r} was created again while it was read")
 
     async def _state(self, topic: str, partition: int, replicas: tuple[int, ...]) -> PartitionImage:
         try:

@@ -30,6 +30,7 @@ from ..controller import planning as decide
 from ..controller import znodes
 from ..controller.metadata_image import MetadataImage
 from ..controller.planning import StateChange, TopicPlan
+from ..controller.reassignment import changed_topics, completions
 from .znode_reader import ZnodeReader, in_parallel
 
 NO_VERSION: Final = -1
@@ -53,24 +54,17 @@ class ZnodeWriter:
         """Version of `/controller_epoch` that every write requires."""
         self.session_id: int | None = None
         """Session in which this broker was elected. Writes are never sent in a later session."""
-        self.is_unclean_election_allowed = False
-        """Default of `unclean.leader.election.enable`."""
-        self.default_durability = "fsync"
-        """Default of `durability`."""
+        self.defaults = decide.DEFAULT_RULES
         self._settled: MetadataImage | None = None
         """The last image in which no partition needed an election, with `_settled_defaults`."""
-        self._settled_defaults: tuple[int, bool, str] | None = None
+        self._settled_defaults: tuple[int, decide.ElectionRules] | None = None
 
     async def write_elections(self, image: MetadataImage) -> MetadataImage:
-        """Update the leader and the ISR of every partition that needs it.
+        """Update the leader and the ISR of every partition that needs it; end reassignments.
 
         Raises as `write_decided`.
         """
-        defaults = (
-            self.controller_epoch,
-            self.is_unclean_election_allowed,
-            self.default_durability,
-        )
+        defaults = self.controller_epoch, self.defaults
         if self._settled_defaults != defaults:
             self._settled_defaults, self._settled = defaults, None
         image = await self.write_decided(
@@ -78,10 +72,13 @@ class ZnodeWriter:
             lambda newest: decide.elections(
                 newest,
                 self.controller_epoch,
-                is_unclean_allowed=self.is_unclean_election_allowed,
-                default_durability=self.default_durability,
+                defaults=self.defaults,
                 settled=self._settled,
             ),
+        )
+        image = await self.write_decided(
+            image,
+            lambda newest: completions(newest, self.controller_epoch, self.defaults, self._settled),
         )
         self._settled = image
         return image
@@ -133,6 +130,8 @@ class ZnodeWriter:
                 transaction.create(change.path, change.data)
             else:
                 transaction.set_data(change.path, change.data, change.expected_epoch)
+        for name, data in changed_topics(image, changes).items():
+            transaction.set_data(znodes.topic_path(name), data)
         try:
             results = await self._commit_fenced(transaction)
         except NoNodeError:
@@ -175,6 +174,7 @@ class ZnodeWriter:
         transaction.create(znodes.topic_config_path(plan.name), plan.config_data)
         transaction.create(znodes.topic_path(plan.name), plan.topic_data)
         transaction.create(znodes.partitions_path(plan.name), b"")
+        transaction.set_data(znodes.TOPICS, b"")  # see `isr_writer`
         await self._commit_fenced(transaction)
 
     async def write_partitions(

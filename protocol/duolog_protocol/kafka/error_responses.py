@@ -259,6 +259,19 @@ ERROR_RESPONSES: Final[dict[int, ErrorResponse]] = {
     admin.DESCRIBE_RESOURCES.key: _describe_resources,
     admin.ALTER_CONFIGS.key: _alter_configs,
     admin.CREATE_PARTITIONS.key: _create_partitions,
+    admin.ALTER_REASSIGNMENTS.key: lambda request, code, text: admin.AlterReassignmentsResponse(
+        code,
+        text,
+        tuple(
+            [
+                admin.ElectionResult(each.topic, each.partition, code, text)
+                for each in request.partitions
+            ]
+        ),
+    ),
+    admin.LIST_REASSIGNMENTS.key: lambda _, code, text: admin.ListReassignmentsResponse(
+        code, text, ()
+    ),
     admin.ELECT_LEADERS.key: _elect_leaders,
     admin.DESCRIBE_LOG_DIRS.key: lambda _, code, _text: admin.DescribeLogDirsResponse(code, ()),
     admin.DESCRIBE_CLUSTER.key: lambda request, code, text: admin.DescribeClusterResponse(

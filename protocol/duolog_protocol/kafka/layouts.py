@@ -198,6 +198,16 @@ LAYOUTS: Final = """
     is_replacing =False
   throttle_time_ms i, resources [error_code h, error_message s?, resource_type b, name s]
 
+45 AlterPartitionReassignments 0-0 flexible 0
+  timeout_ms i, partitions [topic s, *[partition i, replicas [i]?]]
+  throttle_time_ms i, error_code h, error_message s?,
+    partitions [topic s, *[partition i, error_code h, error_message s?]]
+
+46 ListPartitionReassignments 0-0 flexible 0
+  timeout_ms i, partitions [topic s, *partition [i]]?
+  throttle_time_ms i, error_code h, error_message s?,
+    partitions [topic s, *[partition i, replicas [i], adding_replicas [i], removing_replicas [i]]]
+
 47 OffsetDelete 0-0 flexible never
   group_id s, partitions [topic s, *[partition i]]
   error_code h, throttle_time_ms i, partitions [topic s, *[partition i, error_code h]]

@@ -35,6 +35,12 @@ ADMIN_REQUESTS: dict[int, list[Any]] = {
             validate_only=False,
         )
     ],
+    admin.ALTER_REASSIGNMENTS.key: [
+        admin.AlterReassignmentsRequest(
+            30_000, (admin.NewReplicas("orders", 0, (2, 3)), admin.NewReplicas("orders", 1, None))
+        )
+    ],
+    admin.LIST_REASSIGNMENTS.key: [admin.ListReassignmentsRequest(30_000, None)],
     admin.ELECT_LEADERS.key: [
         admin.ElectLeadersRequest(0, (admin.ElectionPartition("orders", 0),), timeout_ms=30_000),
         admin.ElectLeadersRequest(1, partitions=None, timeout_ms=30_000),
@@ -101,6 +107,14 @@ ADMIN_RESPONSES: dict[int, list[Any]] = {
                 admin.TopicResult("orders", 0, None),
                 admin.TopicResult("events", Code.INVALID_PARTITIONS, "has 2 already"),
             )
+        )
+    ],
+    admin.ALTER_REASSIGNMENTS.key: [
+        admin.AlterReassignmentsResponse(0, None, (admin.ElectionResult("orders", 0, 0, None),))
+    ],
+    admin.LIST_REASSIGNMENTS.key: [
+        admin.ListReassignmentsResponse(
+            0, None, (admin.Reassignment("orders", 0, (2, 3, 1), (3,), (1,)),)
         )
     ],
     admin.ELECT_LEADERS.key: [

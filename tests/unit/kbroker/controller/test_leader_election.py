@@ -46,7 +46,7 @@ def test_only_a_live_member_of_the_isr_leads_unless_unclean_is_allowed() -> None
                         assert found == Election(NO_LEADER, isr)
                     unclean = next_election(lost, brokers, unclean=True)
                     if not candidates and live:
-                        assert unclean == Election(live[0], (live[0],))
+                        assert unclean == Election(live[0], (live[0],), is_unclean=True)
 
 
 def test_a_dead_follower_leaves_the_isr_and_a_dead_leader_is_replaced() -> None:
@@ -83,7 +83,7 @@ def test_the_last_member_of_an_isr_does_not_lead_with_an_incomplete_log() -> Non
     assert next_election(last, crashed, loses_unsynced=False) == Election(3, (3,))
     assert next_election(last, crashed, loses_unsynced=True) == Election(NO_LEADER, (3,))
     allowed = next_election(last, crashed, loses_unsynced=True, unclean=True)
-    assert allowed == Election(3, (3,))  # it has more of the log than the others
+    assert allowed == Election(3, (3,), is_unclean=True)  # it has more of the log than the others
     new_disk = registered_again(3, directory_epoch=93)
     assert next_election(last, new_disk) == Election(NO_LEADER, (3,))
     one_replica = last._replace(replicas=(3,))

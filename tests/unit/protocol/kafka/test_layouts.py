@@ -117,6 +117,8 @@ NATIVE_NAMES = {
     42: {"groups_names": "groups"},
     43: {"partitions": "partition", "partition_id": "partition"},
     44: {"resource_name": "name", "config_operation": "operation"},
+    45: {"name": "topic", "partition_index": "partition"},
+    46: {"name": "topic", "partition_index": "partition", "partition_indexes": "partition"},
     61: {
         "name": "topic",
         "partition_index": "partition",

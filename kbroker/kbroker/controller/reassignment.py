@@ -1,0 +1,126 @@
+"""Move partitions to other brokers. Pure.
+
+    begin       the partition gets the new replicas in addition to the original ones
+    complete    all new replicas are in sync: the others are removed, also as the leader
+    cancel      the added replicas are removed
+
+Each step is one write of the partition's state, so the next controller can continue. Each step
+begins a leader epoch: a broker can only fetch, and join the ISR, once it knows the newest
+assignment, and will not delete its log because of an older one.
+
+Source: KIP-455; Kafka `KafkaController.onPartitionReassignment`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from duolog_protocol.error_codes import KafkaErrorCode
+
+from . import znodes
+from .leader_election import Election, steady_members
+from .metadata_image import NO_LEADER, Assignment, MetadataImage
+from .planning import NO_STATE, ElectionRules, Refusal, StateChange, state_change
+
+
+def requested_reassignment(
+    image: MetadataImage,
+    topic: str,
+    number: int,
+    target: tuple[int, ...] | None,
+    controller_epoch: int,
+    defaults: ElectionRules,
+) -> StateChange | Refusal | None:
+    """Return the change that begins a reassignment, or cancels it if `target` is None.
+
+    A new target replaces that of a reassignment in progress. Returns None if nothing changes.
+    """
+    partition = image.partition(topic, number)
+    if partition is None or partition.partition_epoch == NO_STATE:
+        return Refusal(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "the partition does not exist")
+    invalid = KafkaErrorCode.INVALID_REPLICA_ASSIGNMENT
+    original = partition.assignment.original
+    if target is None:
+        if not partition.assignment.is_in_progress:
+            code = KafkaErrorCode.NO_REASSIGNMENT_IN_PROGRESS
+            return Refusal(code, "the partition has no reassignment in progress")
+        target = original
+    if not target or len(set(target)) < len(target):
+        return Refusal(
+            invalid, f"replicas {list(target[:20])} must be one or more different brokers"
+        )
+    for each in target:
+        if each not in image.brokers and each not in partition.replicas:
+            return Refusal(
+                invalid, f"broker {each} is not running: choose from {sorted(image.brokers)}"
+            )
+    adding = tuple([each for each in target if each not in original])
+    removing = tuple([each for each in original if each not in target])
+    assignment = Assignment(target + removing, adding, removing)
+    if assignment == partition.assignment:
+        return None
+    return _step(image, topic, number, assignment, controller_epoch, defaults) or Refusal(
+        invalid,
+        f"none of the replicas {list(assignment.replicas)} is in sync, so records would be lost: "
+        "start their brokers and retry",
+    )
+
+
+def completions(
+    image: MetadataImage,
+    controller_epoch: int,
+    defaults: ElectionRules,
+    settled: MetadataImage | None = None,
+) -> list[StateChange]:
+    """Return the changes that complete the reassignments whose new replicas are all in sync.
+
+    Topics that are the same object in `settled` are skipped.
+    """
+    changes: list[StateChange | None] = []
+    for name, topic in image.topics.items():
+        if settled is not None and settled.topics.get(name) is topic:
+            continue
+        for number, partition in topic.partitions.items():
+            if partition.adding_replicas or partition.removing_replicas:
+                final = Assignment(partition.assignment.target)
+                if {*final.replicas} <= {*steady_members(partition, image.brokers)}:
+                    changes.append(_step(image, name, number, final, controller_epoch, defaults))
+    return [each for each in changes if each is not None]
+
+
+def _step(
+    image: MetadataImage,
+    topic: str,
+    number: int,
+    assignment: Assignment,
+    controller_epoch: int,
+    defaults: ElectionRules,
+) -> StateChange | None:
+    """Return the change to an assignment; None if it would remove the last replicas in sync."""
+    partition = image.topics[topic].partitions[number].with_assignment(assignment)
+    steady = steady_members(partition, image.brokers)
+    isr = tuple([each for each in assignment.replicas if each in steady])
+    if isr:
+        election = Election(partition.leader_id if partition.leader_id in isr else isr[0], isr)
+    elif {*partition.isr, *dict(partition.eligible)} <= {*assignment.replicas}:
+        election = Election(NO_LEADER, partition.isr)
+    else:
+        return None
+    rules = defaults.of(image.topics[topic])
+    change = state_change(topic, number, partition, election, image, controller_epoch, rules)
+    return change._replace(leader_epoch=partition.leader_epoch + 1)
+
+
+def changed_topics(image: MetadataImage, changes: Iterable[StateChange]) -> dict[str, bytes]:
+    """Return the new data of the znodes of topics whose assignment the changes alter."""
+    topics: dict[str, dict[int, Assignment]] = {}
+    for change in changes:
+        partitions = image.topics[change.topic].partitions
+        if change.assignment and change.assignment != partitions[change.partition].assignment:
+            if change.topic not in topics:
+                topics[change.topic] = {at: each.assignment for at, each in partitions.items()}
+            topics[change.topic][change.partition] = change.assignment
+    return {
+        name: znodes.encode_assignments(image.topics[name].topic_id, assignments)
+        for name, assignments in topics.items()
+    }
