@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from duolog_cluster.sim.scheduler import Scheduler
 
+from .cluster_world import ClusterWorld
 from .ensemble_world import EnsembleWorld
 from .kbroker_groups_world import GroupWorld
 from .kbroker_replicas_world import ReplicasWorld
@@ -28,9 +29,9 @@ WORLDS: Final[dict[str, Callable[..., Any]]] = {
     "served": ServedWorld,
     "served-five": FiveServedWorld,
 }
-ALL_WORLDS: Final[dict[str, Callable[..., Any]]] = {**WORLDS, "groups": GroupWorld}
-"""`make sim` runs them all. `test_kbroker_groups` has the tests of `groups`."""
-SHARES: Final = {"groups": 2, "replicas": 3, "ensemble": 3, "served": 8, "served-five": 16}
+ALL_WORLDS: Final[dict[str, Callable[..., Any]]] = {**WORLDS, "groups": GroupWorld, "cluster": ClusterWorld}
+"""`make sim` runs them all. `test_kbroker_groups` and `test_cluster` test the last two."""
+SHARES: Final = {"groups": 2, "replicas": 3, "ensemble": 3, "served": 8, "served-five": 16, "cluster": 25}
 """Simulation -> divisor of the number of seeds, for simulations with long histories."""
 SEEDS_OF_A_PART: Final = 5
 """Number of seeds that a process of `run_in_processes` runs at a time."""

@@ -47,6 +47,8 @@ class SimMember:
         self.stopping = asyncio.Event()
         self.pace = DiskPace(mean_work_us=500, mean_notice_us=50)
         """Latency of the machine's disk."""
+        self.settings: dict[str, Any] = {}
+        """Settings of this server alone, such as `broker_id`; they apply to its next start."""
 
     @property
     def is_running(self) -> bool:
@@ -148,9 +150,9 @@ class SimCluster:
         member.stopping = asyncio.Event()
         member.server = None
         if member in self.brokers:
-            run = self._run_broker(member, dict(self.broker_settings))
+            run = self._run_broker(member, self.broker_settings | member.settings)
         else:
-            run = self._run_zk(member, dict(self.zk_settings))
+            run = self._run_zk(member, self.zk_settings | member.settings)
         member.task = process.start(run)
 
     async def _run_zk(self, member: SimMember, settings: dict[str, Any]) -> None:
@@ -216,6 +218,14 @@ class SimCluster:
         """
         member.task = None
         member.machine.lose_power(lose_unsynced=lose_unsynced)
+
+    def replace_disk(self, member: SimMember) -> None:
+        """Switch the machine off and give it an empty disk.
+
+        A broker keeps its id only if `member.settings` has a `broker_id`.
+        """
+        member.task = None
+        member.machine.replace_disk()
 
     def pause(self, member: SimMember) -> None:
         """Pause the server as SIGSTOP does."""

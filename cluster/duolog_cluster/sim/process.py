@@ -47,6 +47,8 @@ class SimMachine:
         self.process: SimProcess | None = None
         """The current process; None if there is none."""
         self.life_count = 0
+        self.after_callback: Callable[[], None] | None = None
+        """Called after each callback of the machine's process, for example to check invariants."""
 
     def boot(self) -> SimProcess:
         """Start a process. The previous one must have ended."""
@@ -67,6 +69,11 @@ class SimMachine:
         """
         self._end(power_lost=True, lose_unsynced=lose_unsynced)
 
+    def replace_disk(self) -> None:
+        """Switch the machine off and give it an empty disk."""
+        self.lose_power()
+        self.disk = SimDisk(random.Random(f"{self.world.seed} disk {self.name} {self.life_count}"))
+
     def pause(self) -> None:
         """Pause the process (SIGSTOP)."""
         assert self.process is not None, f"{self.name} does not run"
@@ -86,6 +93,8 @@ class SimMachine:
             else:
                 self.disk.kill()
             process.end()
+        elif power_lost:
+            self.disk.crash(lose_unsynced=lose_unsynced)
 
 
 class _Dial(NamedTuple):
@@ -142,8 +151,13 @@ class SimProcess:
         if self.is_paused or self._held:
             self._held.append((call, contextvars.copy_context()))
             return
+        self._call(call)
+
+    def _call(self, call: Call) -> None:
         self.world.trace(self, call.callback)
         call.callback(*call.args)
+        if self.machine.after_callback is not None:
+            self.machine.after_callback()
 
     def resume(self) -> None:
         """Continue after a pause. The callbacks that became due meanwhile run first, in order."""
@@ -157,7 +171,7 @@ class SimProcess:
             if call.handle is not None and call.handle.cancelled():
                 continue
             try:
-                context.run(call.callback, *call.args)
+                context.run(self._call, call)
             except Exception as error:
                 self.loop.call_exception_handler(
                     {"message": "a callback failed", "exception": error}
