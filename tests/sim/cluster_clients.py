@@ -1,11 +1,11 @@
 """Producers and consumers of the simulated cluster. Their results are compared with the ledgers.
 
-    AckedIsCommitted    a record acknowledged with acks=all is committed at the reported offset
-    SendSucceeds        a record fails only after a deletion or an unclean election
-    ReadIsCommitted     a consumer gets only committed records, at their offsets
-    ReadInOrder         no consumer skips a record, and only a member of a group repeats one
-    CommitIsDurable     an acknowledged offset commit is committed in `__consumer_offsets`, and the
-                        coordinator reports the last one of that log
+AckedIsCommitted    a record acknowledged with acks=all is committed at the reported offset
+SendSucceeds        a record fails only after a deletion or an unclean election
+ReadIsCommitted     a consumer gets only committed records, at their offsets
+ReadInOrder         no consumer skips a record, and only a member of a group repeats one
+CommitIsDurable     an acknowledged offset commit is committed in `__consumer_offsets`, and the
+                    coordinator reports the last one of that log
 """
 
 from __future__ import annotations

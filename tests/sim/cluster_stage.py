@@ -12,6 +12,7 @@ all faults end, and these invariants are checked:
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from itertools import cycle, product
@@ -118,9 +119,13 @@ class Stage:
         def on_error(_: object, context: dict[str, Any]) -> None:
             self.fail(context.get("exception") or Violation(f"ServersSurvive: {context}"))
 
-        with self.world:
-            self.world.loop.set_exception_handler(on_error)
-            self.world.run(story(), limit_s=600)
+        self.world.loop.set_exception_handler(on_error)
+        gc.disable()  # collections during a history take a tenth of its time
+        try:
+            with self.world:
+                self.world.run(story(), limit_s=600)
+        finally:
+            gc.enable()
 
     async def _boot(self) -> None:
         for member in self.cluster.zk_servers:

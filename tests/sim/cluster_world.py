@@ -2,8 +2,8 @@
 
 python -m tests.sim.cluster_world 17      print the journal of seed 17
 
-A seed draws the settings, the clients and a few kinds of faults, then a short history in which these
-faults overlap. Records are in flight when a fault begins, and many faults begin within milliseconds
+A seed draws the settings, the clients and a few kinds of faults, then a short history in which
+they overlap. Records are in flight when a fault begins, and many faults begin within milliseconds
 of an election or a change of an ISR. `cluster_ledger`, `cluster_observer`, `cluster_clients` and
 `cluster_stage` list the invariants.
 """
@@ -226,8 +226,7 @@ class ClusterWorld:
         key = rng.choice(stage.keys)
         cancels = stage.observer.history_of(key)[-1].is_reassigned and rng.random() < 0.5
         target = None if cancels else rng.sample(IDS, rng.choice([2, 2, 3]))
-        if hasattr(stage.admin, "alter_partition_reassignments"):
-            stage.request("reassign", stage.admin.alter_partition_reassignments, {key: target})
+        stage.request("reassign", stage.admin.alter_partition_reassignments, {key: target})
 
 
 if __name__ == "__main__":

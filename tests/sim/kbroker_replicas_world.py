@@ -46,7 +46,7 @@ from kbroker.controller.metadata_image import (
     PartitionImage,
     TopicImage,
 )
-from kbroker.controller.planning import StateChange, elections
+from kbroker.controller.planning import StateChange, apply_states, elections
 from kbroker.partitions.partition import IsrChange
 from kbroker.partitions.purgatory import Purgatory
 from kbroker.partitions.topic_config import TopicConfig
@@ -289,14 +289,8 @@ class ReplicasWorld:
         self.zxid += 1
         if change.leader_epoch > self.state.leader_epoch:
             self.mark("elected" if change.leader_id >= 0 else "without leader")
-        self.state = self.state._replace(
-            leader_id=change.leader_id,
-            leader_epoch=change.leader_epoch,
-            isr=change.isr,
-            isr_epochs=change.isr_epochs,
-            partition_epoch=self.state.partition_epoch + 1,
-            state_zxid=self.zxid,
-        )
+        written = change, self.state.partition_epoch + 1, self.zxid
+        self.state = apply_states(self.image, [written]).topics["t"].partitions[0]
 
     def _control(self) -> None:
         for change in elections(self.image, 1):

@@ -29,9 +29,20 @@ WORLDS: Final[dict[str, Callable[..., Any]]] = {
     "served": ServedWorld,
     "served-five": FiveServedWorld,
 }
-ALL_WORLDS: Final[dict[str, Callable[..., Any]]] = {**WORLDS, "groups": GroupWorld, "cluster": ClusterWorld}
+ALL_WORLDS: Final[dict[str, Callable[..., Any]]] = {
+    **WORLDS,
+    "groups": GroupWorld,
+    "cluster": ClusterWorld,
+}
 """`make sim` runs them all. `test_kbroker_groups` and `test_cluster` test the last two."""
-SHARES: Final = {"groups": 2, "replicas": 3, "ensemble": 3, "served": 8, "served-five": 16, "cluster": 25}
+SHARES: Final = {
+    "groups": 2,
+    "replicas": 3,
+    "ensemble": 3,
+    "served": 8,
+    "served-five": 16,
+    "cluster": 25,
+}
 """Simulation -> divisor of the number of seeds, for simulations with long histories."""
 SEEDS_OF_A_PART: Final = 5
 """Number of seeds that a process of `run_in_processes` runs at a time."""

@@ -191,6 +191,7 @@ class SimCluster:
         }
         dependencies = _dependencies(member)
         files, disk = dependencies.pop("files"), dependencies.pop("disk")
+        dependencies["boot_id"] = f"boot-{files.crash_count}"
         broker = Broker(BrokerConfig(**config), files, disk, version=VERSION, **dependencies)
         await self._serve(member, broker)
 

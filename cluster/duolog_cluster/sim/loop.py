@@ -64,13 +64,16 @@ class _Selector:
                         "every task waits, and no event is scheduled that could wake one"
                     )
             return []
-        until_us = scheduler.now_us + max(1, math.ceil(timeout_s * 1e6))
+        if timeout_s <= 0:
+            scheduler.run_until(scheduler.now_us + 1)
+            return []
+        until_us = scheduler.now_us + math.ceil(timeout_s * 1e6)
         while True:
             next_us = scheduler.next_moment_us
             if next_us is None or next_us > until_us:
                 break
             scheduler.run_next()
-            if loop.has_work and timeout_s > 0:
+            if loop.has_work:
                 return []
         scheduler.run_until(until_us)
         return []
@@ -118,7 +121,9 @@ class SimLoop(asyncio.BaseEventLoop):
         if process is None:
             return super().call_soon(callback, *args, context=context)
         call = Call(callback, args)
-        call.handle = super().call_soon(process.run, call, context=context)
+        # Without the checks of asyncio's method, because this is the most frequent call.
+        call.handle = asyncio.Handle(process.run, (call,), self, context)
+        self._ready.append(call.handle)  # type: ignore[attr-defined]
         return call.handle
 
     def call_soon_threadsafe(  # type: ignore[override]
