@@ -22,6 +22,7 @@ VERBS: Final = {
     "produce": ("cli.produce", "send lines of text to a topic"),
     "consume": ("cli.consume", "print the records of a topic"),
     "group": ("cli.group", "list, describe, reset and delete consumer groups"),
+    "reassign": ("cli.reassign", "move partitions to other brokers"),
     "top": ("cli.top", "show traffic, lag and disk use, and refresh the numbers"),
     "zk": ("cli.zk", "read and change znodes, show the state of an ensemble"),
 }

@@ -232,6 +232,12 @@ class BrokerConfig:
     `replica.fetch.response.max.bytes`)."""
     replica_fetch_wait_max_ms: int = 500
     """Maximum time that a follower waits for new records (Kafka: `replica.fetch.wait.max.ms`)."""
+    leader_replication_throttled_rate: int = INT64_MAX
+    """Maximum bytes per second that throttled leaders send to replicas that are not in sync
+    (Kafka: same name)."""
+    follower_replication_throttled_rate: int = INT64_MAX
+    """Maximum bytes per second that throttled followers fetch while they are not in sync (Kafka:
+    same name)."""
     replica_lag_time_max_ms: int = 30_000
     """Time after which a follower that has not caught up is out of sync (Kafka:
     `replica.lag.time.max.ms`)."""
@@ -276,6 +282,8 @@ class BrokerConfig:
             "replica_fetch_max_bytes",
             "replica_fetch_response_max_bytes",
             "replica_fetch_wait_max_ms",
+            "leader_replication_throttled_rate",
+            "follower_replication_throttled_rate",
             "replica_lag_time_max_ms",
         ):
             if getattr(self, name) < 1:

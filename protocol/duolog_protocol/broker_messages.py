@@ -23,6 +23,7 @@ from .codec import (
     array,
     long_list,
     records,
+    since,
     string,
     structure,
 )
@@ -131,6 +132,8 @@ class FetchRequest(NamedTuple):
     """Number of the request in the session of a follower; 0 begins one, -1 means no session."""
     rack_id: str
     partitions: tuple[FetchPartition, ...]
+    topic_ids: tuple[str, ...] = ()
+    """From a follower: the topic id of each entry of `partitions` (KIP-516)."""
 
 
 class AbortedTransaction(NamedTuple):
@@ -419,6 +422,7 @@ FETCH: Final = Api(
             structure(FetchPartition, _TOPIC, INT32, INT32, INT64, INT32, INT64, INT32),
             MAX_PARTITIONS_PER_REQUEST,
         ),
+        since(1, _short_or_long_list(string(22), MAX_PARTITIONS_PER_REQUEST), ()),
     ),
     Schema(
         FetchResponse,
@@ -436,6 +440,7 @@ FETCH: Final = Api(
             MAX_PARTITIONS_PER_REQUEST,
         ),
     ),
+    max_version=1,
 )
 LIST_OFFSETS: Final = Api(
     2,

@@ -110,7 +110,7 @@ def eligible_after(
     partition: PartitionImage, isr: tuple[int, ...], min_isr: int
 ) -> tuple[tuple[int, int], ...]:
     """Return the eligible leader replicas of a partition after its ISR has become `isr`."""
-    if len(isr) >= min(min_isr, len(partition.replicas)):
+    if len(isr) >= min(min_isr, len(partition.replicas) - len(partition.adding_replicas)):
         return ()
     return tuple(
         [

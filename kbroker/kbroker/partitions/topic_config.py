@@ -71,11 +71,11 @@ class TopicConfig:
     flush_ms: int = INT64_MAX
     """Time after which the log is synced. No effect: `durability` decides."""
     follower_replication_throttled_replicas: str = ""
-    """Followers whose replication is throttled: PARTITION:BROKER,... or `*`. No effect."""
+    """Followers whose replication is throttled: PARTITION:BROKER,... or `*`."""
     index_interval_bytes: int = 4096
     """Bytes of log between two entries of the offset index."""
     leader_replication_throttled_replicas: str = ""
-    """Leaders whose replication is throttled: PARTITION:BROKER,... or `*`. No effect."""
+    """Leaders whose replication is throttled: PARTITION:BROKER,... or `*`."""
     local_retention_bytes: int = -2
     """Size of the local part of a tiered log. No effect: tiered storage is not available."""
     local_retention_ms: int = -2

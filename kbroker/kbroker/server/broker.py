@@ -343,7 +343,8 @@ class Broker:
     ) -> None:
         """Create the control plane and the handlers, which need the port of the broker."""
         config = self.config
-        settings = BrokerSettings(replace(config, port=self.port))
+        throttles = self.replicas.leader_throttle, self.replicas.follower_throttle
+        settings = BrokerSettings(replace(config, port=self.port), throttles)
         self.control = control = ClusterControl(
             zk,
             self._registration(broker_id),

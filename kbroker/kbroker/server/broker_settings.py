@@ -21,15 +21,19 @@ from duolog_runtime.config import field_docs
 from ..config import TOPIC_DEFAULTS, BrokerConfig, field_of
 from ..partitions.setting_types import (
     InvalidSettingError,
+    Rule,
     UnknownSettingError,
     nearest_name,
     text_of,
 )
+from ..partitions.throttle import Throttle
 from ..partitions.topic_config import RULES, TopicConfig, documentation
 
 _LISTENERS: Final = ("host", "port", "advertised_host")
 _RENAMED: Final = {"data": "log.dirs", "rack": "broker.rack", "zookeeper": "zookeeper.connect"}
+_RATES: Final = ("leader.replication.throttled.rate", "follower.replication.throttled.rate")
 _TYPES: Final = {
+    **dict.fromkeys(_RATES, ConfigType.LONG),
     "connections.max.idle.ms": ConfigType.LONG,
     "log.cleaner.backoff.ms": ConfigType.LONG,
     "log.cleaner.dedupe.buffer.size": ConfigType.LONG,
@@ -41,14 +45,16 @@ _TYPES: Final = {
 }
 """Types of whole numbers other than `INT`."""
 _TOPIC_SETTINGS: Final = {broker: topic for topic, broker in TOPIC_DEFAULTS.items()}
-DYNAMIC: Final = frozenset(TOPIC_DEFAULTS.values()) - {"log.message.format.version"}
-"""Settings that can be changed at run time: the defaults of topics."""
+DYNAMIC: Final = frozenset([*TOPIC_DEFAULTS.values(), *_RATES]) - {"log.message.format.version"}
+"""Settings that can be changed at run time: the defaults of topics, and the throttles."""
 
 
 class BrokerSettings:
     """See the module."""
 
-    def __init__(self, config: BrokerConfig) -> None:
+    def __init__(self, config: BrokerConfig, throttles: tuple[Throttle, ...] = ()) -> None:
+        """`throttles`: those of the leaders and of the followers, which get their rates here."""
+        self._throttles = throttles
         self._topic_defaults = config.topic_defaults()
         self._built_in = {**_texts(BrokerConfig(data=config.data)), "log.dirs": ""}
         self._static = {
@@ -94,12 +100,14 @@ class BrokerSettings:
         problems: list[ConfigError] = []
         self._dynamic = _legal(own, problems)
         self._dynamic_default = _legal(default, problems)
+        for throttle, name in zip(self._throttles, _RATES, strict=False):
+            throttle.rate = int(self.value(name))
         return problems
 
     def dynamic_topic_defaults(self) -> dict[str, str]:
         """Return the dynamic settings under the names of the topic settings they apply to."""
         found = self._dynamic_default | self._dynamic
-        return {_TOPIC_SETTINGS[name]: text for name, text in found.items()}
+        return {_TOPIC_SETTINGS[name]: text for name, text in found.items() if name not in _RATES}
 
     @property
     def topic_defaults(self) -> TopicConfig:
@@ -115,7 +123,8 @@ def check_dynamic(texts: Mapping[str, str]) -> None:
             if name not in known:
                 raise UnknownSettingError("broker", name, nearest_name(name, known))
             raise InvalidSettingError(name, text, "Cannot update this config dynamically")
-        RULES[_TOPIC_SETTINGS[name]].parse(name, text)
+        rule = Rule(ConfigType.LONG, 1) if name in _RATES else RULES[_TOPIC_SETTINGS[name]]
+        rule.parse(name, text)
 
 
 def _legal(texts: Mapping[str, str], problems: list[ConfigError]) -> dict[str, str]:

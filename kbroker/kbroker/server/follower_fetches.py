@@ -129,6 +129,11 @@ class _SessionFetch(DelayedFetch):
         )
 
 
+def _fenced(position: FetchPartition) -> FetchPartition:
+    """Return a position that gets an error in every leader epoch."""
+    return position._replace(current_leader_epoch=-1)
+
+
 def is_answer(found: FetchPartitionResponse) -> bool:
     """Return whether the follower must send its position in this partition again."""
     return bool(found.error_code or found.diverging_epoch is not None or len(found.records))
@@ -152,6 +157,7 @@ class FollowerFetches:
         self._sessions: dict[int, _Session] = {}
         self._last_id = 0
         replicas.on_news = self._on_news
+        replicas.on_dropped = self._on_dropped
 
     def begin(self, request: FetchRequest, answer: Answer) -> DelayedFetch:
         """Return the operation that answers a fetch. Raises BrokerError if its session is unknown.
@@ -164,6 +170,7 @@ class FollowerFetches:
             assert session.fetch is not None
             self._purgatory.forget(session.fetch)
             session.fetch.end()
+        request = self._checked(request)
         self._replicas.on_follower_fetch(request)
         if epoch == NO_SESSION or replica_id not in self._brokers():
             return DelayedFetch(request, self._replicas, self._cold_reads, answer)
@@ -189,6 +196,22 @@ class FollowerFetches:
             session.known.pop(key, None)  # the follower ignores answers to the previous position
         session.fetch = _SessionFetch(request, self._replicas, self._cold_reads, answer, session)
         return session.fetch
+
+    def _checked(self, request: FetchRequest) -> FetchRequest:
+        """Fence the positions in an older or newer topic of the same name (KIP-516)."""
+        known = tuple([self._replicas.topic_id(each[:2]) for each in request.partitions])
+        if known == request.topic_ids or not request.topic_ids:
+            return request
+        partitions = [
+            each if own == given else _fenced(each)
+            for each, own, given in zip(request.partitions, known, request.topic_ids, strict=False)
+        ]
+        return request._replace(partitions=tuple(partitions))
+
+    def _on_dropped(self, key: TopicPartition) -> None:
+        for session in self._sessions.values():
+            if key in session.positions:
+                session.positions[key] = _fenced(session.positions[key])
 
     def _on_news(self, keys: Iterable[TopicPartition]) -> None:
         """Answer the waiting fetches of these partitions: they have new records or another role."""

@@ -30,6 +30,7 @@ from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
 
+from ..partitions.throttle import SLICE_MS, Throttle
 from ..storage.log_types import OutOfOrderAppendError
 from .follower_fetches import is_answer
 from .log_manager import LogManager
@@ -61,12 +62,16 @@ _MAX_REQUESTS: Final = 1 << 30
 class _Copy:
     """A partition that is copied."""
 
-    __slots__ = ("failures", "replica", "retry_at_ms", "sent_in")
+    __slots__ = ("failures", "is_behind", "replica", "reserved_bytes", "retry_at_ms", "sent_in")
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
         self.failures = 0
         """Number of consecutive errors."""
+        self.is_behind = False
+        """Whether the log ended below the leader's high watermark after the last answer."""
+        self.reserved_bytes = 0
+        """Bytes that the throttle has counted for the newest position."""
         self.retry_at_ms = 0
         self.sent_in = _NEVER
         """Number of the request with the newest position."""
@@ -83,6 +88,7 @@ class ReplicaFetcher:
         log: Logger,
         on_ready: Callable[[], None],
         limits: FetchLimits = DEFAULT_LIMITS,
+        throttle: Throttle | None = None,
     ) -> None:
         """`on_ready` is called when a sync is complete, so that `next_request` may have one."""
         self._logs = logs
@@ -90,6 +96,7 @@ class ReplicaFetcher:
         self._log = log
         self._on_ready = on_ready
         self._limits = limits
+        self._throttle = throttle or Throttle()
         self._copies: dict[TopicPartition, _Copy] = {}
         self._unsent: dict[TopicPartition, None] = {}
         """Partitions whose position the leader does not know."""
@@ -149,6 +156,14 @@ class ReplicaFetcher:
                 replica.sync_as_follower(self._on_synced)
                 all_stored = False
                 continue
+            max_bytes = (
+                self._reserve(copy, replica_id, now_ms)
+                if copy.is_behind
+                else self._limits.max_bytes
+            )
+            if not max_bytes:
+                copy.retry_at_ms = now_ms + SLICE_MS // 2
+                continue
             log = replica.log
             positions.append(
                 FetchPartition(
@@ -157,14 +172,16 @@ class ReplicaFetcher:
                     log.log_end_offset,
                     log.last_record_epoch,
                     log.log_start_offset,
-                    self._limits.max_bytes,
+                    max_bytes,
                 )
             )
         if not all_stored or (len(self._unsent) == len(self._copies) and not positions):
             return None
+        topic_ids: list[str] = []
         for each in positions:
             key = TopicPartition(each.topic, each.partition)
             self._copies[key].sent_in = self._requests_count
+            topic_ids.append(self._copies[key].replica.topic_id)
             del self._unsent[key]
         request = FetchRequest(
             replica_id,
@@ -177,11 +194,23 @@ class ReplicaFetcher:
             self._requests_count,
             "",
             tuple(positions),
+            tuple(topic_ids),
         )
         if not self._requests_count:
             self._first_request = request
         self._requests_count += 1
         return request
+
+    def _reserve(self, copy: _Copy, replica_id: int, now_ms: int) -> int:
+        """Return how many bytes the throttle allows for a partition that is not in sync."""
+        throttle, replica = self._throttle, copy.replica
+        named = replica.config.follower_replication_throttled_replicas
+        if not throttle.applies_to(named, replica.key.partition, replica_id):
+            return self._limits.max_bytes
+        if not copy.reserved_bytes:
+            copy.reserved_bytes = min(throttle.allowed_bytes(now_ms), self._limits.max_bytes)
+            throttle.count(copy.reserved_bytes)
+        return copy.reserved_bytes
 
     def _on_synced(self, _durable_end_offset: int) -> None:
         self._on_ready()
@@ -218,6 +247,12 @@ class ReplicaFetcher:
     def _apply(self, copy: _Copy, found: FetchPartitionResponse) -> None:
         replica = copy.replica
         key, log = replica.key, replica.log
+        if copy.reserved_bytes and is_answer(found):
+            self._throttle.count(len(found.records) - copy.reserved_bytes)
+            copy.reserved_bytes = 0
+        if found.error_code == KafkaErrorCode.THROTTLING_QUOTA_EXCEEDED:
+            copy.retry_at_ms = self._clock.now_ms() + SLICE_MS // 2
+            return
         if (
             found.error_code == KafkaErrorCode.OFFSET_OUT_OF_RANGE
             and found.log_start_offset > log.log_end_offset
@@ -251,6 +286,7 @@ class ReplicaFetcher:
             self._clock.wall_ms(),
         ):
             replica.sync_as_follower(self._on_synced)
+        copy.is_behind = log.log_end_offset < found.high_watermark
         copy.failures = 0
 
     def _delay(self, copy: _Copy, why: str) -> None:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Final, Protocol
 
@@ -51,6 +52,7 @@ from ..partitions.partition import ACKS_LEADER, NO_LEADER, IsrChange
 from ..partitions.producer_state import ProducerStates
 from ..partitions.purgatory import Purgatory
 from ..partitions.record_errors import RECORD_ERROR_CODES, record_errors
+from ..partitions.throttle import Throttle
 from ..partitions.topic_config import TopicConfig
 from ..storage.log import Log, LogSlice
 from ..storage.log_types import NO_ROOM
@@ -125,6 +127,10 @@ class ReplicaManager:
         """None in a broker without other brokers: then no follower fetches."""
         self.on_news: Callable[[Iterable[TopicPartition]], None] = lambda _keys: None
         """Called with partitions that have new records for followers, or another role."""
+        self.on_dropped: Callable[[TopicPartition], None] = lambda _key: None
+        """Called with a partition whose log is deleted."""
+        self.leader_throttle = Throttle()
+        self.follower_throttle = Throttle()
         self._defer = defer
         self._max_lag_ms = max_lag_ms
         self._appended: dict[TopicPartition, None] = {}
@@ -240,11 +246,15 @@ class ReplicaManager:
         self._refused_configs.discard(topic.name)
         missing = [key for key in mine if key not in self._replicas]
         complete = await self._open(missing, topic.topic_id, config)
-        for key in mine:
+        for key, partition in mine.items():
+            own, factor = config, len(partition.replicas) - len(partition.adding_replicas)
+            if factor < config.min_insync_replicas and "min.insync.replicas" not in topic.configs:
+                # The broker's default must not make topics with few replicas unusable.
+                own = replace(config, min_insync_replicas=factor)
             replica = self._replicas.get(key)
-            if replica is not None and replica.config != config:
-                replica.configure(config)
-                self._logs.configure(replica.log, config)
+            if replica is not None and replica.config != own:
+                replica.configure(own)
+                self._logs.configure(replica.log, own)
         return await self._follow(mine) and complete
 
     async def _open(self, keys: list[TopicPartition], topic_id: str, config: TopicConfig) -> bool:
@@ -419,6 +429,7 @@ class ReplicaManager:
     async def _drop(self, replica: Replica) -> None:
         key = replica.key
         del self._replicas[key]
+        self.on_dropped(key)
         self._end_role(replica, NO_LEADER)
         log = self._logs.forget(key)
         await run_on_disk(self._disk, lambda: self._logs.delete(key, log))
@@ -552,6 +563,11 @@ class ReplicaManager:
             ):
                 self._expand_isr(replica, replica_id)
 
+    def topic_id(self, key: tuple[str, int]) -> str | None:
+        """Return the id of the topic of a partition, None if the partition is not here."""
+        replica = self._replicas.get(key)
+        return None if replica is None else replica.topic_id
+
     def follower_offsets(self, key: tuple[str, int]) -> tuple[int, int] | None:
         """Return high watermark and log start offset of a partition, None if it is not here."""
         replica = self._replicas.get(key)
@@ -588,10 +604,27 @@ class ReplicaManager:
         replica = self._replicas.get((request.topic, request.partition))
         if replica is None:
             return unread(*self._elsewhere(request.topic, request.partition))
-        try:
-            return replica.read_as_follower(
-                replica_id, request, max_bytes, min_one_batch=min_one_batch
+        state, throttle = replica.state, self.leader_throttle
+        is_throttled = (
+            replica_id not in state.isr
+            and request.fetch_offset < state.high_watermark
+            and throttle.applies_to(
+                replica.config.leader_replication_throttled_replicas,
+                request.partition,
+                self._broker_id,
             )
+        )
+        if is_throttled:
+            max_bytes = min(max_bytes, throttle.allowed_bytes(self._clock.now_ms()))
+            if not max_bytes:
+                return unread(KafkaErrorCode.THROTTLING_QUOTA_EXCEEDED, state.leader)
+        try:
+            read = replica.read_as_follower(
+                replica_id, request, max_bytes, min_one_batch=min_one_batch or is_throttled
+            )
+            if is_throttled and read.slice is not None:
+                throttle.count(read.slice.size_bytes)
+            return read
         except (StorageError, OSError) as error:
             self._log.error("read_failed", partition=replica.key, error=str(error))
             return unread(KafkaErrorCode.KAFKA_STORAGE_ERROR, replica.state.leader)

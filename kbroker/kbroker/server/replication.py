@@ -182,6 +182,7 @@ class ReplicationLinks:
             log=self._log,
             on_ready=lambda: self._fetch(source),
             limits=self._limits,
+            throttle=self._replicas.follower_throttle,
         )
         source = _Source(broker_id, fetcher)
         return source

@@ -6,6 +6,7 @@ from itertools import combinations
 
 from kbroker.controller.leader_election import (
     Election,
+    eligible_after,
     first_leader,
     next_election,
     steady_members,
@@ -88,3 +89,16 @@ def test_the_last_member_of_an_isr_does_not_lead_with_an_incomplete_log() -> Non
     assert next_election(last, new_disk) == Election(NO_LEADER, (3,))
     one_replica = last._replace(replicas=(3,))
     assert next_election(one_replica, new_disk, loses_unsynced=True) == Election(3, (3,))
+
+
+def test_a_replica_that_left_a_small_isr_replaces_a_last_member_that_lost_records() -> None:
+    assert eligible_after(STATE, (2, 3), min_isr=2) == ()
+    two = STATE._replace(leader_id=3, isr=(2, 3), isr_epochs=(12, 13))
+    assert eligible_after(two, (3,), min_isr=1) == ()
+    assert eligible_after(two, (3,), min_isr=2) == ((2, 12),)
+    last = two._replace(isr=(3,), isr_epochs=(13,), eligible=((2, 12),))
+    crashed = registered_again(3, crash_epoch=93)
+    assert next_election(last, crashed, loses_unsynced=True) == Election(2, (2,))
+    both = registered_again(2, 3, crash_epoch=92)
+    assert next_election(last, both, loses_unsynced=True) == Election(NO_LEADER, (3,))
+    assert eligible_after(last, (3, 1), min_isr=2) == ()

@@ -393,3 +393,35 @@ async def test_a_broker_without_a_replica_is_no_follower(cluster: Cluster) -> No
     assert found.error_code == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
     assert two.replicas.high_watermarks() == {}
     assert two.replicas.all_high_watermarks() == {KEY: 0}
+
+
+async def test_a_follower_gets_no_records_of_another_topic_with_the_same_name(
+    cluster: Cluster,
+) -> None:
+    """KIP-516."""
+    one, two, _ = cluster.nodes.values()
+    one.produce(b"a")
+    two.replica.topic_id = "B" * 22
+    two.fetch()
+    assert two.values == []
+    assert one.replica.state.followers[2].stored_end_offset == -1
+
+
+@pytest.mark.parametrize("side", ["leader", "follower"])
+async def test_a_throttle_limits_only_replicas_that_are_not_in_sync(
+    tmp_path: Path, side: str
+) -> None:
+    cluster = Cluster(tmp_path, **{f"{side}_replication_throttled_replicas": "0:1,0:2,0:3"})
+    await cluster.elect(1, 1, 2)
+    one, two, three = cluster.nodes.values()
+    one.replicas.leader_throttle.rate = 10_000
+    two.fetcher._throttle.rate = three.fetcher._throttle.rate = 10_000
+    three.fetcher._limits = three.fetcher._limits._replace(max_bytes=3000)
+    for _ in range(50):
+        one.produce(b"x" * 930)  # a batch of 1000 bytes
+    two.fetch(2)
+    assert len(two.values) == 50
+    for _ in range(20):
+        three.fetch(5)
+        cluster.clock.advance(100)
+    assert 20 <= len(three.values) <= 25  # two seconds, and the first fetches

@@ -1,0 +1,92 @@
+"""Plans of reassignments: reads and writes Kafka's JSON, and computes a plan.
+
+Source: Kafka `ReassignPartitionsCommand`.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections import Counter
+from collections.abc import Mapping
+from pathlib import Path
+
+from duolog import TopicPartition
+from duolog_protocol.errors import Error
+
+Plan = dict[TopicPartition, tuple[int, ...]]
+"""The replicas of each partition, the preferred leader first."""
+
+
+def read_plan(file: str) -> Plan:
+    """Read a plan in UTF-8 or UTF-16; `-` means standard input. Raises Error."""
+    try:
+        value = json.loads(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
+    except OSError as error:
+        raise Error(f"cannot read {file}: {error.strerror}") from error
+    except (ValueError, RecursionError) as error:
+        raise Error(f"{file} is not JSON in UTF-8 or UTF-16: {error}") from error
+    rows = value.get("partitions") if isinstance(value, dict) else None
+    if not rows or not isinstance(rows, list):
+        raise Error(f'{file} has no list "partitions": `duolog reassign generate` prints a plan')
+    plan: Plan = {}
+    for row in rows:
+        place = f"{file}: {json.dumps(row)[:200]}"
+        match row:
+            case {"topic": str(topic), "partition": number, "replicas": list(ids)} if all(
+                type(each) is int and 0 <= each < 1 << 31 for each in (number, *ids)
+            ):
+                key = TopicPartition(topic, number)
+            case _:
+                raise Error(f'{place} needs "topic", a number "partition" and numbers "replicas"')
+        if not ids or len(set(ids)) < len(ids):
+            raise Error(f"{place} must have one or more different replicas")
+        if key in plan:
+            raise Error(f"{place} repeats a partition: name it once")
+        if row.get("log_dirs") not in (None, ["any"] * len(ids)):
+            raise Error(f'{place}: a broker has one log directory, so remove "log_dirs"')
+        plan[key] = tuple(ids)
+    return plan
+
+
+def plan_text(plan: Plan) -> str:
+    """Return the JSON of a plan, with one line for each partition."""
+    rows = [
+        json.dumps({"topic": key.topic, "partition": key.partition, "replicas": plan[key]})
+        for key in sorted(plan)
+    ]
+    return '{"version": 1, "partitions": [\n  ' + ",\n  ".join(rows) + "\n]}"
+
+
+def balanced(current: Plan, racks: Mapping[int, str | None], factor: int | None = None) -> Plan:
+    """Spread partitions over the brokers of `racks`. Raises Error if there are too few brokers.
+
+    The replicas of a partition are in different racks where possible. A replica stays unless its
+    broker has at least two replicas more than another one. `factor` replaces the number of
+    replicas.
+    """
+    load = Counter(each for replicas in current.values() for each in replicas)
+    led: Counter[int] = Counter()
+    plan: Plan = {}
+    for key, old in sorted(current.items()):
+        count = len(old) if factor is None else factor
+        if not 1 <= count <= len(racks):
+            raise Error(
+                f"{key.topic} cannot have {count} replicas on {len(racks)} brokers: "
+                f"give a --replication-factor from 1 to {len(racks)}"
+            )
+        load.subtract(old)
+        new: list[int] = []
+        for _ in range(count):
+            used = [racks[each] for each in new if racks[each] is not None]
+            costs = [
+                (used.count(racks[each]), load[each], each not in old, each)
+                for each in racks
+                if each not in new
+            ]
+            new.append(min(costs)[-1])
+        load.update(new)
+        leader = min([(led[each], each != old[0], each) for each in new])[-1]
+        led[leader] += 1
+        plan[key] = (leader, *[each for each in new if each != leader])
+    return plan

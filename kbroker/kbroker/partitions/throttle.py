@@ -1,0 +1,50 @@
+"""Limits the rate at which replicas that are not in sync copy records. Pure.
+
+The rate is a setting of the broker. It applies to the sum of all replicas that the settings of
+their topics name. Source: KIP-73.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final
+
+from .setting_types import INT64_MAX, elements
+
+SLICE_MS: Final = 200
+"""One fetch of a throttled partition has the bytes of at most this time, or one batch."""
+
+
+class Throttle:
+    """One direction of the replication of a broker."""
+
+    __slots__ = ("_counted_ms", "_debt_bytes", "rate")
+
+    def __init__(self) -> None:
+        self.rate = INT64_MAX
+        """Maximum bytes per second. A change applies at once."""
+        self._debt_bytes = 0.0
+        """Bytes above the rate at `_counted_ms`."""
+        self._counted_ms = 0
+
+    def applies_to(self, replicas: str, partition: int, broker_id: int) -> bool:
+        """Return whether there is a limit, and a `*.throttled.replicas` setting has a replica."""
+        if self.rate == INT64_MAX or not replicas:
+            return False
+        return replicas == "*" or f"{partition}:{broker_id}" in _named(replicas)
+
+    def allowed_bytes(self, now_ms: int) -> int:
+        """Return how many bytes may be copied now; 0 means that the replica must wait."""
+        earned_bytes = (now_ms - self._counted_ms) * self.rate / 1000
+        self._debt_bytes = max(self._debt_bytes - earned_bytes, 0)
+        self._counted_ms = now_ms
+        return max(int(1 + self.rate * SLICE_MS / 1000 - self._debt_bytes), 0)
+
+    def count(self, size_bytes: int) -> None:
+        """Record copied bytes; a negative number corrects an earlier estimate."""
+        self._debt_bytes += size_bytes
+
+
+@lru_cache(maxsize=1024)
+def _named(replicas: str) -> frozenset[str]:
+    return frozenset(elements(replicas))
