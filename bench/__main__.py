@@ -3,9 +3,9 @@
     python -m bench [NAME ...] [common options]
 
 NAME is selftest, zk_throughput, zk_compatible, zk_scale, zk_ensemble, zk_outage, producer, batches,
-kafka_clients or startup; without a name, all of them run. The common options are --pairs, --scratch
-and the paths of the original systems (README.md). `python -m bench.NAME --help` lists all options
-of a script.
+kafka_clients, replication, failover, scale or startup; without a name, all of them run. The common
+options are --pairs, --scratch and the paths of the original systems (README.md).
+`python -m bench.NAME --help` lists all options of a script.
 """
 
 from __future__ import annotations
@@ -16,8 +16,11 @@ from typing import Final
 
 from . import (
     batches,
+    failover,
     kafka_clients,
     producer,
+    replication,
+    scale,
     selftest,
     startup,
     zk_compatible,
@@ -36,6 +39,9 @@ CLAIMS: Final[dict[str, Callable[[list[str]], int]]] = {
     "producer": producer.main,
     "batches": batches.main,
     "kafka_clients": kafka_clients.main,
+    "replication": replication.main,
+    "failover": failover.main,
+    "scale": scale.main,
     "startup": startup.main,
 }
 NAMES: Final = ["selftest", *CLAIMS]

@@ -21,7 +21,7 @@ from typing import Final
 from .native import Batch, BatchClient
 from .originals import ApacheKafka
 from .processes import kbroker, zkserver
-from .rdkafka import consumed_per_s, create_topic, produced_per_s
+from .rdkafka import consumed_per_s, create_topic, delete_topic, produced_per_s
 from .session import Figures, Session, Wanted, claim, parser
 
 NAMES: Final = ["kafka_libs", "rdkafka_performance"]
@@ -42,6 +42,7 @@ def ours_once(
         in_s = client.push(topic, batch, times, before)
         end_offset = before + times * records_count
         out_s = client.pull(topic, batch, end_offset, arguments.fetch_bytes)
+    delete_topic(port, topic)
     return times * records_count / in_s, end_offset / out_s
 
 
@@ -50,10 +51,12 @@ def theirs_once(tool: str, port: int, arguments: argparse.Namespace) -> Figures:
     topic = create_topic(port)
     size, count = arguments.size, arguments.count
     fetch = ("-X", f"fetch.message.max.bytes={arguments.fetch_bytes}")
-    return {
+    found = {
         "in": produced_per_s(tool, port, topic, size, count),
         "out": consumed_per_s(tool, port, topic, size, count, *fetch),
     }
+    delete_topic(port, topic)
+    return found
 
 
 def run(session: Session, arguments: argparse.Namespace) -> None:

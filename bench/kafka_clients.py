@@ -43,6 +43,7 @@ def rates(
         topic, count = rdkafka.create_topic(port, configs), arguments.count * factor
         found[f"produce_{size}"] = rdkafka.produced_per_s(tool, port, topic, size, count)
         found[f"consume_{size}"] = rdkafka.consumed_per_s(tool, port, topic, size, count)
+        rdkafka.delete_topic(port, topic)
     cores = os.sched_getaffinity(0)
     broker.pin({min(cores)})
     try:

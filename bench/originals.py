@@ -10,12 +10,11 @@ import argparse
 import os
 import shutil
 import socket
-import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from .processes import Process, StartError, accepts, free_ports
+from .processes import START_S, Process, StartError, accepts, free_ports, lines_of
 
 KAFKA_HEAP: Final = [
     *("-Xms1G", "-Xmx1G", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"),
@@ -136,31 +135,45 @@ class ApacheZooKeeper(Process):
             return False
 
 
-class ApacheKafka(Process):
-    """One Apache Kafka node in KRaft mode, with broker and controller in one process.
+def format_kafka(java: str, libs: str, directory: Path, count: int) -> dict[int, Path]:
+    """Configure and format the nodes of an Apache Kafka cluster. Returns port -> configuration."""
+    ports = free_ports(2 * count)
+    voters = ",".join(f"{at + 1}@127.0.0.1:{port}" for at, port in enumerate(ports[count:]))
+    configs = {}
+    for at in range(count):
+        port, controller, home = ports[at], ports[count + at], directory / f"node-{at + 1}"
+        home.mkdir(parents=True, exist_ok=True)
+        configs[port] = home / "server.properties"
+        configs[port].write_text(
+            f"process.roles=broker,controller\nnode.id={at + 1}\n"
+            f"controller.quorum.voters={voters}\n"
+            f"listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}\n"
+            f"advertised.listeners=PLAINTEXT://127.0.0.1:{port}\n"
+            f"controller.listener.names=CONTROLLER\nlog.dirs={home}/data\n"
+            f"num.partitions=1\noffsets.topic.replication.factor={count}\n"
+            f"transaction.state.log.replication.factor={count}\n"
+            f"transaction.state.log.min.isr={min(count, 2)}\n"
+            "group.initial.rebalance.delay.ms=0\n"
+            # Deleted topics must not use the disk during the next measurement.
+            "log.segment.delete.delay.ms=500\nlog.initial.task.delay.ms=500\n"
+        )
+        command = [java, "-cp", f"{libs}/*", "kafka.tools.StorageTool", "format"]
+        command += ["--ignore-formatted", "-t", "A" * 22, "-c", str(configs[port])]
+        lines_of(command, timeout_s=START_S, what="Kafka's StorageTool")
+    return configs
+
+
+class KafkaNode(Process):
+    """An Apache Kafka node in KRaft mode, with broker and controller in one process.
 
     It acknowledges records before their fsync, so compare it with `durability=replicated`. The time
     to format its storage is not measured, which is in Kafka's favour.
     """
 
-    def __init__(self, java: str, libs: str, directory: Path) -> None:
-        directory.mkdir(parents=True, exist_ok=True)
-        self.port, controller = free_ports(2)
-        config = directory / "server.properties"
-        config.write_text(
-            "process.roles=broker,controller\nnode.id=1\n"
-            f"controller.quorum.voters=1@127.0.0.1:{controller}\n"
-            f"listeners=PLAINTEXT://127.0.0.1:{self.port},CONTROLLER://127.0.0.1:{controller}\n"
-            f"advertised.listeners=PLAINTEXT://127.0.0.1:{self.port}\n"
-            f"controller.listener.names=CONTROLLER\nlog.dirs={directory}/data\n"
-            "num.partitions=1\noffsets.topic.replication.factor=1\n"
-            "group.initial.rebalance.delay.ms=0\n"
-        )
-        classpath = f"{libs}/*"
-        self._format(java, classpath, config)
-        super().__init__(
-            [java, *KAFKA_HEAP, "-cp", classpath, "kafka.Kafka", str(config)], directory / "log"
-        )
+    def __init__(self, java: str, libs: str, port: int, config: Path) -> None:
+        self.port = port
+        command = [java, *KAFKA_HEAP, "-cp", f"{libs}/*", "kafka.Kafka", str(config)]
+        super().__init__(command, config.with_name("log"))
 
     def wait_until_open(self) -> None:
         """Wait until the broker accepts connections. Raises StartError."""
@@ -170,14 +183,9 @@ class ApacheKafka(Process):
             self.stop()
             raise
 
-    def _format(self, java: str, classpath: str, config: Path) -> None:
-        cluster_id = "A" * 22
-        tool = ["kafka.tools.StorageTool", "format", "--ignore-formatted", "-t", cluster_id]
-        done = subprocess.run(
-            [java, "-cp", classpath, *tool, "-c", str(config)],
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        if done.returncode != 0:
-            raise StartError(f"Kafka's StorageTool failed:\n{done.stdout}{done.stderr}")
+
+class ApacheKafka(KafkaNode):
+    """A cluster of one node."""
+
+    def __init__(self, java: str, libs: str, directory: Path) -> None:
+        super().__init__(java, libs, *format_kafka(java, libs, directory, 1).popitem())

@@ -21,16 +21,38 @@ TOOL_S: Final = 300
 LINGER_MS: Final = 5
 WARMUP_COUNT: Final = 500
 UP_S: Final = 60
+DELETION_S: Final = 1
 _DELIVERED: Final = re.compile(r"(\d+) delivered .*?(\d+) failed\) in \d+ms: (\d+) msgs/s")
 _CONSUMED: Final = re.compile(r"(\d+) messages \((\d+) bytes\) consumed in \d+ms: (\d+) msgs/s")
 
 
-def create_topic(port: int, configs: dict[str, str] | None = None) -> str:
+def create_topic(port: int, configs: dict[str, str] | None = None, replicas: int = 1) -> str:
     """Create a topic with one partition and return its name."""
     name = f"bench-{uuid.uuid4().hex[:12]}"
-    admin = AdminClient({"bootstrap.servers": f"127.0.0.1:{port}", "log_level": 0})
-    admin.create_topics([NewTopic(name, 1, 1, config=configs or {})])[name].result(30)
+    admin = _admin(port)
+    admin.create_topics([NewTopic(name, 1, replicas, config=configs or {})])[name].result(30)
     return name
+
+
+def delete_topic(port: int, name: str) -> None:
+    """Delete a topic, and leave the brokers time to remove its files."""
+    admin = _admin(port)
+    admin.delete_topics([name])[name].result(60)
+    time.sleep(DELETION_S)
+
+
+def wait_for_brokers(port: int, count: int) -> None:
+    """Wait until a broker knows `count` brokers. Raises StartError."""
+    _wait_until_open(port)
+    admin, deadline = _admin(port), time.monotonic() + UP_S
+    while len(admin.list_topics(timeout=UP_S).brokers) < count:
+        if time.monotonic() > deadline:
+            raise StartError(f"the cluster has no {count} brokers after {UP_S} s")
+        time.sleep(0.01)
+
+
+def _admin(port: int) -> AdminClient:
+    return AdminClient({"bootstrap.servers": f"127.0.0.1:{port}", "log_level": 0})
 
 
 def produced_per_s(tool: str, port: int, topic: str, size: int, count: int) -> float:
@@ -58,13 +80,14 @@ def consumed_per_s(tool: str, port: int, topic: str, size: int, count: int, *mor
     return float(found[-1][2])
 
 
-def one_at_a_time(port: int, topic: str, count: int) -> dict[str, float]:
-    """Wait for each acknowledgement before the next record, on the first core only.
+def one_at_a_time(port: int, topic: str, count: int, *, one_core: bool = True) -> dict[str, float]:
+    """Wait for each acknowledgement before the next record.
 
-    The caller restricts the broker to the same core.
+    With `one_core`, the client uses only the first core. The caller restricts the broker to it.
     """
     cores = os.sched_getaffinity(0)
-    os.sched_setaffinity(0, {min(cores)})  # inherited by the threads of librdkafka
+    if one_core:
+        os.sched_setaffinity(0, {min(cores)})  # inherited by the threads of librdkafka
     try:
         producer = _producer(port)
         for _ in range(WARMUP_COUNT):
@@ -86,13 +109,17 @@ def one_at_a_time(port: int, topic: str, count: int) -> dict[str, float]:
 
 def first_record_at(port: int, topic: str) -> float:
     """Wait until the broker acknowledges a record. Returns the time in monotonic seconds."""
+    _wait_until_open(port)
+    _send_one(_producer(port), topic)
+    return time.monotonic()
+
+
+def _wait_until_open(port: int) -> None:
     deadline = time.monotonic() + UP_S
     while not accepts(port):
         if time.monotonic() > deadline:
             raise StartError(f"port {port} did not open within {UP_S} s")
         time.sleep(0.002)
-    _send_one(_producer(port), topic)
-    return time.monotonic()
 
 
 def _producer(port: int) -> Producer:
