@@ -85,9 +85,9 @@ class BrokerCluster:
         directory: Path,
         places: Sequence[Place] = (),
         seen: Callable[[int], Sequence[Place]] | None = None,
-        flags: Sequence[str] = (),
+        flags: Callable[[Place], Sequence[str]] = lambda _place: (),
     ) -> None:
-        """`seen` returns the zkservers as a server must see them. `flags` are for the brokers."""
+        """`seen` returns the zkservers as a server must see them, `flags` those of a broker."""
         places = places or free_places(2 * SIZE)
         self.ensemble = Ensemble(zkserver_maker(), directory, places[:SIZE], seen)
         self.brokers = [
@@ -95,7 +95,7 @@ class BrokerCluster:
                 place,
                 places[:SIZE] if seen is None else seen(place.server_id),
                 directory / f"broker-{place.server_id}",
-                flags,
+                flags(place),
             )
             for place in places[SIZE:]
         ]

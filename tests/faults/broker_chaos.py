@@ -36,6 +36,7 @@ from .broker_clients import (
     TopicOwner,
     read_log,
     read_table,
+    stop_client,
 )
 from .broker_faults import missed_faults
 from .broker_history import Delivery, History, LogRead, Stored, check
@@ -46,7 +47,6 @@ KILLED_WHILE_STARTING: Final = 0.15
 ROUND_SECONDS: Final = 90.0
 END_SECONDS: Final = 10.0
 """Maximum time for the members of groups to leave at the end."""
-STOP_SECONDS: Final = 5.0
 PARTITIONS: Final = 2
 RECORDS, TABLE = "records", "table"
 KEPT_HISTORIES: Final = 20
@@ -93,13 +93,6 @@ def checksum(stored: list[Stored], start: int = 0) -> int:
     return start
 
 
-async def _stop(client: Any) -> None:
-    """Stop a client. Without a broker, a producer would wait for its acknowledgements."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(STOP_SECONDS):
-            await client.stop()
-
-
 class BrokerChaos:
     """One broker with its clients."""
 
@@ -143,7 +136,7 @@ class BrokerChaos:
             )
             for client in (self._admin, self._consumer, native, foreign):
                 await client.start()
-                stack.push_async_callback(_stop, client)
+                stack.push_async_callback(stop_client, client)
             await self._admin.create_topics(
                 [
                     NewTopic(RECORDS, PARTITIONS),

@@ -8,6 +8,7 @@ record requests and responses is the real one.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 from collections import defaultdict
 from collections.abc import Callable
@@ -33,6 +34,14 @@ BATCH: Final = 20
 KEYS: Final = 30
 DELETION_SHARE: Final = 0.3
 SESSION_MS: Final = 6_000
+STOP_SECONDS: Final = 5.0
+
+
+async def stop_client(client: Any) -> None:
+    """Stop a client. Without a broker, a producer would wait for its acknowledgements."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(STOP_SECONDS):
+            await client.stop()
 
 
 # ---- producers ---------------------------------------------------------------------------------
@@ -62,10 +71,14 @@ class RecordWriter:
                 future = await self.producer.send(self.topic, value=value, partition=partition)
                 pending.add(future)
                 future.add_done_callback(self._on_done(partition, self.number))
-            await asyncio.wait({future})
+            await self._pace(future)
             pending = {each for each in pending if not each.done()}
         if pending:
             await asyncio.wait(pending)
+
+    async def _pace(self, last: asyncio.Future[Any]) -> None:
+        """Wait before the next records; `last` is the result of the last one."""
+        await asyncio.wait({last})
 
     def _on_done(self, partition: int, number: int) -> Callable[[asyncio.Future[Any]], None]:
         def on_done(future: asyncio.Future[Any]) -> None:
@@ -148,15 +161,18 @@ async def read_to_end(consumer: Consumer, partition: TopicPartition, start: int)
     return records
 
 
+def stored_record(record: Any) -> Stored:
+    """Decode a record of a `RecordWriter`."""
+    producer, number = record.value.decode().split()
+    return Stored(record.offset, producer, int(number))
+
+
 async def read_log(
     consumer: Consumer, topic: str, partition: int, start: int
 ) -> tuple[int, list[Stored]]:
     """Return the end of a partition and its records from `start` on."""
     records = await read_to_end(consumer, TopicPartition(topic, partition), start)
-    stored: list[Stored] = []
-    for record in records:
-        producer, number = record.value.decode().split()
-        stored.append(Stored(record.offset, producer, int(number)))
+    stored = [stored_record(each) for each in records]
     return await consumer.position(TopicPartition(topic, partition)), stored
 
 

@@ -163,25 +163,32 @@ def new_topic_has_old_records(history: History, rng: random.Random) -> History:
     return replace(history, topics=_swap(history.topics, topic, changed))
 
 
-FAULTS: Final[tuple[Callable[[History, random.Random], History], ...]] = (
+Fault = Callable[[History, random.Random], History]
+RECORD_FAULTS: Final[tuple[Fault, ...]] = (
     lost_suffix,
     lost_record,
     duplicated_record,
     reordered_records,
     foreign_record,
-    lost_key,
-    deleted_key_is_back,
     lost_commit,
     skipped_record,
+)
+"""The faults for which producers and a consumer group are sufficient."""
+FAULTS: Final[tuple[Fault, ...]] = (
+    *RECORD_FAULTS,
+    lost_key,
+    deleted_key_is_back,
     deleted_topic_is_back,
     new_topic_has_old_records,
 )
 
 
-def missed_faults(histories: Sequence[History], rng: random.Random) -> dict[str, str]:
+def missed_faults(
+    histories: Sequence[History], rng: random.Random, faults: Sequence[Fault] = FAULTS
+) -> dict[str, str]:
     """Plant each fault once; return those that were not found, with the reason."""
     missed: dict[str, Any] = {}
-    for fault in FAULTS:
+    for fault in faults:
         missed[fault.__name__] = "no history has a place for it"
         for history in rng.sample(histories, len(histories)):
             try:

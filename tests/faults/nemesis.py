@@ -6,8 +6,8 @@
                random set of directions
     fill       fill a server's disk; needs a small disk for each server
 
-Every second fault affects the leader. Faults overlap, and sometimes all of them end. One seed
-determines the faults, but not their exact timing.
+Every second fault affects the leader, or the controller of brokers. Faults overlap, and sometimes
+all of them end. One seed determines the faults, but not their exact timing.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from bench.ensembles import Ensemble, Server
+from bench.ensembles import Server
 
 from .proxies import Network, Way
 from .small_disks import SmallDisks
@@ -44,19 +44,22 @@ class Nemesis:
 
     def __init__(
         self,
-        ensemble: Ensemble,
+        servers: Sequence[Server],
         network: Network,
         disks: SmallDisks | None,
         rng: random.Random,
         *,
         spared: Sequence[int] = (),
         forgetful: Sequence[int] = (),
+        pause_s: tuple[float, float] = PAUSE_S,
+        kinds: Sequence[str] = (),
     ) -> None:
         """Prepare the faults without starting them.
 
         `spared` contains the ids of servers without faults, including faults of their connections.
         `forgetful` contains the ids of a quorum that loses its data once. No ensemble survives
-        that, so the checks must detect it.
+        that, so the checks must detect it. `pause_s` is the range of the time between two faults.
+        The first faults are of the given `kinds`, and affect the last leader in `servers`.
         """
         self.counts: Counter[str] = Counter()
         """Number of faults by kind."""
@@ -65,11 +68,12 @@ class Nemesis:
         self._killed: set[int] = set()
         self._pause = threading.Event()
         """Never set; used for interruptible waiting."""
-        self._ensemble = ensemble
+        self._pause_s = pause_s
+        self._first_kinds = list(kinds)
         self._network = network
         self._disks = disks
         self._rng = rng
-        self._victims = [each for each in ensemble.servers if each.server_id not in spared]
+        self._victims = [each for each in servers if each.server_id not in spared]
         self._forgetful = frozenset(forgetful)
         self._spared = frozenset(spared)
         self._ends: list[tuple[float, Callable[[], None]]] = []
@@ -79,7 +83,7 @@ class Nemesis:
         """Inject faults for the given time, then end all of them."""
         deadline = time.monotonic() + seconds
         count = 0
-        while time.monotonic() < deadline and keep_going():
+        while (self._first_kinds or time.monotonic() < deadline) and keep_going():
             count += 1
             if self._forgetful and count == FORGET_AT:
                 self._forget()
@@ -87,11 +91,12 @@ class Nemesis:
                 self.end_all()
                 self._pass(CALM_S)
             self._harm()
-            self._pass(self._rng.uniform(*PAUSE_S))
+            self._pass(self._rng.uniform(*self._pause_s))
         self.end_all()
 
     def end_all(self) -> None:
         """End all faults and start every server that is not running."""
+        self._look_for_deaths()
         for _, end in sorted(self._ends, key=lambda each: each[0]):
             end()
         self._ends.clear()
@@ -127,9 +132,11 @@ class Nemesis:
         kinds = ["kill", "kill", "suspend", "partition", "partition"]
         if self._disks is not None:
             kinds.append("fill")
-        kind = rng.choice(kinds)
+        if self._first_kinds:
+            kind, victims = self._first_kinds.pop(0), (self._leaders() or self._victims)[-1:]
+        else:
+            kind, victims = rng.choice(kinds), self._choose()
         self.counts[kind] += 1
-        victims = self._choose()
         match kind:
             case "kill":
                 if rng.random() < 0.15:
@@ -178,12 +185,15 @@ class Nemesis:
         """Select one server, or sometimes two. In half of the cases one of them is the leader."""
         rng = self._rng
         victims = rng.sample(self._victims, min(len(self._victims), rng.choice((1, 1, 1, 2))))
-        aimed = rng.random() < 0.5
-        if aimed:
-            leaders = [each for each in self._victims if each.glance().mode == "leader"]
-            if leaders and leaders[0] not in victims:
-                victims[0] = leaders[0]
+        aim = rng.random()
+        if aim < 0.5 and (leaders := self._leaders()):
+            leader = leaders[int(2 * aim * len(leaders))]
+            if leader not in victims:
+                victims[0] = leader
         return victims
+
+    def _leaders(self) -> list[Server]:
+        return [each for each in self._victims if each.glance().mode == "leader"]
 
     def _some_ways(self, victims: list[Server]) -> list[Way]:
         ids = {each.server_id for each in victims}

@@ -11,7 +11,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Final, Self
 
 from bench.ensembles import Place
@@ -26,14 +28,15 @@ _START_S: Final = 10.0
 class Network:
     """All directions between the servers; initially none is cut."""
 
-    def __init__(self, places: Sequence[Place]) -> None:
+    def __init__(self, places: Sequence[Place], reserved: Sequence[Place] = ()) -> None:
+        """`reserved` contains other servers, whose ports the proxies must not use."""
         self._places = {each.server_id: each for each in places}
         pairs = [(a, b) for a in self._places for b in self._places if a != b]
-        ports = free_ports(2 * len(pairs))
-        self._peer_ports = dict(zip(pairs, ports[: len(pairs)], strict=True))
-        self._election_ports = dict(zip(pairs, ports[len(pairs) :], strict=True))
+        self._taken = {port for each in (*places, *reserved) for port in each[1:4]}
+        self._peer_ports = {pair: self._free_port() for pair in pairs}
+        self._election_ports = {pair: self._free_port() for pair in pairs}
         self._loop: asyncio.AbstractEventLoop
-        self._open: dict[Way, asyncio.Event] = {}
+        self._open: dict[Way, asyncio.Event] = defaultdict(_open_way)
         self._connections: set[asyncio.Task[None]] = set()
         self._listening = threading.Event()
         self._ended = asyncio.Event()
@@ -48,6 +51,13 @@ class Network:
     def __exit__(self, *_error: object) -> None:
         self._loop.call_soon_threadsafe(self._ended.set)
         self._thread.join()
+
+    def _free_port(self) -> int:
+        """Return a port that is also not reserved for a server or a proxy."""
+        while (port := free_ports(1)[0]) in self._taken:
+            pass
+        self._taken.add(port)
+        return port
 
     def seen_by(self, server_id: int) -> list[Place]:
         """Return the members as a server must see them: the others at the addresses of proxies."""
@@ -86,34 +96,38 @@ class Network:
 
     async def _serve(self) -> None:
         async with contextlib.AsyncExitStack() as stack:
-            for way in self.ways():
-                self._open[way] = asyncio.Event()
-                self._open[way].set()
-            for (source, target), port in self._peer_ports.items():
-                real = self._places[target].peer_port
-                await stack.enter_async_context(await self._listen(source, target, port, real))
-            for (source, target), port in self._election_ports.items():
-                real = self._places[target].election_port
-                await stack.enter_async_context(await self._listen(source, target, port, real))
+            await self._start_proxies(stack)
             self._listening.set()
             await self._ended.wait()
             for each in list(self._connections):
                 each.cancel()
             await asyncio.gather(*self._connections, return_exceptions=True)
 
-    async def _listen(self, source: int, target: int, port: int, real_port: int) -> asyncio.Server:
-        async def connected(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            task = asyncio.current_task()
-            assert task is not None
-            self._connections.add(task)
-            try:
-                await self._carry((source, target), reader, writer, real_port)
-            except (OSError, asyncio.CancelledError):
-                writer.transport.abort()
-            finally:
-                self._connections.discard(task)
+    async def _start_proxies(self, stack: contextlib.AsyncExitStack) -> None:
+        for way, port in self._peer_ports.items():
+            target = self._places[way[1]]
+            await self._listen(stack, way, port, target.peer_port)
+            await self._listen(stack, way, self._election_ports[way], target.election_port)
 
-        return await asyncio.start_server(connected, "127.0.0.1", port, limit=_PIECE_BYTES)
+    async def _listen(
+        self, stack: contextlib.AsyncExitStack, way: Way, port: int, real_port: int
+    ) -> None:
+        connected = partial(self._connected, way, real_port)
+        server = await asyncio.start_server(connected, "127.0.0.1", port, limit=_PIECE_BYTES)
+        await stack.enter_async_context(server)
+
+    async def _connected(
+        self, way: Way, real_port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        self._connections.add(task)
+        try:
+            await self._carry(way, reader, writer, real_port)
+        except (OSError, asyncio.CancelledError):
+            writer.transport.abort()
+        finally:
+            self._connections.discard(task)
 
     async def _carry(
         self,
@@ -133,6 +147,12 @@ class Network:
         finally:
             far_writer.transport.abort()
             writer.transport.abort()
+
+
+def _open_way() -> asyncio.Event:
+    is_open = asyncio.Event()
+    is_open.set()
+    return is_open
 
 
 async def _pump(

@@ -243,7 +243,7 @@ class Round:
                 for number in range(max(CLIENTS, len(ports)))
             ]
             nemesis = Nemesis(
-                ensemble,
+                ensemble.servers,
                 network,
                 disks,
                 random.Random(f"{plan.seed} nemesis"),

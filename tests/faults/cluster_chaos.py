@@ -1,0 +1,308 @@
+"""Run three brokers and three zkservers under load and faults, and check what the clients saw.
+
+    python -m tests.faults.cluster_chaos --minutes 10
+    python -m tests.faults.cluster_chaos --minutes 0                 # one fault of each kind
+    python -m tests.faults.cluster_chaos --minutes 0 --plant loss    # a fault that must be found
+
+Each round has a new cluster with one topic for each durability. Idempotent producers of duolog and
+confluent-kafka write, and consumer groups read and commit, while `nemesis.Nemesis` kills, suspends
+and disconnects servers. Then all faults end. The round fails unless:
+
+- every producer got acknowledgements during the faults, and in the end for all its records;
+- all ISRs become complete, and the groups commit all records;
+- the checks of `broker_history` pass, and find faults that are planted in the history;
+- every record that a consumer has received is still at its offset;
+- the files of all replicas are equal below the high watermark, including `__consumer_offsets`;
+- no server has ended by itself or logged a traceback.
+
+A killed process loses nothing that is in the page cache. The simulator tests power failures.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import logging
+import os
+import random
+import re
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from math import ceil
+from pathlib import Path
+from typing import Final
+
+from bench.clusters import SIZE, BrokerCluster
+from bench.ensembles import free_places
+from bench.processes import StartError
+
+from duolog import Admin, Consumer, NewTopic, OffsetSpec, Producer, TopicPartition
+from duolog_runtime.tasks import first_of
+from kbroker.storage.checkpoints import RECOVERY_POINT_FILE
+from tests.sim.violation import Violation
+from tests.support import wait
+
+from .broker_clients import read_log, stop_client
+from .broker_faults import RECORD_FAULTS, missed_faults
+from .broker_history import Delivery, History, LogRead, check
+from .cluster_clients import REQUEST_MS, SESSION_MS, ConfluentProducer, NativeGroup, SteadyWriter
+from .cluster_network import ClusterNetwork, listener_flags
+from .cluster_replicas import differences, read_replica
+from .nemesis import Nemesis
+
+ROUND_S: Final = 60.0
+HEAL_S: Final = 60.0
+"""Time limit of each step before and after the faults."""
+PAUSE_S: Final = (0.3, 2.5)
+FIRST_FAULTS: Final = ("kill", "suspend", "partition")
+TOPICS: Final = ("fsync", "replicated")
+"""Each topic has the name of its durability."""
+PARTITIONS: Final = 3
+FLAGS: Final = (
+    *("--min-insync-replicas", "2"),
+    *("--offsets-topic-num-partitions", str(PARTITIONS)),
+    *("--log-segment-bytes", "32768"),
+    *("--log-flush-offset-checkpoint-interval-ms", "2000"),
+    *("--group-min-session-timeout-ms", str(SESSION_MS)),
+    # The longer faults must exceed these timeouts.
+    *("--broker-session-timeout-ms", "1500"),
+    *("--replica-lag-time-max-ms", "2000"),
+    *("--zookeeper-session-timeout-ms", "4000"),
+)
+EVENTS: Final = re.compile(
+    r'"(controller_elected|leaders_elected|isr_changed|replica_truncated|session_expired)"'
+)
+"""Log events that show the effect of the faults."""
+PLANTS: Final = {"loss": "was acknowledged at offset", "divergence": "the replicas differ"}
+"""Damage of the brokers' files -> words of the violation that it must cause."""
+
+
+class Round:
+    """One cluster with its clients and faults."""
+
+    def __init__(self, directory: Path, rng: random.Random, plant: str | None) -> None:
+        self.counts: Counter[str] = Counter()
+        self._rng = rng
+        self._plant = plant
+        places = free_places(2 * SIZE)
+        self._network = network = ClusterNetwork(places[:SIZE], places[SIZE:])
+        self._cluster = cluster = BrokerCluster(
+            directory, places, network.seen_by, lambda place: [*FLAGS, *listener_flags(place)]
+        )
+        network.brokers = cluster.brokers
+        self._address = cluster.bootstrap_servers
+        self._nemesis = Nemesis(
+            cluster.servers, network, None, rng, pause_s=PAUSE_S, kinds=FIRST_FAULTS
+        )
+        self._writers: list[SteadyWriter] = []
+        self._groups = [NativeGroup(topic, PARTITIONS, self._address) for topic in TOPICS]
+        self._history = History()
+        self._high_watermarks: dict[str, int] = {}
+
+    def run(self, seconds: float) -> None:
+        """Inject faults for the given time, and check. Raises Violation."""
+        try:
+            with self._network, self._cluster:
+                asyncio.run(self._work(seconds))
+                if self._plant == "loss":
+                    self._lose_records()
+                self._cluster.wait_until_in_sync()
+                asyncio.run(asyncio.wait_for(self._read_logs(), HEAL_S))
+        except (StartError, Violation) as error:
+            found = [str(error)]
+        else:
+            if self._plant == "divergence":
+                self._change_a_replica()
+            found = check(self._history) + self._check_records()
+        found = self._nemesis.deaths + self._check_server_logs() + found
+        if found:
+            raise Violation("\n".join(found[:10]))
+        if missed := missed_faults([self._history], self._rng, RECORD_FAULTS):
+            raise Violation(f"planted faults were not found: {missed}")
+
+    # ---- clients and faults --------------------------------------------------------------------
+
+    async def _work(self, seconds: float) -> None:
+        async with Admin(bootstrap_servers=self._address) as admin:
+            await admin.create_topics(
+                NewTopic(name, PARTITIONS, SIZE, topic_configs={"durability": name})
+                for name in TOPICS
+            )
+        admin = Admin(bootstrap_servers=self._address, request_timeout_ms=REQUEST_MS)
+        native = Producer(bootstrap_servers=self._address, request_timeout_ms=REQUEST_MS)
+        confluent = ConfluentProducer(self._address)
+        members = {group.new_member(): group for group in self._groups for _ in range(2)}
+        self._writers = [
+            SteadyWriter(name, producer, topic, PARTITIONS)
+            for name, producer in (("duolog", native), ("confluent", confluent))
+            for topic in TOPICS
+        ]
+        try:
+            async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
+                for client in (admin, native, *members):
+                    await client.start(timeout=HEAL_S)
+                    stack.push_async_callback(stop_client, client)
+                endless = [group.read_and_commit(member) for member, group in members.items()]
+                endless += [confluent.poll(), *[each.watch(admin) for each in self._groups]]
+                background = [tasks.create_task(each) for each in endless]
+                await self._write_during_faults(tasks, seconds)
+                for each in background:
+                    each.cancel()
+        except ExceptionGroup as group:
+            raise first_of(group) from None
+
+    async def _write_during_faults(self, tasks: asyncio.TaskGroup, seconds: float) -> None:
+        stop = asyncio.Event()
+        writing = [tasks.create_task(each.write(stop)) for each in self._writers]
+        await self._until("first commits", lambda: all(e.committed_count for e in self._groups))
+        before = [each.done_count for each in self._writers]
+        try:
+            await asyncio.to_thread(self._nemesis.run, seconds, lambda: not stop.is_set())
+        finally:
+            stop.set()
+        self.counts += self._nemesis.counts
+        for writer, count in zip(self._writers, before, strict=True):
+            self.counts["acknowledged during faults"] += writer.done_count - count
+            # The faults of a short round can follow each other without a gap.
+            if seconds >= ROUND_S / 2 and writer.done_count - count < writer.number / 4:
+                raise Violation(f"too little progress during the faults: {self._progress()}")
+        await self._until("last acknowledgements", lambda: all(e.done() for e in writing))
+        for writer in self._writers:
+            if writer.errors:
+                raise Violation(f"{writer.name} failed in {writer.topic}: {writer.errors[0]!r}")
+        self.counts["records"] = total = sum(each.number for each in self._writers)
+        await self._until(
+            "last commits", lambda: sum(each.committed_count for each in self._groups) >= total
+        )
+
+    async def _until(self, what: str, is_done: Callable[[], bool]) -> None:
+        deadline = time.monotonic() + HEAL_S
+        while not is_done():
+            if time.monotonic() > deadline:
+                raise Violation(f"the {what} are missing after {HEAL_S:g} s: {self._progress()}")
+            await wait(0.05)
+
+    def _progress(self) -> str:
+        lines = [f"{e.name} in {e.topic}: {e.done_count} of {e.number}" for e in self._writers]
+        lines += [f"group {each.name}: {dict(each.floors)}" for each in self._groups]
+        lines += [f"broker {each.server_id}: {each.metadata()}" for each in self._cluster.brokers]
+        return "\n  ".join(["", *lines])
+
+    # ---- checks --------------------------------------------------------------------------------
+
+    async def _read_logs(self) -> None:
+        """Complete the history with the records and the committed offsets that exist now."""
+        history = self._history
+        async with (
+            Admin(bootstrap_servers=self._address) as admin,
+            Consumer(bootstrap_servers=self._address, fetch_max_wait_ms=50) as consumer,
+        ):
+            for group in self._groups:
+                writers = [each for each in self._writers if each.topic == group.topic]
+                for number, committed in (await group.look_up(admin)).items():
+                    name = f"{group.topic}-{number}"
+                    sent = [each for writer in writers for each in writer.sent[number]]
+                    end, stored = await read_log(consumer, group.topic, number, 0)
+                    history.logs.append(LogRead(name, 0, end, sent, stored, {}))
+                    delivered = frozenset(each.offset for each in group.received[number])
+                    history.deliveries.append(
+                        Delivery(group.name, name, committed, frozenset(range(end)), delivered)
+                    )
+                history.commits += group.commits
+            latest = {
+                TopicPartition(topic, number): OffsetSpec.LATEST
+                for topic in (*TOPICS, "__consumer_offsets")
+                for number in range(PARTITIONS)
+            }
+            for (topic, number), found in (await admin.list_offsets(latest)).items():
+                self._high_watermarks[f"{topic}-{number}"] = found.offset
+        self.counts["checked commits"] = len(history.commits)
+
+    def _check_records(self) -> list[str]:
+        """Compare the logs with the records that consumers received, and with each other."""
+        found = []
+        stored = {log.name: log.stored for log in self._history.logs}
+        for group in self._groups:
+            for number, received in group.received.items():
+                name = f"{group.topic}-{number}"
+                if gone := received.difference(stored[name]):
+                    found.append(f"{name}: a consumer received {min(gone)}, which is not stored")
+        for name, end in self._high_watermarks.items():
+            replicas = {
+                each.server_id: read_replica(each.log_directory / name, end)
+                for each in self._cluster.brokers
+            }
+            found += [f"{name}: {each}" for each in differences(replicas, end)]
+        return found
+
+    def _check_server_logs(self) -> list[str]:
+        found = []
+        for log in [each.process.log for each in self._cluster.servers if each.process]:
+            text = log.read_text(errors="replace")
+            self.counts.update(EVENTS.findall(text))
+            if error := re.search("Traceback|AssertionError", text):
+                found.append(f"{log}: {text[error.start() :][:3000]}")
+        return found
+
+    # ---- planted faults ------------------------------------------------------------------------
+
+    def _lose_records(self) -> None:
+        """Restart all brokers without the end of one partition."""
+        for broker in self._cluster.brokers:
+            broker.kill()
+        for broker in self._cluster.brokers:
+            first, *others = sorted(broker.log_directory.glob("fsync-0/*.log"))
+            os.truncate(first, first.stat().st_size // 2)
+            for each in (*others, broker.log_directory / RECOVERY_POINT_FILE):
+                each.unlink(missing_ok=True)
+            broker.start()
+
+    def _change_a_replica(self) -> None:
+        segment = min(self._cluster.brokers[0].log_directory.glob("replicated-0/*.log"))
+        segment.write_bytes(segment.read_bytes().replace(b"duolog", b"DUOLOG", 1))
+
+
+def main() -> int:
+    """Run the rounds and return the exit status."""
+    options = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    options.add_argument("--minutes", type=float, default=10, help="total time with faults")
+    options.add_argument("--seed", type=int, default=random.SystemRandom().getrandbits(32))
+    options.add_argument("--plant", choices=PLANTS, help="damage files, which must be found")
+    found = options.parse_args()
+    # Exit normally on SIGTERM, so that the servers are killed.
+    signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
+    logging.getLogger("duolog").setLevel(logging.ERROR)  # lost connections are expected
+    rounds = max(ceil(60 * found.minutes / ROUND_S), 1)
+    minutes = found.minutes / rounds
+    totals: Counter[str] = Counter()
+    for seed in range(found.seed, found.seed + rounds):
+        directory = Path(tempfile.mkdtemp(prefix="cluster-chaos-"))
+        print(f"round with --seed {seed} --minutes {minutes:g} in {directory}", flush=True)
+        current = Round(directory, random.Random(seed), found.plant)
+        try:
+            current.run(60 * minutes)
+        except Violation as violation:
+            if found.plant and PLANTS[found.plant] in str(violation):
+                print(f"the planted fault was found: {str(violation).splitlines()[0]}")
+                shutil.rmtree(directory)
+                return 0
+            print(f"VIOLATION {violation}\nkept: {directory}")
+            return 1
+        totals += current.counts
+        shutil.rmtree(directory)
+    print(f"{rounds} rounds, 0 violations: {dict(totals)}")
+    if found.plant:
+        print("the planted fault was NOT found")
+    return 1 if found.plant else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

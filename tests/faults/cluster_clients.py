@@ -1,0 +1,132 @@
+"""Clients that use a cluster during faults at a limited rate, for `broker_history`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from dataclasses import dataclass
+from types import SimpleNamespace
+from typing import Any, Final
+
+import confluent_kafka
+
+from duolog import Admin, Consumer
+from duolog.errors import CommitFailedError
+from duolog_protocol.errors import Error
+from tests.support import wait
+
+from .broker_clients import Group, RecordWriter, stored_record
+from .broker_history import Stored
+
+PAUSE_S: Final = 0.05
+REQUEST_MS: Final = 2_000
+"""Request timeout of all clients. Many faults are longer, so that they cause retries."""
+SESSION_MS: Final = 3_000
+
+
+class ConfluentProducer:
+    """The idempotent producer of confluent-kafka, with `send` as in duolog's."""
+
+    def __init__(self, address: str) -> None:
+        self._producer = confluent_kafka.Producer(
+            {
+                "bootstrap.servers": address,
+                "enable.idempotence": True,
+                "request.timeout.ms": REQUEST_MS,
+                "socket.timeout.ms": REQUEST_MS + 500,
+                "reconnect.backoff.max.ms": 500,
+                "log_level": 0,
+            }
+        )
+
+    async def poll(self) -> None:
+        """Set the results of records until cancelled."""
+        try:
+            while True:
+                self._producer.poll(0)
+                await wait(PAUSE_S)
+        finally:
+            self._producer.purge()
+            self._producer.close()
+
+    async def send(self, topic: str, *, value: bytes, partition: int) -> asyncio.Future[Any]:
+        """Return a future for the acknowledgement of a record."""
+        future = asyncio.get_running_loop().create_future()
+
+        def on_delivery(error: Any, message: Any) -> None:
+            if error is None:
+                offset = message.offset()
+                future.set_result(SimpleNamespace(offset=-1 if offset is None else offset))
+            else:
+                future.set_exception(confluent_kafka.KafkaException(error))
+
+        self._producer.produce(topic, value, partition=partition, on_delivery=on_delivery)
+        return future
+
+
+@dataclass
+class SteadyWriter(RecordWriter):
+    """Sends at a constant rate, so that an offline partition does not stop the others."""
+
+    async def _pace(self, last: asyncio.Future[Any]) -> None:
+        await wait(PAUSE_S)
+
+    @property
+    def done_count(self) -> int:
+        """Number of records with a result."""
+        return sum(map(len, self.sent.values()))
+
+
+class NativeGroup(Group):
+    """A group of duolog's consumers that also records the contents of the records."""
+
+    def __init__(self, topic: str, partitions: int, address: str) -> None:
+        super().__init__(topic, topic, partitions, address)
+        self.received: dict[int, set[Stored]] = defaultdict(set)
+
+    @property
+    def committed_count(self) -> int:
+        """Number of records below the committed offsets."""
+        return sum(self.floors.values())
+
+    async def watch(self, admin: Admin) -> None:
+        """Look up the committed offsets until cancelled: the next commit would hide a lost one."""
+        while True:
+            try:
+                await self.look_up(admin)
+            except Error as error:
+                if not error.retriable:
+                    raise
+            await wait(2 * PAUSE_S)
+
+    def new_member(self) -> Consumer:
+        """Return a consumer that is not started."""
+        return Consumer(
+            self.topic,
+            bootstrap_servers=self._address,
+            group_id=self.name,
+            enable_auto_commit=False,
+            auto_offset_reset="earliest",
+            session_timeout_ms=SESSION_MS,
+            rebalance_timeout_ms=SESSION_MS,
+            heartbeat_interval_ms=300,
+            request_timeout_ms=REQUEST_MS,
+        )
+
+    async def read_and_commit(self, member: Consumer) -> None:
+        """Commit the positions after each poll, until cancelled."""
+        while True:
+            for partition, records in (await member.getmany(timeout_ms=200)).items():
+                for record in records:
+                    self.received[partition.partition].add(stored_record(record))
+            floors = dict(self.floors)
+            try:
+                offsets = {each: await member.position(each) for each in member.assignment()}
+                await member.commit(offsets)
+            except Error as error:
+                if not (error.retriable or isinstance(error, CommitFailedError)):
+                    raise
+            else:
+                for (_, number), offset in offsets.items():
+                    self._note(number, offset, floors.get(number, 0))
+            await wait(4 * PAUSE_S)

@@ -1,0 +1,107 @@
+"""Proxies between all zkservers and brokers of a cluster; see `proxies`. Needs Linux.
+
+A broker advertises one address to all other brokers, so its proxy looks up the process that owns a
+connection. This proxy listens only while its broker runs, because brokers recognize a killed broker
+by a refused connection. Clients use another listener, without a proxy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Sequence
+from functools import partial
+from itertools import permutations, product
+from pathlib import Path
+from typing import Final
+
+from bench.ensembles import Place, Server
+
+from tests.support import wait
+
+from .proxies import Network, Way
+
+_POLL_S: Final = 0.02
+
+
+class ClusterNetwork(Network):
+    """A broker listens for other brokers on its peer port, and its proxy on the election port."""
+
+    def __init__(self, zkservers: Sequence[Place], brokers: Sequence[Place]) -> None:
+        super().__init__(zkservers, reserved=brokers)
+        self.brokers: Sequence[Server] = ()
+        """Must be set before the proxies start."""
+        self._broker_ids = [each.server_id for each in brokers]
+        self._client_ports = {
+            way: self._free_port() for way in product(self._broker_ids, self._places)
+        }
+
+    def seen_by(self, server_id: int) -> list[Place]:
+        """Return the zkservers as a zkserver or a broker must see them."""
+        if server_id in self._places:
+            return super().seen_by(server_id)
+        return [
+            place._replace(client_port=self._client_ports[server_id, place.server_id])
+            for place in self._places.values()
+        ]
+
+    def ways(self) -> list[Way]:
+        """Return all directions."""
+        return list(permutations([*self._places, *self._broker_ids], 2))
+
+    async def _start_proxies(self, stack: contextlib.AsyncExitStack) -> None:
+        await super()._start_proxies(stack)
+        for way, port in self._client_ports.items():
+            await self._listen(stack, way, port, self._places[way[1]].client_port)
+        for broker in self.brokers:
+            self._connections.add(asyncio.create_task(self._listen_while_running(broker)))
+
+    async def _listen_while_running(self, broker: Server) -> None:
+        while True:
+            while not broker.is_running:
+                await wait(_POLL_S)
+            connected = partial(self._broker_connected, broker.place)
+            server = await asyncio.start_server(connected, "127.0.0.1", broker.place.election_port)
+            with contextlib.closing(server):
+                while broker.is_running:
+                    await wait(_POLL_S)
+
+    async def _broker_connected(
+        self, target: Place, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> None:
+        peer = writer.get_extra_info("peername")
+        source = peer and self._owner(peer[1], target.election_port)
+        if source is None:
+            writer.transport.abort()  # the connection is closed already
+        else:
+            await self._connected((source, target.server_id), target.peer_port, reader, writer)
+
+    def _owner(self, port: int, far_port: int) -> int | None:
+        """Return the id of the broker with a connection from `port` to `far_port`."""
+        ends = f":{port:04X} 0100007F:{far_port:04X} "
+        lines = Path("/proc/net/tcp").read_text().splitlines()
+        sockets = {f"socket:[{line.split()[9]}]" for line in lines if ends in line}
+        for broker in self.brokers:
+            if broker.process is not None and sockets & _open_files(broker.process.pid):
+                return broker.server_id
+        return None
+
+
+def _open_files(pid: int) -> set[str]:
+    found = set()
+    with contextlib.suppress(OSError):  # the process has ended
+        for name in os.listdir(f"/proc/{pid}/fd"):
+            with contextlib.suppress(OSError):  # the file was closed
+                found.add(os.readlink(f"/proc/{pid}/fd/{name}"))
+    return found
+
+
+def listener_flags(place: Place) -> list[str]:
+    """Return the flags with which other brokers reach a broker through its proxy."""
+    both = f"PLAINTEXT://127.0.0.1:{place.client_port},BROKERS://127.0.0.1"
+    return [
+        *("--listeners", f"{both}:{place.peer_port}"),
+        *("--advertised-listeners", f"{both}:{place.election_port}"),
+        *("--inter-broker-listener-name", "BROKERS"),
+    ]

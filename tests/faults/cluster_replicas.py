@@ -1,0 +1,36 @@
+"""Compare the files of the replicas of a partition."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import zip_longest
+from pathlib import Path
+
+from duolog_protocol.records import HEADER_BYTES, read_header
+
+Batches = list[tuple[int, bytes]]
+"""End offset and bytes of each batch."""
+
+
+def read_replica(directory: Path, high_watermark: int) -> Batches:
+    """Return the batches of a partition directory below an offset."""
+    data = b"".join(each.read_bytes() for each in sorted(directory.glob("*.log")))
+    batches, at = Batches(), 0
+    while at + HEADER_BYTES <= len(data):
+        header = read_header(data, at)
+        if header.base_offset >= high_watermark:
+            break
+        batches.append((header.next_offset, data[at : at + header.size_bytes]))
+        at += header.size_bytes
+    return batches
+
+
+def differences(replicas: Mapping[int, Batches], high_watermark: int) -> list[str]:
+    """Return the violations: all replicas must reach the high watermark with the same bytes."""
+    ends = {broker: batches[-1][0] if batches else 0 for broker, batches in replicas.items()}
+    if set(ends.values()) != {high_watermark}:
+        return [f"the high watermark is {high_watermark}, but the replicas end at {ends}"]
+    for batches in zip_longest(*replicas.values()):
+        if len(set(batches)) > 1:
+            return [f"the replicas differ in the batch that ends at {batches[0][0]}"]
+    return []
