@@ -22,7 +22,8 @@ import uuid
 from functools import partial
 from typing import Final
 
-from duolog import Admin, NewTopic, OffsetSpec, Producer, TopicPartition
+from duolog import Admin, NewTopic, Producer, TopicPartition
+from duolog.values import OffsetSpec
 
 from .clusters import MIN_ISR, BrokerCluster, send_to_all
 from .processes import NoFigureError

@@ -42,7 +42,8 @@ from bench.clusters import SIZE, BrokerCluster
 from bench.ensembles import free_places
 from bench.processes import StartError
 
-from duolog import Admin, Consumer, NewTopic, OffsetSpec, Producer, TopicPartition
+from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition
+from duolog.values import OffsetSpec
 from duolog_runtime.tasks import first_of
 from kbroker.storage.checkpoints import RECOVERY_POINT_FILE
 from tests.sim.violation import Violation

@@ -120,8 +120,10 @@ class NativeGroup(Group):
                 for record in records:
                     self.received[partition.partition].add(stored_record(record))
             floors = dict(self.floors)
+            # `position` does not wait after a fetch, so no rebalance comes before the commit.
+            fetched = [each for each in member.assignment() if member.highwater(each) is not None]
             try:
-                offsets = {each: await member.position(each) for each in member.assignment()}
+                offsets = {each: await member.position(each) for each in fetched}
                 await member.commit(offsets)
             except Error as error:
                 if not (error.retriable or isinstance(error, CommitFailedError)):
