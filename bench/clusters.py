@@ -122,8 +122,14 @@ class BrokerCluster:
             each.kill()
 
     def controller(self) -> Kbroker:
-        """Return the controller of a cluster that is in sync."""
-        return next(each for each in self.brokers if each.glance().mode == "leader")
+        """Return the controller. Raises StartError if there is none within `START_S`."""
+        deadline = time.monotonic() + START_S
+        while time.monotonic() < deadline:
+            for each in self.brokers:
+                if each.glance().mode == "leader":
+                    return each
+            time.sleep(_POLL_S)
+        raise self.brokers[0].problem("has no controller")
 
     def wait_until_in_sync(self, without: Kbroker | None = None, partitions: int = 0) -> None:
         """Wait until all brokers report a controller, leaders and full ISRs. Raises StartError.

@@ -1,14 +1,16 @@
 """Run three brokers and three zkservers under load and faults, and check what the clients saw.
 
     python -m tests.faults.cluster_chaos --minutes 10
-    python -m tests.faults.cluster_chaos --minutes 0                 # one fault of each kind
+    python -m tests.faults.cluster_chaos --minutes 0                 # no random faults
     python -m tests.faults.cluster_chaos --minutes 0 --plant loss    # a fault that must be found
 
 Each round has a new cluster with one topic for each durability. Idempotent producers of duolog and
-confluent-kafka write, and consumer groups read and commit, while `nemesis.Nemesis` kills, suspends
-and disconnects servers. Then all faults end. The round fails unless:
+confluent-kafka write, and consumer groups read and commit. First the controller and one zkserver
+are killed, suspended and isolated, one fault at a time. Then `nemesis.Nemesis` injects random
+faults, which overlap. The round fails unless:
 
-- every producer got acknowledgements during the faults, and in the end for all its records;
+- during each of the first faults, the groups commit new records of every producer and partition;
+- every producer gets acknowledgements during the random faults, and in the end for all records;
 - all ISRs become complete, and the groups commit all records;
 - the checks of `broker_history` pass, and find faults that are planted in the history;
 - every record that a consumer has received is still at its offset;
@@ -64,6 +66,7 @@ PAUSE_S: Final = (0.3, 2.5)
 FIRST_FAULTS: Final = ("kill", "suspend", "partition")
 TOPICS: Final = ("fsync", "replicated")
 """Each topic has the name of its durability."""
+PRODUCERS: Final = ("duolog", "confluent")
 PARTITIONS: Final = 3
 FLAGS: Final = (
     *("--min-insync-replicas", "2"),
@@ -98,9 +101,7 @@ class Round:
         )
         network.brokers = cluster.brokers
         self._address = cluster.bootstrap_servers
-        self._nemesis = Nemesis(
-            cluster.servers, network, None, rng, pause_s=PAUSE_S, kinds=FIRST_FAULTS
-        )
+        self._nemesis = Nemesis(cluster.servers, network, None, rng, pause_s=PAUSE_S)
         self._writers: list[SteadyWriter] = []
         self._groups = [NativeGroup(topic, PARTITIONS, self._address) for topic in TOPICS]
         self._history = History()
@@ -141,7 +142,7 @@ class Round:
         members = {group.new_member(): group for group in self._groups for _ in range(2)}
         self._writers = [
             SteadyWriter(name, producer, topic, PARTITIONS)
-            for name, producer in (("duolog", native), ("confluent", confluent))
+            for name, producer in zip(PRODUCERS, (native, confluent), strict=True)
             for topic in TOPICS
         ]
         try:
@@ -162,6 +163,8 @@ class Round:
         stop = asyncio.Event()
         writing = [tasks.create_task(each.write(stop)) for each in self._writers]
         await self._until("first commits", lambda: all(e.committed_count for e in self._groups))
+        for kind in self._rng.sample(FIRST_FAULTS, len(FIRST_FAULTS)):
+            await self._survive(kind)
         before = [each.done_count for each in self._writers]
         try:
             await asyncio.to_thread(self._nemesis.run, seconds, lambda: not stop.is_set())
@@ -169,9 +172,9 @@ class Round:
             stop.set()
         self.counts += self._nemesis.counts
         for writer, count in zip(self._writers, before, strict=True):
-            self.counts["acknowledged during faults"] += writer.done_count - count
+            self.counts["acknowledged during random faults"] += writer.done_count - count
             # The faults of a short round can follow each other without a gap.
-            if seconds >= ROUND_S / 2 and writer.done_count - count < writer.number / 4:
+            if seconds >= ROUND_S / 2 and writer.done_count - count < (writer.number - count) / 4:
                 raise Violation(f"too little progress during the faults: {self._progress()}")
         await self._until("last acknowledgements", lambda: all(e.done() for e in writing))
         for writer in self._writers:
@@ -181,6 +184,21 @@ class Round:
         await self._until(
             "last commits", lambda: sum(each.committed_count for each in self._groups) >= total
         )
+
+    async def _survive(self, kind: str) -> None:
+        """Require progress of all clients while the controller and a zkserver have a fault."""
+        cluster = self._cluster
+        await asyncio.to_thread(cluster.ensemble.wait_until_serving)
+        await asyncio.to_thread(cluster.wait_until_in_sync)
+        for victim in (cluster.controller(), self._rng.choice(cluster.ensemble.servers)):
+            self._nemesis.begin(kind, victim)
+        await wait(0.1)  # the proxies may still deliver some data
+        last = max(each.number for each in self._writers)
+        await self._until(
+            f"commits of new records during the fault {kind!r}",
+            lambda: all(each.has_committed_after(last, len(PRODUCERS)) for each in self._groups),
+        )
+        self._nemesis.end_all()
 
     async def _until(self, what: str, is_done: Callable[[], bool]) -> None:
         deadline = time.monotonic() + HEAL_S
@@ -274,7 +292,7 @@ def main() -> int:
     options = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    options.add_argument("--minutes", type=float, default=10, help="total time with faults")
+    options.add_argument("--minutes", type=float, default=10, help="total time of random faults")
     options.add_argument("--seed", type=int, default=random.SystemRandom().getrandbits(32))
     options.add_argument("--plant", choices=PLANTS, help="damage files, which must be found")
     found = options.parse_args()

@@ -89,6 +89,16 @@ class NativeGroup(Group):
         """Number of records below the committed offsets."""
         return sum(self.floors.values())
 
+    def has_committed_after(self, number: int, producers_count: int) -> bool:
+        """Whether each partition has a committed record above `number` of each producer."""
+        found = {
+            (partition, each.producer)
+            for partition, records in self.received.items()
+            for each in records
+            if each.number > number and each.offset < self.floors[partition]
+        }
+        return len(found) == self.partitions * producers_count
+
     async def watch(self, admin: Admin) -> None:
         """Look up the committed offsets until cancelled: the next commit would hide a lost one."""
         while True:

@@ -52,14 +52,12 @@ class Nemesis:
         spared: Sequence[int] = (),
         forgetful: Sequence[int] = (),
         pause_s: tuple[float, float] = PAUSE_S,
-        kinds: Sequence[str] = (),
     ) -> None:
         """Prepare the faults without starting them.
 
         `spared` contains the ids of servers without faults, including faults of their connections.
         `forgetful` contains the ids of a quorum that loses its data once. No ensemble survives
         that, so the checks must detect it. `pause_s` is the range of the time between two faults.
-        The first faults are of the given `kinds`, and affect the last leader in `servers`.
         """
         self.counts: Counter[str] = Counter()
         """Number of faults by kind."""
@@ -69,7 +67,6 @@ class Nemesis:
         self._pause = threading.Event()
         """Never set; used for interruptible waiting."""
         self._pause_s = pause_s
-        self._first_kinds = list(kinds)
         self._network = network
         self._disks = disks
         self._rng = rng
@@ -83,7 +80,7 @@ class Nemesis:
         """Inject faults for the given time, then end all of them."""
         deadline = time.monotonic() + seconds
         count = 0
-        while (self._first_kinds or time.monotonic() < deadline) and keep_going():
+        while time.monotonic() < deadline and keep_going():
             count += 1
             if self._forgetful and count == FORGET_AT:
                 self._forget()
@@ -93,6 +90,16 @@ class Nemesis:
             self._harm()
             self._pass(self._rng.uniform(*self._pause_s))
         self.end_all()
+
+    def begin(self, kind: str, victim: Server) -> None:
+        """Kill, suspend or isolate one server until `end_all`."""
+        self.counts[kind] += 1
+        if kind == "kill":
+            self._kill(victim)
+        elif kind == "suspend":
+            victim.send_signal(signal.SIGSTOP)
+        else:
+            self._network.cut([way for way in self._network.ways() if victim.server_id in way])
 
     def end_all(self) -> None:
         """End all faults and start every server that is not running."""
@@ -132,10 +139,7 @@ class Nemesis:
         kinds = ["kill", "kill", "suspend", "partition", "partition"]
         if self._disks is not None:
             kinds.append("fill")
-        if self._first_kinds:
-            kind, victims = self._first_kinds.pop(0), (self._leaders() or self._victims)[-1:]
-        else:
-            kind, victims = rng.choice(kinds), self._choose()
+        kind, victims = rng.choice(kinds), self._choose()
         self.counts[kind] += 1
         match kind:
             case "kill":
