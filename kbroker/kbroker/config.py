@@ -85,7 +85,7 @@ class BrokerConfig:
     """Timeout of the zkserver session (Kafka: `zookeeper.session.timeout.ms`)."""
     zookeeper_connection_timeout_ms: int = 18_000
     """Maximum time for the first connection to zkserver."""
-    broker_session_timeout_ms: int = 3_000
+    broker_session_timeout_ms: int = 2_500
     """Time without an answer after which another broker takes over the leaderships of this one;
     9000 in Kafka (`broker.session.timeout.ms`)."""
     broker_id: int = -1

@@ -39,7 +39,11 @@ _STARTED_S: Final = time.time()
 
 def metrics_endpoint(broker: Broker, log: Logger) -> MetricsEndpoint:
     """Return the HTTP server of the metrics, which is not started yet."""
-    return MetricsEndpoint(lambda: collect(broker), log)
+    return MetricsEndpoint(
+        lambda: collect(broker),
+        log,
+        lambda: broker.control is not None and broker.control.registered.is_set(),
+    )
 
 
 def gauge(name: str, text: str, value: float) -> Row:

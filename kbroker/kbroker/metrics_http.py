@@ -92,10 +92,16 @@ def _histogram_text(name: str, pairs: str, value: Histogram) -> str:
 
 
 class MetricsEndpoint(HttpServer):
-    """Serves `/metrics` and `/health`, and measures the delay of the event loop."""
+    """Serves `/metrics`, `/health` and `/ready`, and measures the delay of the event loop."""
 
-    def __init__(self, collect: Callable[[], Iterable[Row]], log: Logger) -> None:
-        super().__init__({"/metrics": Route(self._answer), "/health": health_route()}, log)
+    def __init__(
+        self,
+        collect: Callable[[], Iterable[Row]],
+        log: Logger,
+        is_ready: Callable[[], bool] = lambda: True,
+    ) -> None:
+        checks = {"/health": health_route(), "/ready": health_route(is_ready)}
+        super().__init__({"/metrics": Route(self._answer), **checks}, log)
         self._collect = collect
         self._loop = asyncio.get_running_loop()
         self._loop_delays = Durations()

@@ -117,7 +117,13 @@ class DaemonLogs:
             self.lost_count += 1
 
     def _configured(self) -> Any:
-        import structlog
+        # structlog would import rich for tracebacks that are not used; that triples its load time.
+        is_hidden = sys.modules.setdefault("rich", None) is None  # type: ignore[arg-type]
+        try:
+            import structlog
+        finally:
+            if is_hidden:
+                del sys.modules["rich"]
 
         exceptions: list[Any]
         renderer: Any

@@ -11,6 +11,8 @@ Source: Kafka `ZkAlterPartitionManager`, KIP-497.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from duolog.zk import ZkClient
 from duolog_protocol.errors import (
     BadVersionError,
@@ -23,7 +25,7 @@ from duolog_protocol.types import Stat, TopicPartition
 
 from ..controller import znodes
 from ..controller.isr_changes import invalid_version, isr_change
-from ..controller.metadata_image import MetadataImage, PartitionImage
+from ..controller.metadata_image import BrokerInfo, MetadataImage, PartitionImage
 from ..controller.planning import ElectionRules, StateChange
 from .znode_writer import first_error_raised
 
@@ -33,6 +35,9 @@ class IsrWriter:
 
     def __init__(self, zk: ZkClient) -> None:
         self._zk = zk
+        self._brokers: Mapping[int, BrokerInfo] = {}
+        """The registrations that the replicas know. A new member joins with the broker epoch that
+        its leader has checked, even if the controller's image already has a newer one."""
         self._written: dict[TopicPartition, PartitionImage] = {}
         """States that this broker has written and that the image does not have yet."""
 
@@ -56,7 +61,7 @@ class IsrWriter:
             known = written
         leader = broker_id, leader_epoch
         min_isr = defaults.of(image.topics[key.topic]).min_isr
-        change = isr_change(key, known, isr, partition_epoch, leader, image.brokers, min_isr)
+        change = isr_change(key, known, isr, partition_epoch, leader, self._brokers, min_isr)
         try:
             stat = await self._replace(known, change)
         except BadVersionError:
@@ -85,6 +90,7 @@ class IsrWriter:
 
     def on_image(self, image: MetadataImage) -> None:
         """Forget the written states that the image has."""
+        self._brokers = image.brokers
         for key, written in list(self._written.items()):
             known = image.partition(*key)
             if known is None or known.state_zxid >= written.state_zxid:

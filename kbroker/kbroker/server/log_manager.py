@@ -371,9 +371,10 @@ class LogManager:
 
         def sync_all() -> int:
             start_ns = perf_counter_ns()
+            directories: set[str] = set()
             for _, target, _ in round_:
                 if target is not None:
-                    target.sync()
+                    target.sync(directories)
             return (perf_counter_ns() - start_ns) // 1000
 
         def synced(duration_us: int | None, error: BaseException | None) -> None:

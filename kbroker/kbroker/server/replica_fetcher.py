@@ -295,7 +295,7 @@ class ReplicaFetcher:
         copy.failures += 1
         copy.retry_at_ms = self._clock.now_ms() + delay_ms
         key = copy.replica.key
-        if copy.failures == 1:
+        if copy.failures == 4:  # the first errors are usual after an election
             self._log.info(
                 "replica_fetch_delayed", topic=key.topic, partition=key.partition, reason=why
             )

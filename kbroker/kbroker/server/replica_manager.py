@@ -255,7 +255,8 @@ class ReplicaManager:
             if replica is not None and replica.config != own:
                 replica.configure(own)
                 self._logs.configure(replica.log, own)
-        return await self._follow(mine) and complete
+        self._follow(mine)
+        return complete
 
     async def _open(self, keys: list[TopicPartition], topic_id: str, config: TopicConfig) -> bool:
         """Open or create logs. Returns false if some could not be opened."""
@@ -268,35 +269,17 @@ class ReplicaManager:
             self._replicas[key] = self._replica(key, topic_id, log, producers, config)
         return complete
 
-    async def _follow(self, partitions: Mapping[TopicPartition, PartitionImage]) -> bool:
-        """Apply newer leader epochs to the replicas. Returns false if the disk was full."""
-        changed = {
-            key: partition
-            for key, partition in partitions.items()
-            if (replica := self._replicas.get(key)) is not None
-            and partition.leader_epoch > replica.state.leader_epoch
-            and not self._awaits_election(replica, partition)
-        }
+    def _follow(self, partitions: Mapping[TopicPartition, PartitionImage]) -> None:
+        """Apply newer leader epochs and ISRs to the replicas."""
         self._update_isrs(partitions)
-        # The leader epoch checkpoint must be durable before a batch of the epoch is acknowledged.
-        led = [key for key, each in changed.items() if each.leader_id == self._broker_id]
-        ready: set[TopicPartition] = set()
-        for key, partition in changed.items():
-            if partition.leader_id != self._broker_id:
-                self._take_role(self._replicas[key], partition)
-            elif self._fenced is None or not self._replicas[key].state.is_leader:
-                # No append may change the log while the disk thread writes its epoch.
-                self._end_role(self._replicas[key], self._replicas[key].state.leader)
-
-        def assign_epoch(key: TopicPartition) -> None:
-            self._replicas[key].log.assign_epoch(changed[key].leader_epoch)
-            ready.add(key)
-
-        complete = await self._while_room(led, assign_epoch)
-        for key in led:
-            if key in ready:
-                self._take_role(self._replicas[key], changed[key])
-        return complete
+        for key, partition in partitions.items():
+            replica = self._replicas.get(key)
+            if (
+                replica is not None
+                and partition.leader_epoch > replica.state.leader_epoch
+                and not self._awaits_election(replica, partition)
+            ):
+                self._take_role(replica, partition)
 
     def _awaits_election(self, replica: Replica, partition: PartitionImage) -> bool:
         """Whether this broker has restarted since it was elected, and may have lost records.
@@ -376,6 +359,9 @@ class ReplicaManager:
         leader = LeaderAndEpoch(partition.leader_id, partition.leader_epoch)
         log, has_led = replica.log, replica.state.is_leader
         if partition.leader_id == self._broker_id:
+            if self.replication is not None:
+                self.replication.unfollow(replica)
+            log.assign_epoch(partition.leader_epoch)
             replica.state.has_eligible = bool(partition.eligible)
             replica.state.lead(
                 leader,
@@ -415,22 +401,17 @@ class ReplicaManager:
             if replica is not None:
                 await self._drop(replica)
 
-    def _end_role(self, replica: Replica, leader: LeaderAndEpoch) -> None:
-        """Stop leading or following, and answer the requests that wait for the partition."""
+    async def _drop(self, replica: Replica) -> None:
         key, has_led = replica.key, replica.state.is_leader
+        del self._replicas[key]
+        self.on_dropped(key)
         if self.replication is not None:
             self.replication.unfollow(replica)
-        replica.state.leave(leader)
+        replica.state.leave(NO_LEADER)
         self._purgatory.on_changed(key)
         self._tell_followers([key])
         if has_led and key.topic in self._listeners:
             self._listeners[key.topic].on_lost(key.partition)
-
-    async def _drop(self, replica: Replica) -> None:
-        key = replica.key
-        del self._replicas[key]
-        self.on_dropped(key)
-        self._end_role(replica, NO_LEADER)
         log = self._logs.forget(key)
         await run_on_disk(self._disk, lambda: self._logs.delete(key, log))
         self._log.info("partition_dropped", topic=key.topic, partition=key.partition)

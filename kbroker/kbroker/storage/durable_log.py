@@ -11,7 +11,6 @@ from typing import NoReturn
 
 from duolog_protocol.errors import DiskFullError, LogOfflineError, StorageError
 from duolog_runtime.files import Files
-from kbroker.storage import epoch_cache
 from kbroker.storage.checkpoints import PARTITION_METADATA_FILE, PartitionCheckpoints
 from kbroker.storage.flush import FlushTarget
 from kbroker.storage.log_types import NO_ROOM, LogConfig, ProducerStates
@@ -99,7 +98,7 @@ class DurableLog:
             if self.log_end_offset == self._segments.items[0].base_offset:
                 return None
             self.is_unsynced = False
-            self._unsynced_paths += self._files_of_new_log()
+            self._unsynced_paths.append(f"{self.directory}/{PARTITION_METADATA_FILE}")
             directories.append(self.directory.rpartition("/")[0] or ".")
         segments = self._segments.items[:-1] if sealed_only else self._segments.items
         end_offset = self.active_base_offset if sealed_only else self.log_end_offset
@@ -131,10 +130,6 @@ class DurableLog:
         """
         self.is_unsynced = True
         self._segments.active.name_synced = False
-
-    def _files_of_new_log(self) -> list[str]:
-        names = (PARTITION_METADATA_FILE, epoch_cache.FILE_NAME)
-        return [f"{self.directory}/{name}" for name in names]
 
     def on_flushed(self, target: FlushTarget) -> int:
         """Record the sync of a target; return the new `durable_end_offset`."""

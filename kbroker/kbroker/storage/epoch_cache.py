@@ -1,9 +1,9 @@
 """The leader epochs of one log, with their start offsets, in memory and in a file.
 
 The file `leader-epoch-checkpoint` has Kafka's format: the version `0`, the number of epochs, then
-one line `epoch start_offset` for each epoch. A line must be durable before a batch of its epoch is
-acknowledged, so `assign` syncs the file. The exception is a new log: its first flush syncs all its
-files, this one too. A truncation of the log also removes the epochs after its new end.
+one line `epoch start_offset` for each epoch. A new epoch is written only when a segment is sealed
+or the log is closed: recovery reads the epochs of the active segment from its batches. So an
+election needs no sync. A truncation of the log also removes the epochs after its new end.
 
 Source: KIP-101, KIP-279, Kafka `LeaderEpochFileCache`; KAFKA-7415, KAFKA-10706.
 """
@@ -38,13 +38,14 @@ def read_entries(files: Files, path: str) -> list[Entry] | None:
 
 
 class EpochCache:
-    """Entries (epoch, start_offset), both increasing. Each change is written to the file."""
+    """Entries (epoch, start_offset), both increasing."""
 
-    __slots__ = ("_epochs", "_files", "_path", "_starts")
+    __slots__ = ("_epochs", "_files", "_is_written", "_path", "_starts")
 
     def __init__(self, files: Files, path: str, entries: Sequence[Entry] = ()) -> None:
         self._files = files
         self._path = path
+        self._is_written = True
         self._epochs = [epoch for epoch, _ in entries]
         self._starts = [start for _, start in entries]
 
@@ -62,21 +63,21 @@ class EpochCache:
         """Start offset of the newest known epoch, -1 if there is none."""
         return self._starts[-1] if self._starts else UNDEFINED_OFFSET
 
-    def assign(self, epoch: int, start_offset: int, *, durably: bool = True) -> bool:
-        """Record that `epoch` starts at `start_offset`.
+    def assign(self, epoch: int, start_offset: int) -> bool:
+        """Record that `epoch` starts at `start_offset`, in memory.
 
         Returns False, without a change, if `epoch` is the newest one and starts there or earlier.
         Otherwise removes the entries whose epoch or offset is not smaller than the new one: an
-        election that was not followed by an append leaves such entries. After an OSError, nothing
-        has changed. `durably` is false only for a new log.
+        election that was not followed by an append leaves such entries.
         """
         assert epoch >= 0, epoch
         assert start_offset >= 0, (epoch, start_offset)
         if epoch == self.latest_epoch and self._starts[-1] <= start_offset:
             return False
         keep = min(bisect_left(self._epochs, epoch), bisect_left(self._starts, start_offset))
-        entries = [*self.entries[:keep], (epoch, start_offset)]
-        self._replace(entries, durably=durably)
+        self._epochs[keep:] = [epoch]
+        self._starts[keep:] = [start_offset]
+        self._is_written = False
         return True
 
     def end_offset_for(self, epoch: int, log_end_offset: int) -> Entry:
@@ -127,8 +128,16 @@ class EpochCache:
         """Write all entries to the file, durably. Recovery calls this after it corrected them."""
         self._replace(self.entries)
 
+    def write_new(self, *, durably: bool = True) -> list[str]:
+        """Write the file if there are new epochs. Returns its path if it still needs a sync."""
+        if self._is_written:
+            return []
+        self._replace(self.entries, durably=durably)
+        return [] if durably else [self._path]
+
     def _replace(self, entries: list[Entry], *, durably: bool = True) -> None:
         # The file first: if the write fails, the entries in memory stay as they were.
         write_table(self._files, self._path, entries, durably=durably)
+        self._is_written = True
         self._epochs = [epoch for epoch, _ in entries]
         self._starts = [start for _, start in entries]

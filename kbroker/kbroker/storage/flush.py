@@ -52,8 +52,12 @@ class FlushTarget:
         """Directories with file names that are not durable yet."""
         self.is_synced = False
 
-    def sync(self) -> None:
-        """Sync all files; appends may continue. After an OSError, the log must go offline."""
+    def sync(self, synced_directories: set[str] | None = None) -> None:
+        """Sync all files; appends may continue. After an OSError, the log must go offline.
+
+        Targets that were created together can share `synced_directories`, to sync each one once.
+        """
+        synced = set() if synced_directories is None else synced_directories
         for file in self.log_files:
             file.sync()
         for path in self.other_paths:
@@ -66,5 +70,7 @@ class FlushTarget:
             finally:
                 file.close()
         for directory in self.directories:
-            self._files.sync_dir(directory)
+            if directory not in synced:
+                self._files.sync_dir(directory)
+                synced.add(directory)
         self.is_synced = True

@@ -109,15 +109,9 @@ class Log(CompactedLog):
     # ---- append --------------------------------------------------------------------------------
 
     def assign_epoch(self, epoch: int) -> None:
-        """Record that leader epoch `epoch` starts at the log end (KAFKA-7415).
-
-        The entry is durable when this returns, except in a new log, whose first sync covers it.
-        """
+        """Record that leader epoch `epoch` starts at the log end (KAFKA-7415)."""
         self._check_online()
-        try:
-            self.epochs.assign(epoch, self.log_end_offset, durably=not self.is_unsynced)
-        except OSError as error:
-            self._refuse(error)
+        self.epochs.assign(epoch, self.log_end_offset)
 
     def append(
         self, batches: Sequence[Buffer], headers: Sequence[BatchHeader], *, wall_ms: int
@@ -127,7 +121,7 @@ class Log(CompactedLog):
         The batches have their offsets and leader epochs, and are checked. Each buffer contains one
         or more of them; `headers` contains the headers of all buffers in order. The log keeps the
         buffers, so they must not change; memoryviews are copied. The batches are not durable yet
-        (`flush_target`), but the leader epochs are, except in a new log.
+        (`flush_target`).
 
         Raises OutOfOrderAppendError and DiskFullError, after which the log is as before, and
         LogOfflineError.
@@ -384,6 +378,7 @@ class Log(CompactedLog):
                 active = self._segments.active
                 active.write_indexes()
                 self._unsynced_paths += active.index_paths()
+                self._unsynced_paths += self.epochs.write_new(durably=False)
                 active.name_synced = False
                 self.save_producers()
             except OSError as error:
@@ -436,11 +431,13 @@ class Log(CompactedLog):
         return headers[0].base_offset, end_offset, max_timestamp, size_bytes
 
     def _assign_epochs(self, headers: Sequence[BatchHeader]) -> None:
-        """Record new leader epochs, which must be durable before an acknowledgement."""
+        """Record the leader epochs of new batches."""
         latest = self.epochs.latest_epoch
         for header in headers:
             epoch = header.leader_epoch
             if epoch != latest and epoch >= 0:
+                if epoch < latest:  # this broker has led a newer epoch without any record
+                    self.epochs.truncate_from_end(self.log_end_offset)
                 self.epochs.assign(epoch, header.base_offset)
                 latest = epoch
 
@@ -486,6 +483,7 @@ class Log(CompactedLog):
         assert base_offset > old.base_offset, (base_offset, old.base_offset)
         path = producer_snapshot.snapshot_path(self.directory, base_offset)
         try:
+            self.epochs.write_new()
             old.seal()
             producer_snapshot.write(
                 self._files, self.directory, base_offset, self.producers.snapshot()

@@ -425,3 +425,16 @@ async def test_a_throttle_limits_only_replicas_that_are_not_in_sync(
         three.fetch(5)
         cluster.clock.advance(100)
     assert 20 <= len(three.values) <= 25  # two seconds, and the first fetches
+
+
+async def test_an_epoch_without_records_does_not_move_the_start_of_an_older_one(
+    cluster: Cluster,
+) -> None:
+    one, two, _ = cluster.nodes.values()
+    one.produce(b"a")
+    two.fetch()
+    one.produce(b"b")
+    await cluster.elect(2)
+    await cluster.elect(1)
+    two.fetch(2)
+    assert (two.values, two.replica.log.epochs.entries) == ([b"a", b"b"], [(1, 0)])

@@ -86,11 +86,12 @@ def test_the_file_follows_and_a_full_disk_changes_neither() -> None:
     made = EpochCache(files, PATH)
     made.assign(1, 0)
     made.assign(5, 17)
+    made.write_new()
     assert bytes(files.nodes[PATH].data) == b"0\n2\n1 0\n5 17\n"
     assert read_entries(files, PATH) == made.entries
     files.free_bytes = 3
     with pytest.raises(OSError, match="injected"):
-        made.assign(6, 20)
+        made.truncate_from_end(17)
     assert made.entries == [(1, 0), (5, 17)] == read_entries(files, PATH)
 
 

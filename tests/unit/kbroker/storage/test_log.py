@@ -196,10 +196,11 @@ def test_an_epoch_that_an_election_left_without_data_gives_way() -> None:
     assert log.epochs.entries == [(4, 0), (5, 1)]
 
 
-def test_the_line_of_a_new_epoch_is_durable_before_the_append_returns() -> None:
+def test_the_line_of_a_new_epoch_is_durable_before_its_segment_is_sealed() -> None:
     store = Store()
     log = store.create()
     append(log, batch(0, epoch=3))
+    log.roll(0)
     lost = store.files.after_power_loss(random.Random(0))
     assert bytes(lost.nodes[f"{DIRECTORY}/leader-epoch-checkpoint"].data) == b"0\n1\n3 0\n"
 

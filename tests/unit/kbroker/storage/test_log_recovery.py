@@ -264,13 +264,24 @@ def test_a_lost_epoch_file_is_read_back_from_the_batches() -> None:
             assert other.open(clean=clean).epochs.entries == entries
 
 
-def test_an_election_without_data_is_remembered_over_a_restart() -> None:
+def test_an_election_without_data_is_remembered_over_a_clean_stop() -> None:
     """KAFKA-7415: the epoch was announced; its start offset must not be forgotten."""
     store, log = filled()
     log.assign_epoch(9)
+    log.close()
     opened = store.reopened().open()
     assert opened.epochs.entries[-1] == (9, 11)
     assert opened.end_offset_for_epoch(9) == (9, 11)
+
+
+def test_the_epoch_of_a_synced_batch_survives_a_power_loss_without_its_line() -> None:
+    store, log = filled()
+    log.roll(0)
+    log.assign_epoch(9)
+    append(log, batch(11, epoch=9))
+    log.flush()
+    store.files = store.files.after_power_loss(random.Random(0))
+    assert store.reopened().open().epochs.entries[-2:] == [(5, 10), (9, 11)]
 
 
 def test_leftovers_are_cleared_away_and_strangers_left_alone() -> None:
