@@ -15,7 +15,6 @@ from duolog.zk import WatchedEvent, ZkClient
 from duolog_protocol.errors import NoNodeError, TransportError
 from duolog_protocol.types import Stat
 from duolog_runtime.logs import Logger
-from duolog_runtime.tasks import first_of
 
 from ..controller import planning as decide
 from ..controller import znodes
@@ -183,17 +182,13 @@ class ZnodeReader:
 async def in_parallel(items: Sequence[S], read: Callable[[S], Coroutine[Any, Any, T]]) -> list[T]:
     """Call `read` for each item, at most `READS_IN_FLIGHT` at once. Keeps the order of results.
 
-    Raises the first error, not an exception group.
+    Raises the first error. A TaskGroup would lose the cancellation of the caller if a read fails
+    at the same time, and the broker could then not stop.
     """
     found: list[T] = []
     for start in range(0, len(items), READS_IN_FLIGHT):
-        try:
-            async with asyncio.TaskGroup() as group:
-                tasks = [
-                    group.create_task(read(item), name="read-znode")
-                    for item in items[start : start + READS_IN_FLIGHT]
-                ]
-        except BaseExceptionGroup as failed:
-            raise first_of(failed) from failed
+        part = items[start : start + READS_IN_FLIGHT]
+        tasks = [asyncio.create_task(read(item), name="read-znode") for item in part]
+        await asyncio.gather(*tasks, return_exceptions=True)
         found += [task.result() for task in tasks]
     return found
