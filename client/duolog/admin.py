@@ -1,7 +1,8 @@
-"""`Admin`: manages topics, partitions, settings and consumer groups.
+"""`Admin`: manages topics, partitions, settings, consumer groups and transactions.
 
-Owns the operations on topics and the cluster. The modules `admin_partitions`, `admin_configs` and
-`admin_groups` add the others. Method names are aiokafka's and those of Kafka's `Admin`.
+Owns the operations on topics and the cluster. The modules `admin_partitions`, `admin_configs`,
+`admin_groups` and `admin_transactions` add the others. Method names are aiokafka's and those of
+Kafka's `Admin`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from duolog_protocol.types import TopicPartition
 from .admin_configs import ConfigOperations, setting_text
 from .admin_groups import GroupOperations
 from .admin_partitions import PartitionOperations
+from .admin_transactions import TransactionOperations
 from .arguments import Names, entries, names, several
 from .offset_lookup import list_offsets
 from .settings import ISOLATION_LEVELS
@@ -37,8 +39,8 @@ from .values import (
 TOPICS_PER_REQUEST: Final = 100
 
 
-class Admin(PartitionOperations, ConfigOperations, GroupOperations):
-    """Manages topics, partitions, settings and consumer groups.
+class Admin(PartitionOperations, ConfigOperations, GroupOperations, TransactionOperations):
+    """Manages topics, partitions, settings, consumer groups and transactions.
 
     Use it as `async with Admin(...) as admin`, or call `start` and `stop`. The settings have the
     meaning that they have for `Producer`; an invalid one raises ConfigError.

@@ -15,6 +15,7 @@ from duolog_protocol.admin_messages import ADMIN_APIS
 from duolog_protocol.broker_messages import BROKER_APIS
 from duolog_protocol.errors import BrokerNotAvailableError
 from duolog_protocol.group_messages import GROUP_APIS
+from duolog_protocol.transaction_messages import TRANSACTION_APIS
 
 from .arguments import several
 from .clock import Clock, SystemClock
@@ -69,7 +70,7 @@ class AdminConnection:
             clock=self._clock,
             rng=self._rng,
             on_change=lambda: None,
-            apis=BROKER_APIS | GROUP_APIS | ADMIN_APIS,
+            apis=BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS,
         )
         self._cluster = cluster
         try:

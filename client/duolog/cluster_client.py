@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.broker_messages import (
@@ -39,6 +39,13 @@ from .core.backoff import Backoff
 from .core.cluster_metadata import ClusterMetadata, TopicInfo
 from .core.server_kind import WrongServerError
 from .owned_tasks import OwnedTasks
+
+OVERDUE_MS: Final = 500
+"""A response that takes this much longer than expected makes the client ask for new leaders."""
+OVERDUE_CHECK_MS: Final = 200
+"""Interval at which the client asks while the response is missing."""
+LOOK_UP_MS: Final = 1_000
+"""Time after which a look-up continues with the next broker."""
 
 
 class ClusterSettings(NamedTuple):
@@ -103,6 +110,8 @@ class ClusterClient:
         self._refreshed: asyncio.Future[None] | None = None
         self._refresh_error: Error | None = None
         """Why the last request for metadata has failed; None if it succeeded."""
+        self._slow_ms: dict[Address, int] = {}
+        """Time at which each broker last had an overdue response."""
         self._started = False
 
     async def start(self, timeout: float | None = None) -> None:
@@ -247,7 +256,7 @@ class ClusterClient:
         `topics` None requests all topics. Raises Error.
         """
         request = MetadataRequest(topics, self._allow_auto_topic_creation, False)
-        response: MetadataResponse = await self.call_any(METADATA, request, timeout_ms=timeout_ms)
+        response: MetadataResponse = await self.look_up(METADATA, request, timeout_ms=timeout_ms)
         self.metadata.update(response, whole=topics is None)
         return response
 
@@ -263,6 +272,18 @@ class ClusterClient:
         address = self.address_of(node_id)
         return None if address is None else self.connections.ready(address, purpose)
 
+    def on_no_link(self, node_id: int, purpose: Purpose = Purpose.REQUESTS) -> int:
+        """Look for new leaders if a broker is unreachable. Returns when to call `link_to` again."""
+        address, now_ms = self.address_of(node_id), self.clock.now_ms()
+        if address is not None:
+            retry_at_ms = self.connections.retry_at_ms(address, purpose)
+            if retry_at_ms > now_ms:
+                self.request_refresh()
+                return retry_at_ms
+            if self.connections.connecting_ms(address, purpose) >= OVERDUE_MS:
+                self.on_overdue(address, purpose)
+        return now_ms + OVERDUE_CHECK_MS
+
     async def call_node(self, node_id: int, api: AnyApi, message: Any) -> Any:
         """Send a request to a given broker and return its response. Raises Error."""
         address = self.address_of(node_id)
@@ -271,10 +292,44 @@ class ClusterClient:
         timeout_ms = self.settings.request_timeout_ms
         return await self.connections.call(address, api, message, timeout_ms=timeout_ms)
 
+    def on_overdue(self, address: Address, purpose: Purpose) -> None:
+        """Find out whether the cluster has removed a broker that does not answer.
+
+        The caller repeats this call while it waits. The connection to a removed broker is
+        closed, so that its requests can go to the new leaders before `request_timeout_ms`.
+        """
+        self._slow_ms[address] = self.clock.now_ms()
+        others = [(each.host, each.port) for each in self.metadata.brokers.values()]
+        if others and address not in others:
+            self.connections.abandon(address, purpose)
+        if others != [address]:
+            self.request_refresh()
+
+    async def look_up(self, api: AnyApi, message: Any, *, timeout_ms: int | None = None) -> Any:
+        """Like `call_any`, for a request that is quick and can be repeated.
+
+        One broker that hangs delays the response by at most LOOK_UP_MS.
+        """
+        limit_ms = timeout_ms or self.settings.request_timeout_ms
+        addresses = self._any_order()
+        if len(addresses) > 1 and len(self.metadata.brokers) != 1 and limit_ms > 2 * LOOK_UP_MS:
+            began_ms = self.clock.now_ms()
+            for address in addresses[:2]:
+                try:
+                    async with asyncio.timeout(LOOK_UP_MS / 1000):
+                        return await self.connections.call(
+                            address, api, message, timeout_ms=limit_ms
+                        )
+                except (Error, TimeoutError):
+                    self._slow_ms[address] = self.clock.now_ms()
+            if timeout_ms is not None:
+                timeout_ms = max(timeout_ms - (self.clock.now_ms() - began_ms), 1)
+        return await self.call_any(api, message, timeout_ms=timeout_ms)
+
     async def call_any(self, api: AnyApi, message: Any, *, timeout_ms: int | None = None) -> Any:
         """Send a request to one broker after the other until one answers, and return the response.
 
-        The order is random, with connected brokers first. `timeout_ms` limits all attempts
+        Connected brokers come first, those that were slow last. `timeout_ms` limits all attempts
         together. Each attempt gets an equal share of the remaining time, so that one broker that
         does not respond leaves time for the others. Without `timeout_ms` each attempt may take
         `request_timeout_ms`. Raises the last error.
@@ -337,6 +392,8 @@ class ClusterClient:
         known.sort(key=lambda address: not self.connections.is_open(address))
         extra = [address for address in self._bootstrap if address not in known]
         self._rng.shuffle(extra)
+        for part in (known, extra):
+            part.sort(key=lambda address: self._slow_ms.get(address, -1))
         return known + extra
 
     def _task_failed(self, error: BaseException) -> None:

@@ -55,10 +55,23 @@ class Purpose(Enum):
 class _Endpoint:
     """State of the connection for one address and purpose."""
 
-    __slots__ = ("connecting", "failures", "last_error", "link", "not_before_ms", "opened_ms")
+    __slots__ = (
+        "began_ms",
+        "connecting",
+        "failures",
+        "last_error",
+        "link",
+        "not_before_ms",
+        "opened_ms",
+        "opening",
+    )
 
     def __init__(self) -> None:
         self.link: ClientLink | None = None
+        self.began_ms = 0
+        """Start of the last attempt to connect."""
+        self.opening: ClientLink | None = None
+        """The connection during its handshake."""
         self.connecting: asyncio.Task[Any] | None = None
         self.failures = 0
         """Consecutive attempts that failed or led to a connection of less than STABLE_MS."""
@@ -182,6 +195,18 @@ class Connections:
             endpoint.link = None
             link.abort()
 
+    def connecting_ms(self, address: Address, purpose: Purpose) -> int:
+        """Return for how long a connection is being opened; 0 if none is."""
+        endpoint = self._endpoint(address, purpose)
+        return 0 if endpoint.connecting is None else self._clock.now_ms() - endpoint.began_ms
+
+    def abandon(self, address: Address, purpose: Purpose) -> None:
+        """Fail the requests to a broker that hangs, also those that wait for the connection."""
+        endpoint = self._endpoint(address, purpose)
+        link = endpoint.link or endpoint.opening
+        if link is not None:
+            link.abort(RequestTimeoutError(f"{link.peer} does not answer and has left the cluster"))
+
     async def close(self) -> None:
         """Close all connections. The tasks that open connections must have ended before."""
         self._closed = True
@@ -203,6 +228,7 @@ class Connections:
             return
         if self._clock.now_ms() < endpoint.not_before_ms:
             return
+        endpoint.began_ms = self._clock.now_ms()
         endpoint.connecting = self._tasks.spawn(
             f"connect {address[0]}:{address[1]} {purpose.value}", self._connect(address, endpoint)
         )
@@ -211,7 +237,7 @@ class Connections:
         link: ClientLink | None = None
         try:
             async with asyncio.timeout(self._setup_timeout_ms / 1000):
-                link = await self._open(address, endpoint)
+                link = endpoint.opening = await self._open(address, endpoint)
                 await self._handshake(link)
         except (Error, TimeoutError) as error:
             if isinstance(error, TimeoutError):
@@ -228,7 +254,7 @@ class Connections:
                 endpoint.link = link
                 endpoint.opened_ms = self._clock.now_ms()
         finally:
-            endpoint.connecting = None
+            endpoint.connecting = endpoint.opening = None
             if endpoint.link is None and link is not None:
                 link.abort()
         self._on_change()

@@ -20,11 +20,12 @@ from duolog_protocol.broker_messages import BROKER_APIS
 from duolog_protocol.errors import ConnectionClosedError
 from duolog_protocol.types import TopicPartition
 
-from .arguments import Names, Partitions, each_partition, entries, names
+from .arguments import Names, Partitions, committed_offsets, each_partition, names
 from .clock import Clock, SystemClock
 from .cluster_client import ClusterClient
 from .consumer_records import NO_LIMIT, ConsumerRecords
 from .core.fetch_positions import RESET_TIMESTAMPS, Decoder
+from .errors import IllegalOperationError
 from .fetcher import Fetcher, FetchSettings
 from .settings import (
     ISOLATION_LEVELS,
@@ -34,6 +35,7 @@ from .settings import (
     group_settings,
     one_of,
     random_source,
+    short_text,
 )
 from .values import ConsumerRebalanceListener, ConsumerRecord, OffsetAndMetadata
 
@@ -63,8 +65,10 @@ class Consumer(ConsumerRecords):
     - `fetch_max_bytes`, `max_partition_fetch_bytes`: maximum size of the data that is fetched in
       advance, in total and per partition. A larger batch is still fetched, alone.
     - `max_poll_records`: maximum number of records that `getmany` returns; None means unlimited.
-    - `isolation_level`: "read_committed" skips records of aborted transactions, "read_uncommitted"
-      returns them.
+    - `isolation_level`: "read_committed" skips records of aborted transactions and waits for the
+      end of open ones; "read_uncommitted" returns all records.
+    - `client_rack`: rack of this consumer. A leader may send it to a replica in this rack
+      (KIP-392).
     - `group_id`: name of the consumer group; None: no group.
     - `group_instance_id`: name of this member, unique in its group. A member that restarts within
       `session_timeout_ms` gets its partitions back without a rebalance (KIP-345).
@@ -108,6 +112,7 @@ class Consumer(ConsumerRecords):
         max_partition_fetch_bytes: int = 1024 * 1024,
         max_poll_records: int | None = None,
         isolation_level: str = "read_uncommitted",
+        client_rack: str | None = None,
         group_id: str | None = None,
         group_instance_id: str | None = None,
         partition_assignment_strategy: str | Sequence[str] = ("range", "roundrobin"),
@@ -140,6 +145,8 @@ class Consumer(ConsumerRecords):
             ("max_partition_fetch_bytes", max_partition_fetch_bytes, 1),
         ):
             at_least(name, value, bound)
+        if client_rack not in (None, ""):
+            short_text("client_rack", client_rack)
         if max_poll_records is not None:
             at_least("max_poll_records", max_poll_records, 1)
         self._addresses = addresses(bootstrap_servers)
@@ -162,6 +169,7 @@ class Consumer(ConsumerRecords):
             isolation_level=ISOLATION_LEVELS[isolation_level],
             request_timeout_ms=request_timeout_ms,
             reset_timestamp=self._reset_timestamp,
+            client_rack=client_rack or "",
         )
         self._decoder = Decoder(
             ConsumerRecord,
@@ -408,9 +416,7 @@ class Consumer(ConsumerRecords):
         if offsets is None:
             await member.commit(lambda: member.positions(self._assigned), timeout_ms=limit_ms)
             return
-        wanted = {
-            TopicPartition(*tp): _committed(given) for tp, given in entries("offsets", offsets)
-        }
+        wanted = committed_offsets(offsets)
         if not self._is_subscribed:
             for each in wanted:
                 self._state(each)
@@ -439,11 +445,15 @@ class Consumer(ConsumerRecords):
         states = [self._state(each) for each in wanted]
         found = await self._group_member().committed(wanted, timeout_ms=self._limit_ms(timeout))
         offsets = {tp: found[tp].offset if tp in found else None for tp in wanted}
-        for state, offset in zip(states, offsets.values(), strict=True):
-            if offset is None:
+        for state in states:
+            committed = found.get(state.topic_partition)
+            state.uncommitted_start = None
+            if committed is None:
                 state.reset(self._reset_timestamp)
             else:
-                state.seek(offset)
+                state.seek(committed.offset, committed.leader_epoch)
+        if not partitions:
+            self._group_member().forget_given_up()
         self._wake_fetcher()
         return offsets
 
@@ -452,15 +462,19 @@ class Consumer(ConsumerRecords):
             raise ValueError("committed offsets belong to a group: give the consumer a group_id")
         return self._member
 
+    def _transaction_member(self) -> GroupMember:
+        """Return the membership for a `Producer` that commits the positions of this consumer."""
+        self._check()
+        member = self._group_member()
+        if self._commit_interval_ms is not None:
+            raise IllegalOperationError(
+                f"the consumer of group {self._group_id!r} also commits outside of transactions: "
+                "set enable_auto_commit=False"
+            )
+        return member
+
     def _limit_ms(self, timeout: float | None) -> int:
         return self._request_timeout_ms if timeout is None else round(timeout * 1000)
-
-
-def _committed(given: int | tuple[int, str] | OffsetAndMetadata) -> OffsetAndMetadata:
-    found = OffsetAndMetadata(*given) if isinstance(given, tuple) else OffsetAndMetadata(given)
-    if isinstance(found.offset, bool) or not isinstance(found.offset, int) or found.offset < 0:
-        raise ValueError(f"offset must be an integer of at least 0, got {found.offset!r}")
-    return found
 
 
 def _finisher(

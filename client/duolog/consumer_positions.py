@@ -135,6 +135,10 @@ class ConsumerPositions:
         """
         return self._state(partition).high_watermark
 
+    def last_stable_offset(self, partition: TopicPartition) -> int | None:
+        """Return the offset below which all transactions had ended at the last fetch, or None."""
+        return self._state(partition).last_stable_offset
+
     def pause(self, *partitions: Partitions) -> None:
         """Stop fetching and returning records of these partitions until `resume` is called."""
         for each in each_partition(partitions):

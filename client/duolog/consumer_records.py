@@ -121,6 +121,8 @@ class ConsumerRecords(ConsumerPositions):
                     raise
                 if records:
                     found[state.topic_partition] = records
+                    if state.uncommitted_start is None:
+                        state.uncommitted_start = records[0].offset
                     limit -= len(records)
                     self._without_yield += len(records)
                     if limit == 0:
@@ -129,6 +131,8 @@ class ConsumerRecords(ConsumerPositions):
                         else:
                             self._turn += step + 1
                         break
+                else:  # only markers and aborted records, whose memory is free now
+                    self._fetcher.wake()
             elif state.error is not None:
                 failed = failed or state
         if found:

@@ -1,4 +1,4 @@
-"""Requests about consumer groups, which only the coordinator of each group can answer.
+"""Requests about consumer groups or transactional ids, which only their coordinators can answer.
 
 Owns the addresses of the coordinators, and the repetition while they move or load. A request is
 repeated after a lost response only if the caller declares it idempotent.
@@ -22,7 +22,7 @@ from duolog_protocol.group_messages import (
     FindCoordinatorResponse,
 )
 
-from .cluster_client import ClusterClient
+from .cluster_client import OVERDUE_MS, ClusterClient
 from .connection import Address, Purpose
 from .errors import CoordinatorNotAvailableError, group_error
 
@@ -45,11 +45,21 @@ class GroupResult(NamedTuple):
 
 
 class Coordinators:
-    """Finds the coordinators of groups and sends requests to them."""
+    """Finds the coordinators of groups and sends requests to them.
 
-    def __init__(self, cluster: ClusterClient, purpose: Purpose = Purpose.REQUESTS) -> None:
+    With the key type of transactions, each `group_id` is a transactional id.
+    """
+
+    def __init__(
+        self,
+        cluster: ClusterClient,
+        purpose: Purpose = Purpose.REQUESTS,
+        key_type: int = GROUP_KEY_TYPE,
+    ) -> None:
         self._cluster = cluster
         self._purpose = purpose
+        self._key_type = key_type
+        self._kind = "group" if key_type == GROUP_KEY_TYPE else "transactional id"
         self._known: dict[str, Address] = {}
 
     def forget(self, group_id: str) -> None:
@@ -70,8 +80,8 @@ class Coordinators:
         found = {each: self._known[each] for each in wanted if each in self._known}
         missing = tuple([each for each in wanted if each not in found])
         if missing:
-            request = FindCoordinatorRequest(GROUP_KEY_TYPE, missing)
-            response: FindCoordinatorResponse = await self._cluster.call_any(
+            request = FindCoordinatorRequest(self._key_type, missing)
+            response: FindCoordinatorResponse = await self._cluster.look_up(
                 FIND_COORDINATOR, request, timeout_ms=timeout_ms
             )
             for each in response.coordinators:
@@ -85,11 +95,23 @@ class Coordinators:
         address = self._known.get(group_id)
         if address is None:  # forgotten after an error of another request
             raise CoordinatorNotAvailableError(
-                f"the coordinator of group {group_id!r} is not known"
+                f"the coordinator of {self._kind} {group_id!r} is not known"
             )
-        return await self._cluster.connections.call(
-            address, api, request, timeout_ms=timeout_ms, purpose=self._purpose
-        )
+        loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
+
+        def on_overdue() -> None:
+            nonlocal timer
+            timer = loop.call_later(OVERDUE_MS / 1000, on_overdue)
+            self._cluster.on_overdue(address, self._purpose)
+
+        timer = loop.call_later(2 * OVERDUE_MS / 1000, on_overdue)
+        try:
+            return await self._cluster.connections.call(
+                address, api, request, timeout_ms=timeout_ms, purpose=self._purpose
+            )
+        finally:
+            timer.cancel()
 
     async def ask(
         self,
@@ -144,7 +166,9 @@ class Coordinators:
                             continue
                         for result in results_of(response):
                             if result.error_code in COORDINATOR_ERRORS:
-                                error = group_error(result.error_code, f"group {result.group_id!r}")
+                                error = group_error(
+                                    result.error_code, f"{self._kind} {result.group_id!r}"
+                                )
                                 self.forget(result.group_id)
                             else:
                                 found[result.group_id] = result
@@ -152,7 +176,7 @@ class Coordinators:
         except TimeoutError as cause:
             why = "" if error is None else f": {error}"
             raise RequestTimeoutError(
-                f"the coordinator of group {next(iter(left))!r} did not answer {api.name} "
+                f"the coordinator of {self._kind} {next(iter(left))!r} did not answer {api.name} "
                 f"within {timeout_ms} ms{why}"
             ) from cause
         return found

@@ -1,6 +1,6 @@
 """All exceptions of the client. Each can also be imported from `duolog`.
 
-This module defines those of consumer groups and administration; each class belongs to one error
+This module defines those of groups, transactions and administration; most belong to one error
 code of Kafka, and `group_error` converts a code. The others are defined in
 `duolog_protocol.errors` and `core/delivery_errors.py`. All are subclasses of `Error`.
 """
@@ -94,6 +94,7 @@ from duolog_protocol.errors import (
 from .core.delivery_errors import (
     BufferFullError,
     DeliveryUnknownError,
+    LogTruncationError,
     NoOffsetForPartitionError,
     RecordDecodeError,
     RecordExpiredError,
@@ -109,6 +110,7 @@ __all__ = [
     "BrokerRequestTimedOutError",
     "BufferFullError",
     "CommitFailedError",
+    "ConcurrentTransactionsError",
     "ConfigError",
     "ConnectionClosedError",
     "ConnectionLostError",
@@ -128,12 +130,15 @@ __all__ = [
     "GroupMaxSizeReachedError",
     "GroupSubscribedToTopicError",
     "IllegalGenerationError",
+    "IllegalOperation",
+    "IllegalOperationError",
     "InconsistentGroupProtocolError",
     "InvalidACLError",
     "InvalidConfigError",
     "InvalidGroupIdError",
     "InvalidPartitionsError",
     "InvalidProducerEpochError",
+    "InvalidProducerIdMappingError",
     "InvalidRecordError",
     "InvalidReplicaAssignmentError",
     "InvalidReplicationFactorError",
@@ -142,10 +147,13 @@ __all__ = [
     "InvalidSessionTimeoutError",
     "InvalidTimestampError",
     "InvalidTopicError",
+    "InvalidTransactionTimeoutError",
+    "InvalidTxnStateError",
     "KafkaStorageError",
     "LeaderNotAvailableError",
     "LocalProtocolError",
     "LockTimeoutError",
+    "LogTruncationError",
     "MarshallingError",
     "MessageTooLargeError",
     "NewConfigNoQuorumError",
@@ -168,6 +176,8 @@ __all__ = [
     "OffsetOutOfRangeError",
     "OutOfOrderSequenceNumberError",
     "PreferredLeaderNotAvailableError",
+    "ProducerFenced",
+    "ProducerFencedError",
     "ProtocolError",
     "QuotaExceededError",
     "RebalanceInProgressError",
@@ -190,6 +200,8 @@ __all__ = [
     "SystemZkError",
     "ThrottledOpError",
     "TopicAlreadyExistsError",
+    "TransactionAbortedError",
+    "TransactionalIdNotFoundError",
     "TransportError",
     "UnimplementedError",
     "UnknownLeaderEpochError",
@@ -211,21 +223,21 @@ class CommitFailedError(Error):
 
 
 class CoordinatorLoadInProgressError(BrokerError):
-    """The coordinator is still loading the groups."""
+    """The coordinator is still loading its groups or transactions."""
 
     code = KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
     retriable = True
 
 
 class CoordinatorNotAvailableError(BrokerError):
-    """The group has no coordinator at the moment."""
+    """The group or transactional id has no coordinator at the moment."""
 
     code = KafkaErrorCode.COORDINATOR_NOT_AVAILABLE
     retriable = True
 
 
 class NotCoordinatorError(BrokerError):
-    """The broker is not the coordinator of the group."""
+    """The broker is not the coordinator of the group or transactional id."""
 
     code = KafkaErrorCode.NOT_COORDINATOR
     retriable = True
@@ -323,6 +335,59 @@ class UnstableOffsetCommitError(BrokerError):
     code = KafkaErrorCode.UNSTABLE_OFFSET_COMMIT
     retriable = True
 
+
+class ConcurrentTransactionsError(BrokerError):
+    """The coordinator is still completing the previous transaction."""
+
+    code = KafkaErrorCode.CONCURRENT_TRANSACTIONS
+    retriable = True
+
+
+class InvalidTxnStateError(BrokerError):
+    """The state of the transaction does not allow the request."""
+
+    code = KafkaErrorCode.INVALID_TXN_STATE
+
+
+class InvalidProducerIdMappingError(BrokerError):
+    """The transactional id has expired, or has another producer id."""
+
+    code = KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING
+
+
+class InvalidTransactionTimeoutError(BrokerError):
+    """The transaction timeout is over the limit of the broker (transaction.max.timeout.ms)."""
+
+    code = KafkaErrorCode.INVALID_TRANSACTION_TIMEOUT
+
+
+class TransactionalIdNotFoundError(BrokerError):
+    """The transactional id does not exist."""
+
+    code = KafkaErrorCode.TRANSACTIONAL_ID_NOT_FOUND
+
+
+class ProducerFencedError(BrokerError):
+    """A newer producer has the transactional id, or a transaction has timed out: stop this one."""
+
+    code = KafkaErrorCode.PRODUCER_FENCED
+    # A commit whose response was lost may have succeeded before.
+    definite = False
+
+
+class TransactionAbortedError(Error):
+    """The transaction will never be committed. After its abort, a new one can repeat the work."""
+
+    retriable = True
+
+
+class IllegalOperationError(Error):
+    """The call is not allowed in this state of the producer, such as outside a transaction."""
+
+
+# The names in aiokafka.
+ProducerFenced = ProducerFencedError
+IllegalOperation = IllegalOperationError
 
 _BY_CODE: Final[dict[int, type[BrokerError]]] = {
     int(each.code): each for each in BrokerError.__subclasses__() if each.__module__ == __name__

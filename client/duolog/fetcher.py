@@ -29,18 +29,21 @@ from duolog_protocol.errors import (
     ConnectionLostError,
     Error,
     RequestTimeoutError,
+    UnknownLeaderEpochError,
     broker_error,
 )
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.connection import ClientLink
 
-from .cluster_client import ClusterClient
+from .cluster_client import OVERDUE_CHECK_MS, OVERDUE_MS, ClusterClient
 from .connection import Purpose
-from .core.fetch_positions import PartitionPosition
+from .core.fetch_positions import NO_EPOCH, PartitionPosition, ReadReplica
 from .offset_lookup import CONSUMER_REPLICA_ID, request_offsets
 
 STALE_GRACE_MS: Final = 20
 """How long a fetch without data may delay another one to the same broker, in ms."""
+REPLICA_RETRY_MS: Final = 5_000
+"""How long the leader is read after a preferred replica has failed, in ms."""
 _NEVER_MS: Final = 1 << 62
 
 
@@ -54,12 +57,22 @@ class FetchSettings(NamedTuple):
     isolation_level: int
     request_timeout_ms: int
     reset_timestamp: int | None
+    client_rack: str = ""
 
 
 class _InFlight:
     """A fetch request without a response."""
 
-    __slots__ = ("_fetcher", "asked", "deadline_ms", "is_stale", "link", "node_id", "response")
+    __slots__ = (
+        "_fetcher",
+        "asked",
+        "deadline_ms",
+        "is_stale",
+        "link",
+        "node_id",
+        "overdue_ms",
+        "response",
+    )
 
     def __init__(
         self,
@@ -68,6 +81,7 @@ class _InFlight:
         link: ClientLink,
         asked: list[tuple[PartitionPosition, int, int]],
         deadline_ms: int,
+        overdue_ms: int,
     ) -> None:
         self._fetcher = fetcher
         self.node_id = node_id
@@ -75,6 +89,7 @@ class _InFlight:
         self.asked = asked
         """(partition, its version, offset) in the order of the request"""
         self.deadline_ms = deadline_ms
+        self.overdue_ms = overdue_ms
         self.is_stale = False
         """The request is abandoned at its deadline, in favour of another one."""
         self.response: Response | None = None
@@ -107,6 +122,8 @@ class Fetcher:
         self._inbox: deque[_InFlight] = deque()
         self._in_flight: dict[int, _InFlight] = {}
         self._connect_at_ms = _NEVER_MS
+        self._rack_at_ms = 0
+        """Time until which fetches name no rack, because a preferred replica has failed."""
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -126,7 +143,7 @@ class Fetcher:
 
     async def _sleep(self, now_ms: int) -> None:
         deadlines = [self._connect_at_ms, now_ms + 60_000]
-        deadlines += [each.deadline_ms for each in self._in_flight.values()]
+        deadlines += [min(each.deadline_ms, each.overdue_ms) for each in self._in_flight.values()]
         deadlines += [
             each.retry_at_ms for each in self.assigned.values() if each.retry_at_ms > now_ms
         ]
@@ -148,7 +165,7 @@ class Fetcher:
         for each in self.assigned.values():
             if not each.may_fetch or now_ms < each.retry_at_ms:
                 continue
-            node_id = self._cluster.metadata.leader_of(each.topic, each.partition)
+            node_id = self._source_of(each, now_ms)
             if node_id < 0:
                 self._cluster.topics.add(each.topic)
                 self._cluster.request_refresh()
@@ -169,6 +186,29 @@ class Fetcher:
                 # caller has read them.
                 self._fetch_from(node_id, wanted, now_ms)
 
+    def _source_of(self, each: PartitionPosition, now_ms: int) -> int:
+        """Return the id of the broker to fetch from: the leader, or the replica that it prefers."""
+        metadata, replica = self._cluster.metadata, each.read_replica
+        if replica is not None:
+            if (
+                now_ms < replica.expires_ms
+                and replica.node_id in metadata.brokers
+                and replica.leader_epoch == metadata.leader_epoch_of(each.topic, each.partition)
+            ):
+                return replica.node_id
+            each.read_replica = None
+        return metadata.leader_of(each.topic, each.partition)
+
+    def _wanted(self, each: PartitionPosition) -> FetchPartition:
+        leader_epoch = self._cluster.metadata.leader_epoch_of(each.topic, each.partition)
+        last_epoch = each.epoch_before(each.fetch_offset)
+        if last_epoch >= leader_epoch or each.read_replica is not None:
+            last_epoch = NO_EPOCH  # only a later leader can lack the fetched records
+        return FetchPartition(
+            *(each.topic, each.partition, leader_epoch, each.fetch_offset, last_epoch),
+            *(-1, self._settings.max_partition_fetch_bytes),
+        )
+
     def _abandon_if_stale(
         self, in_flight: _InFlight, wanted: list[PartitionPosition], now_ms: int
     ) -> None:
@@ -182,27 +222,16 @@ class Fetcher:
     def _fetch_from(self, node_id: int, wanted: list[PartitionPosition], now_ms: int) -> None:
         link = self._cluster.link_to(node_id, Purpose.FETCH)
         if link is None:
+            retry_at_ms = self._cluster.on_no_link(node_id, Purpose.FETCH)
+            self._connect_at_ms = min(self._connect_at_ms, retry_at_ms)
             address = self._cluster.address_of(node_id)
-            if address is not None:
-                retry_at_ms = self._cluster.connections.retry_at_ms(address, Purpose.FETCH)
-                if retry_at_ms > now_ms:
-                    self._cluster.request_refresh()
-                    self._connect_at_ms = min(self._connect_at_ms, retry_at_ms)
+            if address and self._cluster.connections.retry_at_ms(address, Purpose.FETCH) > now_ms:
+                for each in wanted:
+                    self._leave_replica(each, now_ms)
             return
         settings = self._settings
         del wanted[MAX_PARTITIONS_PER_REQUEST:]
-        partitions = tuple(
-            FetchPartition(
-                each.topic,
-                each.partition,
-                -1,
-                each.fetch_offset,
-                -1,
-                -1,
-                settings.max_partition_fetch_bytes,
-            )
-            for each in wanted
-        )
+        partitions = tuple(map(self._wanted, wanted))
         request = FetchRequest(
             CONSUMER_REPLICA_ID,
             -1,
@@ -212,12 +241,13 @@ class Fetcher:
             settings.isolation_level,
             0,
             -1,
-            "",
+            settings.client_rack if now_ms >= self._rack_at_ms else "",
             partitions,
         )
         asked = [(each, each.version, each.fetch_offset) for each in wanted]
         deadline_ms = now_ms + settings.fetch_max_wait_ms + settings.request_timeout_ms
-        in_flight = _InFlight(self, node_id, link, asked, deadline_ms)
+        overdue_ms = now_ms + settings.fetch_max_wait_ms + OVERDUE_MS
+        in_flight = _InFlight(self, node_id, link, asked, deadline_ms, overdue_ms)
         try:
             link.send(FETCH, request, in_flight.on_response)
         except Error as error:
@@ -227,10 +257,14 @@ class Fetcher:
 
     def _time_out_requests(self, now_ms: int) -> None:
         for in_flight in list(self._in_flight.values()):
+            address = self._cluster.address_of(in_flight.node_id)
+            if in_flight.overdue_ms <= now_ms:
+                in_flight.overdue_ms = now_ms + OVERDUE_CHECK_MS
+                if address is not None:
+                    self._cluster.on_overdue(address, Purpose.FETCH)
             if in_flight.deadline_ms > now_ms or in_flight.link.closed:
                 continue
             if in_flight.is_stale:
-                address = self._cluster.address_of(in_flight.node_id)
                 if address is not None:
                     self._cluster.connections.reopen(address, Purpose.FETCH)
                 in_flight.link.abort()
@@ -271,7 +305,11 @@ class Fetcher:
         for (each, version, offset), result in zip(
             in_flight.asked, message.partitions, strict=True
         ):
-            if each.version == version and self.assigned.get(each.topic_partition) is each:
+            # After a change of the leader, two brokers may answer for the same offset.
+            is_current = each.version == version and each.fetch_offset == offset
+            if result.error_code and in_flight.node_id != self._source_of(each, now_ms):
+                continue
+            if is_current and self.assigned.get(each.topic_partition) is each:
                 self._process_result(each, offset, result, now_ms)
 
     def _process_result(
@@ -280,6 +318,10 @@ class Fetcher:
         code = result.error_code
         if code == KafkaErrorCode.NONE:
             each.on_fetched(offset, result, self._settings.reset_timestamp)
+            if result.preferred_read_replica >= 0:
+                self._prefer(each, result.preferred_read_replica, now_ms)
+        elif each.read_replica is not None:
+            self._leave_replica(each, now_ms)  # only the leader knows which offsets exist
         elif code == KafkaErrorCode.OFFSET_OUT_OF_RANGE:
             each.on_out_of_range(self._settings.reset_timestamp)
         else:
@@ -290,13 +332,32 @@ class Fetcher:
                 return
             self._fail(each, broker_error(code, f"{each.topic}-{each.partition}"), now_ms)
 
+    def _prefer(self, each: PartitionPosition, node_id: int, now_ms: int) -> None:
+        cluster = self._cluster
+        if node_id == cluster.metadata.leader_of(each.topic, each.partition):
+            return
+        epoch = cluster.metadata.leader_epoch_of(each.topic, each.partition)
+        expires_ms = now_ms + cluster.settings.metadata_max_age_ms
+        each.read_replica = ReadReplica(node_id, epoch, expires_ms)
+        if node_id not in cluster.metadata.brokers:
+            self._leave_replica(each, now_ms)
+
+    def _leave_replica(self, each: PartitionPosition, now_ms: int) -> None:
+        if each.read_replica is not None:
+            each.read_replica = None
+            self._rack_at_ms = now_ms + REPLICA_RETRY_MS
+            self._cluster.request_refresh()
+            self._wake.set()
+
     def _fail_request(self, in_flight: _InFlight, error: Error, now_ms: int) -> None:
         for each, version, _ in in_flight.asked:
             if each.version == version:
                 self._fail(each, error, now_ms)
 
     def _fail(self, each: PartitionPosition, error: Error, now_ms: int) -> None:
-        if error.refresh_metadata:
+        self._leave_replica(each, now_ms)
+        # The epochs of a topic that was created again start at 0.
+        if error.refresh_metadata or isinstance(error, UnknownLeaderEpochError):
             self._cluster.request_refresh()
         if error.retriable:
             each.failures += 1

@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from duolog_protocol import group_messages as gm
 from duolog_protocol.apis import AnyApi
@@ -28,7 +28,7 @@ from .core import group_membership as core
 from .core.consumer_protocol import NO_GENERATION
 from .core.fetch_positions import PartitionPosition
 from .core.group_membership import GroupMembership, GroupSettings, Phase
-from .errors import CommitFailedError, group_error
+from .errors import CommitFailedError, UnstableOffsetCommitError, group_error
 from .values import OffsetAndMetadata
 
 CLOSE_SECONDS: Final = 5.0
@@ -45,7 +45,7 @@ _APIS: Final[dict[type, AnyApi]] = {
     gm.HeartbeatRequest: gm.HEARTBEAT,
     gm.LeaveGroupRequest: gm.LEAVE_GROUP,
 }
-_MEMBER_CODES: Final = frozenset(
+MEMBER_CODES: Final = frozenset(
     {
         *(Code.UNKNOWN_MEMBER_ID, Code.ILLEGAL_GENERATION),
         *(Code.FENCED_INSTANCE_ID, Code.REBALANCE_IN_PROGRESS),
@@ -55,6 +55,17 @@ _BETWEEN_GENERATIONS: Final = frozenset(
     {Phase.UNJOINED, Phase.JOINING, Phase.ASSIGNING, Phase.SYNCING}
 )
 Offsets = dict[TopicPartition, OffsetAndMetadata]
+
+
+class GroupOffsets(NamedTuple):
+    """Offsets for a transaction, with the member that has read up to them."""
+
+    group_id: str
+    offsets: Offsets
+    states: tuple[PartitionPosition, ...] = ()
+    generation_id: int = NO_GENERATION
+    member_id: str = ""
+    group_instance_id: str | None = None
 
 
 class GroupMember:
@@ -100,6 +111,8 @@ class GroupMember:
         others, which the program has assigned itself."""
         self._committed: dict[TopicPartition, int] = {}
         """Last committed offset of each partition."""
+        self._given_up: dict[TopicPartition, PartitionPosition] = {}
+        """Partitions that were given up with returned records after the committed offset."""
         self._commit_lock = asyncio.Lock()
         """Held during a commit, so that an older commit never overwrites a newer one."""
         self._commit_at_ms = core.NEVER_MS
@@ -294,6 +307,9 @@ class GroupMember:
             if self._assigned.get(tp) is each:
                 del self._assigned[tp]
             self._committed.pop(tp, None)
+            if each.uncommitted_start is not None:
+                each.drop_records()
+                self._given_up[tp] = each
         self._do(self.core.on_given_up(partitions, self._now()))
         self._on_change()
 
@@ -360,14 +376,33 @@ class GroupMember:
                 if offset is None:
                     each.reset(self._reset_timestamp)
                 else:
-                    each.seek(offset.offset)
+                    each.seek(offset.offset, offset.leader_epoch)
                     self._committed[each.topic_partition] = offset.offset
             return
 
     async def committed(
         self, partitions: Iterable[TopicPartition], *, timeout_ms: int
     ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return the committed offsets of partitions that have one. Raises Error."""
+        """Return the committed offsets of partitions that have one. Raises Error.
+
+        Waits for the end of transactions that have offsets of these partitions (KIP-447).
+        """
+        wanted, deadline_ms = tuple(partitions), self._now() + timeout_ms
+        while True:
+            try:
+                return await self._fetch_committed(wanted, max(deadline_ms - self._now(), 1))
+            except UnstableOffsetCommitError as cause:
+                delay_ms = self._cluster.backoff.delay_ms(1)
+                if self._now() + delay_ms >= deadline_ms:
+                    raise RequestTimeoutError(
+                        f"a transaction with the offset of {cause} did not end within "
+                        f"{timeout_ms} ms: see `duolog transaction list`"
+                    ) from cause
+            await asyncio.sleep(delay_ms / 1000)
+
+    async def _fetch_committed(
+        self, partitions: Iterable[TopicPartition], timeout_ms: int
+    ) -> Offsets:
         group_id = self._settings.group_id
         wanted = tuple([gm.TopicPartitionName(*each) for each in partitions])
         group = gm.OffsetFetchGroup(group_id, None, -1, wanted)
@@ -399,7 +434,9 @@ class GroupMember:
         for tp in partitions:
             state = self._assigned.get(tp)
             if state is not None and state.position is not None:
-                found[tp] = OffsetAndMetadata(state.position)
+                found[tp] = OffsetAndMetadata(
+                    state.position, "", state.epoch_before(state.position)
+                )
         return found
 
     def _changed_positions(self, partitions: Iterable[TopicPartition]) -> Offsets:
@@ -471,19 +508,33 @@ class GroupMember:
                 ]
             ),
         )
+        states = tuple([self._assigned[tp] for tp in offsets if tp in self._assigned])
         result = await self._coordinators.ask_one(
             gm.OFFSET_COMMIT, settings.group_id, request, timeout_ms=timeout_ms
         )
         for each in result.result.partitions:
-            if each.error_code in _MEMBER_CODES and is_member:
-                self._do(member.on_member_error(each.error_code, generation_id, self._now()))
+            if each.error_code in MEMBER_CODES and is_member:
+                self.on_member_error(each.error_code, generation_id)
                 if member.phase in _BETWEEN_GENERATIONS and member.generation_id != NO_GENERATION:
                     return False
                 raise self._commit_failed([])
             if each.error_code:
                 raise group_error(each.error_code, f"{each.topic}-{each.partition}")
-        self._committed |= {tp: each.offset for tp, each in offsets.items()}
+        self.on_committed(GroupOffsets(settings.group_id, offsets, states))
         return True
+
+    def on_member_error(self, code: int, generation_id: int) -> None:
+        """Record that the coordinator has refused offsets with one of MEMBER_CODES."""
+        self._do(self.core.on_member_error(code, generation_id, self._now()))
+
+    def on_committed(self, sent: GroupOffsets) -> None:
+        """Record that the records before these offsets will not be processed again."""
+        for each in sent.states:
+            tp = each.topic_partition
+            offset = sent.offsets[tp].offset
+            each.uncommitted_start = None if each.position == offset else offset
+            if self._assigned.get(tp) is each:
+                self._committed[tp] = offset
 
     def _commit_failed(self, gone: Sequence[TopicPartition]) -> CommitFailedError:
         reason = self.core.lost_reason
@@ -494,3 +545,40 @@ class GroupMember:
             f"the offsets were not committed: {reason or 'the group is rebalancing'}. "
             "The records after the last commit will be read again"
         )
+
+    # ---- transactions --------------------------------------------------------------------------
+
+    def transaction_offsets(self) -> GroupOffsets:
+        """Return the positions that have changed, with the current generation.
+
+        Rebalances run in the background, so the generation alone does not prove that the returned
+        records still belong to this member. Raises CommitFailedError if they do not.
+        """
+        gone = [tp for tp, each in self._given_up.items() if each.uncommitted_start is not None]
+        if gone:
+            raise self._commit_failed(sorted(gone))
+        member, settings = self.core, self._settings
+        read = [tp for tp, each in self._assigned.items() if each.uncommitted_start is not None]
+        offsets = self._changed_positions(self._assigned) | self.positions(read)
+        states = tuple([self._assigned[tp] for tp in offsets])
+        if member.phase is Phase.OUTSIDE or not offsets:
+            return GroupOffsets(settings.group_id, offsets, states)
+        if member.generation_id == NO_GENERATION:
+            raise self._commit_failed([])
+        return GroupOffsets(
+            *(settings.group_id, offsets, states),
+            *(member.generation_id, member.member_id, settings.group_instance_id),
+        )
+
+    def rewind(self) -> None:
+        """Return the records of an aborted transaction again."""
+        for each in self._assigned.values():
+            start, each.uncommitted_start = each.uncommitted_start, None
+            if start is not None:
+                each.seek(start, each.epoch_before(start))
+        self.forget_given_up()
+        self._on_change()
+
+    def forget_given_up(self) -> None:
+        """Record that the program has dropped its records of partitions that were given up."""
+        self._given_up.clear()

@@ -12,8 +12,9 @@ import random
 from collections import deque
 from collections.abc import Callable
 from types import TracebackType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
+from duolog_protocol.broker_messages import BROKER_APIS
 from duolog_protocol.errors import (
     ConfigError,
     ConnectionClosedError,
@@ -36,6 +37,7 @@ from .core.producer_batch import (
     headers_size,
 )
 from .core.record_encoding import BatchEncoder
+from .producer_transactions import ProducerTransactions
 from .sender import Sender, SenderSettings
 from .settings import (
     COMPRESSION_TYPES,
@@ -45,8 +47,12 @@ from .settings import (
     cluster_settings,
     one_of,
     random_source,
+    short_text,
 )
 from .values import RecordMetadata
+
+if TYPE_CHECKING:
+    from .transactions import ProducerTransaction
 
 RecordFuture = asyncio.Future[RecordMetadata]
 Partitioner = Callable[[bytes | None, list[int], list[int]], int]
@@ -58,7 +64,7 @@ MAX_OPENED_UNSENT = 16
 """Number of batches that consecutive `send` calls may open before the event loop runs once."""
 
 
-class Producer:
+class Producer(ProducerTransactions):
     """Sends records to topics. Idempotent by default: a retry never stores a record twice.
 
     Use it as `async with Producer(...) as producer`, or call `start` and `stop`. Settings:
@@ -69,6 +75,10 @@ class Producer:
     - `client_id`: name of this client, sent to the brokers.
     - `enable_idempotence`: None enables it if `acks` is "all" and
       `max_in_flight_requests_per_connection` is at most 5.
+    - `transactional_id`: name under which this producer sends all its records in transactions; see
+      `transaction`. `start` fences every earlier producer with this name.
+    - `transaction_timeout_ms`: the broker aborts a transaction that is open for longer, and fences
+      its producer.
     - `linger_ms`: how long a batch waits for more records. `send_and_wait`, `flush` and `stop` send
       it at once.
     - `batch_size`: target size of a batch in bytes, before compression.
@@ -103,6 +113,8 @@ class Producer:
         client_id: str = "duolog-producer",
         acks: str | int = "all",
         enable_idempotence: bool | None = None,
+        transactional_id: str | None = None,
+        transaction_timeout_ms: int = 60_000,
         linger_ms: int = 5,
         batch_size: int = 16384,
         buffer_memory: int = 32 * 1024 * 1024,
@@ -139,6 +151,10 @@ class Producer:
         idempotent = _idempotent(
             enable_idempotence, self._acks, max_in_flight_requests_per_connection
         )
+        if transactional_id is not None:
+            _check_transactional(transactional_id, transaction_timeout_ms, idempotent=idempotent)
+        self._transaction_timeout_ms = transaction_timeout_ms
+        self._transactions = None
         self._addresses = addresses(bootstrap_servers)
         self._cluster_settings = cluster_settings(
             client_id=client_id,
@@ -151,7 +167,7 @@ class Producer:
             socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
         )
         self._sender_settings = SenderSettings(
-            self._acks, request_timeout_ms, max_in_flight_requests_per_connection
+            self._acks, request_timeout_ms, max_in_flight_requests_per_connection, transactional_id
         )
         self._accumulator_settings = AccumulatorSettings(
             batch_size=batch_size,
@@ -161,7 +177,9 @@ class Producer:
             delivery_timeout_ms=delivery_timeout_ms,
             idempotent=idempotent,
         )
-        self._encode = BatchEncoder(COMPRESSION_TYPES[compression_type])
+        self._encode = BatchEncoder(
+            COMPRESSION_TYPES[compression_type], is_transactional=transactional_id is not None
+        )
         self._batch_size = batch_size
         self._max_block_ms = max_block_ms
         self._partitioner = partitioner
@@ -182,12 +200,19 @@ class Producer:
         """Connect to the cluster. A producer can be started only once.
 
         `timeout` is in seconds; the default is `request_timeout_ms`. Raises TransportError if no
-        bootstrap server answers in time.
+        bootstrap server answers in time. With a `transactional_id`, this call then waits as long
+        again for the end of a transaction that an earlier producer has left open.
         """
         if self._started:
             raise ConnectionClosedError("a producer can be started only once")
         self._started = True
         self._create_future = asyncio.get_running_loop().create_future
+        transactional_id, apis = self._sender_settings.transactional_id, BROKER_APIS
+        if transactional_id is not None:
+            from duolog_protocol.group_messages import GROUP_APIS
+            from duolog_protocol.transaction_messages import TRANSACTION_APIS
+
+            apis = apis | GROUP_APIS | TRANSACTION_APIS
         self._cluster = ClusterClient(
             self._addresses,
             self._cluster_settings,
@@ -196,6 +221,7 @@ class Producer:
             clock=self._clock,
             rng=self._rng,
             on_change=self._on_cluster_change,
+            apis=apis,
         )
         self._accumulator = Accumulator(
             self._accumulator_settings, self._rng, self._cluster.backoff.delay_ms
@@ -209,6 +235,8 @@ class Producer:
         )
         try:
             await self._cluster.start(timeout)
+            if transactional_id is not None:
+                await self._start_transactions(transactional_id, timeout)
         except BaseException:
             await self._cluster.stop()
             raise
@@ -216,12 +244,24 @@ class Producer:
         if self._key_serializer is None and self._value_serializer is None:
             self._topics = self._accumulator.topics
 
+    async def _start_transactions(self, transactional_id: str, timeout: float | None) -> None:
+        from .transactions import Transactions
+
+        self._transactions = Transactions(
+            *(self._cluster, self._accumulator, self._sender),
+            transactional_id=transactional_id,
+            transaction_timeout_ms=self._transaction_timeout_ms,
+        )
+        self._sender.on_batch_failed = self._transactions.on_batch_failed
+        default_ms = self._cluster_settings.request_timeout_ms
+        await self._transactions.start(default_ms if timeout is None else round(timeout * 1000))
+
     async def stop(self, timeout: float | None = None) -> None:
         """Deliver all accepted records, then close the connections. Idempotent.
 
         Delivery takes at most `delivery_timeout_ms`. After `timeout` seconds the futures of the
         remaining records fail and this call raises RequestTimeoutError. Cancellation also makes
-        these futures fail. The producer is closed in all cases.
+        these futures fail. The producer is closed in all cases. An open transaction is aborted.
         """
         if not self._started or self._stopping:
             return
@@ -230,6 +270,8 @@ class Producer:
         try:
             if self._cluster.failure is None:
                 async with asyncio.timeout(timeout):
+                    if self._transactions is not None:
+                        await self._transactions.close()
                     await self._flushed()
         except TimeoutError as cause:
             raise RequestTimeoutError(
@@ -237,6 +279,8 @@ class Producer:
             ) from cause
         finally:
             self._wake_room_waiters()
+            if self._transactions is not None:
+                self._transactions.wake()
             await self._cluster.stop()
 
     async def __aenter__(self) -> Producer:
@@ -272,7 +316,8 @@ class Producer:
         (default: `max_block_ms`). Raises BufferFullError, MessageTooLargeError, InvalidTopicError,
         UnknownTopicOrPartitionError or ConnectionClosedError; the record is then never sent.
         Cancellation of this call or of the future does not withdraw a record that was already
-        added.
+        added. With a `transactional_id`, raises IllegalOperationError outside a transaction, and
+        the error of a transaction that has failed.
         """
         queues = self._topics.get(topic)
         if (
@@ -365,7 +410,7 @@ class Producer:
         (default: `max_block_ms`), and InvalidTopicError.
         """
         self._check()
-        limit_ms = self._max_block_ms if timeout is None else round(timeout * 1000)
+        limit_ms = self._limit_ms(timeout)
         name = one_name("topic", topic)
         return set((await self._cluster.topic(name, limit_ms)).partitions)
 
@@ -384,6 +429,8 @@ class Producer:
         timeout: float | None,
     ) -> RecordFuture:
         self._check()
+        transactions = self._transactions
+        current = None if transactions is None else transactions.open_transaction()
         value_bytes = _as_bytes("value", value, self._value_serializer)
         key_bytes = _as_bytes("key", key, self._key_serializer)
         timestamp_ms = whole_number("timestamp_ms", timestamp_ms)
@@ -408,8 +455,17 @@ class Producer:
             queues = await self._load_topic(topic, limit_ms)
         size = ESTIMATED_RECORD_OVERHEAD_BYTES + data_bytes
         queue, rolled = await self._queue_with_room(
-            queues, key_bytes, partition, size, bound_bytes, deadline_ms, skip_linger=skip_linger
+            queues,
+            key_bytes,
+            partition,
+            size,
+            bound_bytes,
+            deadline_ms,
+            skip_linger=skip_linger,
+            transaction=current,
         )
+        if transactions is not None and current is not None:
+            transactions.add_partition(current, queue)
         batch = queue.open
         assert batch is not None
         batch.size_bytes += size
@@ -437,6 +493,7 @@ class Producer:
         deadline_ms: int,
         *,
         skip_linger: bool,
+        transaction: ProducerTransaction | None,
     ) -> tuple[PartitionQueue, bool]:
         """Return a queue whose open batch has room, and whether a full batch was closed for that.
 
@@ -445,6 +502,9 @@ class Producer:
         accumulator = self._accumulator
         is_retry = rolled = False
         while True:
+            if transaction is not None and (transaction.is_closed or transaction.error):
+                self._wake_room_waiters()  # this call uses none of the free memory
+                transaction.check_open()
             queue = self._choose_queue(queues, key, partition)
             batch = queue.open
             if batch is not None and (
@@ -541,18 +601,28 @@ class Producer:
             self._sender.wake()
             await done
 
-    def _check(self) -> None:
-        if self._stopping or not self._started:
-            raise ConnectionClosedError(
-                "the producer was stopped" if self._stopping else "the producer was not started"
-            )
-        self._cluster.check()
-
     def _on_cluster_change(self) -> None:
         self._sender.wake()
         if self._cluster.failure is not None:
             self._topics = {}
             self._wake_room_waiters()
+            if self._transactions is not None:
+                self._transactions.wake()
+
+
+def _check_transactional(transactional_id: str, timeout_ms: int, *, idempotent: bool) -> None:
+    short_text("transactional_id", transactional_id)
+    if type(timeout_ms) is not int or not 0 < timeout_ms < 1 << 31:
+        raise ConfigError(
+            "transaction_timeout_ms", timeout_ms, "must be an integer from 1 to 2**31 - 1"
+        )
+    if not idempotent:
+        raise ConfigError(
+            "transactional_id",
+            transactional_id,
+            "requires enable_idempotence, acks='all' and max_in_flight_requests_per_connection of "
+            f"at most {MAX_IN_FLIGHT_IDEMPOTENT}",
+        )
 
 
 def _idempotent(wanted: bool | None, acks: int, max_in_flight: int) -> bool:

@@ -39,10 +39,12 @@ from duolog_protocol.errors import (
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.connection import ClientLink
 
-from .cluster_client import ClusterClient
+from .cluster_client import OVERDUE_CHECK_MS, OVERDUE_MS, ClusterClient
+from .connection import Address, Purpose
 from .core.accumulator import NEVER_MS, Accumulator, NodeRequest
 from .core.partition_queue import Failed
 from .core.producer_batch import ProducerBatch
+from .errors import group_error
 from .values import RecordMetadata
 
 UNKNOWN_OFFSET: Final = -1
@@ -56,17 +58,24 @@ class SenderSettings(NamedTuple):
     acks: int
     request_timeout_ms: int
     max_in_flight: int
+    transactional_id: str | None = None
 
 
 class _InFlight:
     """A produce request without a response."""
 
-    __slots__ = ("_sender", "batches", "deadline_ms", "link", "response")
+    __slots__ = ("_sender", "address", "batches", "deadline_ms", "link", "response")
 
     def __init__(
-        self, sender: Sender, link: ClientLink, batches: list[ProducerBatch], deadline_ms: int
+        self,
+        sender: Sender,
+        address: Address | None,
+        link: ClientLink,
+        batches: list[ProducerBatch],
+        deadline_ms: int,
     ) -> None:
         self._sender = sender
+        self.address = address
         self.link = link
         self.batches = batches
         self.deadline_ms = deadline_ms
@@ -96,6 +105,8 @@ class Sender:
         self._encode = encode
         self._on_released = on_released
         """Called after batches got a result, because buffer memory is free again."""
+        self.on_batch_failed: Callable[[ProducerBatch, Error], Error] | None = None
+        """Fails the transaction of a batch, and returns the error for its records."""
         self._clock = cluster.clock
         self._wake = asyncio.Event()
         self.wake = self._wake.set
@@ -107,6 +118,7 @@ class Sender:
         self._is_requesting_id = False
         self._metadata_version = -1
         self._is_iterating = False
+        self._has_sent = self._is_idle = False
         self._outside_task = False
         """True during an iteration outside the task; its requests are written to the socket at
         once."""
@@ -125,9 +137,11 @@ class Sender:
                 self._iterate(now_ms)
                 await self._sleep(now_ms)
         finally:
-            self._finish_failed(
-                self._accumulator.fail_all(ConnectionClosedError("the producer was stopped"))
-            )
+            self.fail_all(ConnectionClosedError("the producer was stopped"))
+
+    def fail_all(self, error: Error) -> None:
+        """Fail all records without a result."""
+        self._finish_failed(self._accumulator.fail_all(error))
 
     def send_now(self) -> None:
         """Send the due batches at once if no request is outstanding; otherwise wake the task.
@@ -139,6 +153,9 @@ class Sender:
             self._wake.set()
         else:
             self._run_outside_task()
+            self._has_sent = True
+            if self._is_idle:
+                self._wake.set()
 
     def on_response(self, request: _InFlight) -> None:
         """Process a response, or the end of a connection, which is left to the task."""
@@ -178,8 +195,12 @@ class Sender:
         deadline_ms = min(self._accumulator.deadline_ms(now_ms), self._connect_at_ms)
         for requests in self._in_flight.values():
             deadline_ms = min(deadline_ms, requests[0].deadline_ms)
-        # Iterations outside the task may send requests meanwhile, so wake up before they time out.
-        longest_ms = min(60_000, self._settings.request_timeout_ms)
+        # Iterations outside the task send requests without waking it, unless it is idle.
+        self._is_idle = not self._in_flight and not self._has_sent
+        self._has_sent = False
+        longest_ms = (
+            60_000 if self._is_idle else min(OVERDUE_CHECK_MS, self._settings.request_timeout_ms)
+        )
         delay_ms = min(max(0, deadline_ms - now_ms), longest_ms)
         timer = asyncio.get_running_loop().call_later(delay_ms / 1000, self._wake.set)
         try:
@@ -218,14 +239,7 @@ class Sender:
     def _link_of(self, node_id: int) -> ClientLink | None:
         link = self._cluster.link_to(node_id)
         if link is None:
-            address = self._cluster.address_of(node_id)
-            if address is not None:
-                retry_at_ms = self._cluster.connections.retry_at_ms(address)
-                if retry_at_ms > self._clock.now_ms():
-                    # As Kafka's client: the partitions of an unreachable broker may have a new
-                    # leader.
-                    self._cluster.request_refresh()
-                    self._connect_at_ms = min(self._connect_at_ms, retry_at_ms)
+            self._connect_at_ms = min(self._connect_at_ms, self._cluster.on_no_link(node_id))
             return None
         if link.writing_paused:
             if link not in self._draining:
@@ -256,10 +270,15 @@ class Sender:
             partitions.append(ProducePartition(batch.topic, batch.partition, batch.encoded))
         # The broker's time limit is shorter, so that its error response arrives before ours ends.
         message = ProduceRequest(
-            None, settings.acks, settings.request_timeout_ms * 9 // 10, tuple(partitions)
+            settings.transactional_id,
+            settings.acks,
+            settings.request_timeout_ms * 9 // 10,
+            tuple(partitions),
         )
         deadline_ms = now_ms + settings.request_timeout_ms
-        in_flight = _InFlight(self, link, request.batches, deadline_ms)
+        in_flight = _InFlight(
+            self, self._cluster.address_of(request.node_id), link, request.batches, deadline_ms
+        )
         try:
             on_response = in_flight.on_response if settings.acks else None
             link.send(PRODUCE, message, on_response, at_once=self._outside_task)
@@ -290,7 +309,7 @@ class Sender:
                     return
                 except Error as error:
                     if not error.retriable:
-                        self._finish_failed(self._accumulator.fail_all(error))
+                        self.fail_all(error)
                         return
                     attempt += 1
                 await asyncio.sleep(self._cluster.backoff.delay_ms(attempt) / 1000)
@@ -355,7 +374,7 @@ class Sender:
         elif code == KafkaErrorCode.DUPLICATE_SEQUENCE_NUMBER:
             self._on_stored(batch, UNKNOWN_OFFSET, -1, result.log_start_offset)
         else:
-            error = broker_error(code, result.error_message or "")
+            error = group_error(code, result.error_message or "")
             if error.refresh_metadata and not self._cluster.metadata.learn_leader(
                 batch.topic, batch.partition, result.leader_id, result.leader_epoch
             ):
@@ -367,9 +386,12 @@ class Sender:
             self._finish_failed(self._accumulator.on_failure(batch, error, now_ms))
 
     def _time_out_requests(self, now_ms: int) -> None:
+        timeout_ms = self._settings.request_timeout_ms
         for link, requests in list(self._in_flight.items()):
-            if requests[0].deadline_ms <= now_ms and not link.closed:
-                timeout_ms = self._settings.request_timeout_ms
+            oldest = requests[0]
+            if now_ms >= oldest.deadline_ms - timeout_ms + OVERDUE_MS and oldest.address:
+                self._cluster.on_overdue(oldest.address, Purpose.REQUESTS)
+            if oldest.deadline_ms <= now_ms and not link.closed:
                 link.abort(
                     RequestTimeoutError(f"{link.peer} did not answer within {timeout_ms} ms")
                 )
@@ -385,10 +407,14 @@ class Sender:
         self._finish_failed(failed)
 
     def _finish_failed(self, failed: Failed) -> None:
-        for batch, error in failed:
+        fail_transaction = self.on_batch_failed
+        for batch, cause in failed:
+            error = cause if fail_transaction is None else fail_transaction(batch, cause)
             for future in batch.handles:
                 if not future.done():
                     future.set_exception(error)
+                    if fail_transaction is not None:
+                        future.exception()  # the commit reports it, so asyncio need not log it
             for ticket in batch.tickets:
                 ticket.batch_done()
         if failed:

@@ -270,3 +270,38 @@ class PartitionLag(NamedTuple):
     end_offset: int
     lag: int | None
     """Number of records after the committed offset; None without one."""
+
+
+class TransactionListing(NamedTuple):
+    """A transactional id in a list."""
+
+    transactional_id: str
+    producer_id: int
+    state: str
+    """`Empty`, `Ongoing`, `PrepareCommit`, `PrepareAbort`, `CompleteCommit` or `CompleteAbort`."""
+    coordinator_id: int
+
+
+class TransactionDescription(NamedTuple):
+    """A transactional id and its current or last transaction."""
+
+    transactional_id: str
+    state: str
+    producer_id: int
+    producer_epoch: int
+    timeout_ms: int
+    start_time_ms: int | None
+    """In ms since the Unix epoch; None if no transaction is open."""
+    partitions: tuple[TopicPartition, ...]
+
+
+class ProducerState(NamedTuple):
+    """A producer that a partition remembers."""
+
+    producer_id: int
+    producer_epoch: int
+    last_sequence: int
+    last_timestamp_ms: int
+    coordinator_epoch: int
+    transaction_start_offset: int | None
+    """First offset of its open transaction; None if it has none."""

@@ -242,7 +242,7 @@ class Accumulator:
             if found is None:
                 found = nodes[node_id] = (link_of(node_id), [])
             link, batches = found
-            if link is None or len(batches) >= MAX_PARTITIONS_PER_REQUEST:
+            if link is None or queue.is_held or len(batches) >= MAX_PARTITIONS_PER_REQUEST:
                 continue
             if queue.needs_producer_id(self.producer_id):
                 self.producer_id_missing = True

@@ -119,6 +119,12 @@ class ClusterMetadata:
         info = found.partitions.get(partition)
         return NO_LEADER if info is None or info.leader_id not in self.brokers else info.leader_id
 
+    def leader_epoch_of(self, topic: str, partition: int) -> int:
+        """Return the leader epoch of a partition, or -1 if it is unknown."""
+        found = self.topics.get(topic)
+        info = None if found is None else found.partitions.get(partition)
+        return -1 if info is None else info.leader_epoch
+
     def learn_leader(self, topic: str, partition: int, leader_id: int, leader_epoch: int) -> bool:
         """Store the leader that a NOT_LEADER_OR_FOLLOWER response names (KIP-951).
 

@@ -7,7 +7,7 @@ have been stored.
 from __future__ import annotations
 
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import BrokerError, Error
+from duolog_protocol.errors import BrokerError, Error, OffsetOutOfRangeError
 
 
 class BufferFullError(Error):
@@ -33,6 +33,13 @@ class DeliveryUnknownError(Error):
 
 class NoOffsetForPartitionError(Error):
     """The partition has no position and auto_offset_reset is "none"."""
+
+
+class LogTruncationError(OffsetOutOfRangeError):
+    """Records that were read are no longer in the log, and auto_offset_reset is "none"."""
+
+    divergent_offset: int
+    """First offset at which the log differs from the records that were read."""
 
 
 class RecordDecodeError(Error):

@@ -3,7 +3,7 @@
 Guarantees that the position is the offset of the next record to return, that data requested before
 a seek is dropped, and that no damaged record is skipped. A batch is decoded as a whole when its
 first record is needed. Source: Kafka's SubscriptionState and CompletedFetch; KIP-74, KIP-98
-(aborted transactions).
+(aborted transactions), KIP-320 (truncation).
 
 A partition is in one of these states:
 
@@ -24,6 +24,7 @@ from duolog_protocol.broker_messages import (
     EARLIEST_TIMESTAMP,
     LATEST_TIMESTAMP,
     AbortedTransaction,
+    EpochEndOffset,
     FetchPartitionResponse,
 )
 from duolog_protocol.codec import Piece
@@ -32,7 +33,7 @@ from duolog_protocol.record_decoding import control_type, decode_records
 from duolog_protocol.records import CorruptBatchError, iter_headers, read_header
 from duolog_protocol.types import TopicPartition
 
-from .delivery_errors import NoOffsetForPartitionError, RecordDecodeError
+from .delivery_errors import LogTruncationError, NoOffsetForPartitionError, RecordDecodeError
 
 RESET_TIMESTAMPS: Final[dict[str, int | None]] = {
     "latest": LATEST_TIMESTAMP,
@@ -40,6 +41,16 @@ RESET_TIMESTAMPS: Final[dict[str, int | None]] = {
     "none": None,
 }
 _ABORT_MARKER: Final = 0
+NO_EPOCH: Final = -1
+MAX_EPOCHS_REMEMBERED: Final = 32
+
+
+class ReadReplica(NamedTuple):
+    """The follower to which the leader has sent this consumer (KIP-392)."""
+
+    node_id: int
+    leader_epoch: int
+    expires_ms: int
 
 
 class _Fetched:
@@ -62,6 +73,7 @@ class PartitionPosition:
 
     __slots__ = (
         "_after_ready",
+        "_epochs",
         "_fetched",
         "_ready",
         "_ready_at",
@@ -73,14 +85,17 @@ class PartitionPosition:
         "is_behind_end",
         "is_held",
         "is_paused",
+        "last_stable_offset",
         "log_start_offset",
         "looking_up",
         "needs_committed",
         "partition",
         "position",
+        "read_replica",
         "reset_timestamp",
         "retry_at_ms",
         "topic",
+        "uncommitted_start",
         "version",
     )
 
@@ -109,6 +124,12 @@ class PartitionPosition:
         returned."""
         self.high_watermark: int | None = None
         self.log_start_offset: int | None = None
+        self.last_stable_offset: int | None = None
+        self.uncommitted_start: int | None = None
+        """Offset of the first record that was returned after the last commit."""
+        self.read_replica: ReadReplica | None = None
+        self._epochs: list[tuple[int, int]] = []
+        """The last leader epochs of the fetched records, each with its first known offset."""
         self.retry_at_ms = 0
         self.failures = 0
         """Number of consecutive retriable errors."""
@@ -129,10 +150,22 @@ class PartitionPosition:
         """True if there are records to decode or to return."""
         return self._ready_at < len(self._ready) or bool(self._fetched)
 
-    def seek(self, offset: int) -> None:
-        """Set the position. Buffered data and the responses to outstanding requests are dropped."""
+    def seek(self, offset: int, leader_epoch: int = NO_EPOCH) -> None:
+        """Set the position. Buffered data and the responses to outstanding requests are dropped.
+
+        `leader_epoch` is that of the record before `offset`.
+        """
         self._restart()
         self.position = self.fetch_offset = offset
+        if leader_epoch >= 0 and offset > 0:
+            self._epochs.append((leader_epoch, offset - 1))
+
+    def epoch_before(self, offset: int) -> int:
+        """Return the leader epoch of the record before an offset, or NO_EPOCH if it is unknown."""
+        for epoch, start in reversed(self._epochs):
+            if start < offset:
+                return epoch
+        return NO_EPOCH
 
     def reset(self, timestamp: int | None) -> None:
         """Look up a new position for `timestamp`.
@@ -159,9 +192,12 @@ class PartitionPosition:
         self.error = None
         self.is_behind_end = False
         self.retry_at_ms = self.failures = 0
-        self._drop()
+        self.read_replica = None
+        self._epochs = []
+        self.drop_records()
 
-    def _drop(self) -> None:
+    def drop_records(self) -> None:
+        """Free the memory of the buffered records."""
         self._fetched.clear()
         self._ready, self._ready_at = [], 0
         self.buffered_bytes = 0
@@ -176,10 +212,15 @@ class PartitionPosition:
             self.high_watermark = result.high_watermark
         if result.log_start_offset >= 0:
             self.log_start_offset = result.log_start_offset
+        if result.last_stable_offset >= 0:
+            self.last_stable_offset = result.last_stable_offset
+        if result.diverging_epoch is not None:
+            self._on_truncated(result.diverging_epoch, may_reset=reset_timestamp is not None)
+            return
         if not len(result.records):
             return
         try:
-            size_bytes, next_offset = _whole_batches(result.records)
+            size_bytes, next_offset = self._scan(result.records)
         except CorruptBatchError as error:
             self._fail_at(offset, error)
             return
@@ -190,6 +231,39 @@ class PartitionPosition:
         self._fetched.append(fetched)
         self.buffered_bytes += size_bytes
         self.fetch_offset = next_offset
+
+    def _scan(self, data: Piece) -> tuple[int, int]:
+        """Note the epochs of the complete batches. Returns their size and the offset after them."""
+        end, next_offset = 0, -1
+        epoch = self.epoch_before(self.fetch_offset)
+        for position, header in iter_headers(data):
+            end = position + header.size_bytes
+            next_offset = header.next_offset
+            if header.leader_epoch != epoch:
+                epoch = header.leader_epoch
+                self._epochs.append((epoch, header.base_offset))
+                del self._epochs[:-MAX_EPOCHS_REMEMBERED]
+        return end, next_offset
+
+    def _on_truncated(self, common: EpochEndOffset, *, may_reset: bool) -> None:
+        """Continue at the first offset where the leader's log differs from the fetched records."""
+        assert self.position is not None, (self.topic, self.partition)
+        lost = [start for epoch, start in self._epochs if epoch > common.leader_epoch]
+        offset = min(common.end_offset, self.position, *lost)
+        if may_reset or offset == self.position:
+            kept = [each for each in self._epochs if each[1] < offset]
+            self.seek(offset)
+            self._epochs = kept
+            if self.uncommitted_start is not None:
+                self.uncommitted_start = min(self.uncommitted_start, offset)
+            return
+        self.drop_records()
+        self.fetch_offset = self.position
+        self.error = error = LogTruncationError(
+            f"{self.topic}-{self.partition} has lost the records from offset {offset} on, which "
+            f"were read up to {self.position}, and auto_offset_reset is 'none': seek to {offset}"
+        )
+        error.divergent_offset = offset
 
     def on_out_of_range(self, reset_timestamp: int | None) -> None:
         """Handle a fetch offset that does not exist.
@@ -302,14 +376,19 @@ class PartitionPosition:
         if not header.is_transactional:
             return False
         if header.is_control:
-            if control_type(fetched.data, fetched.position) == _ABORT_MARKER:
+            # compaction can leave the header of a marker without its record
+            if (
+                header.records_count
+                and control_type(fetched.data, fetched.position) == _ABORT_MARKER
+            ):
                 fetched.aborting.discard(header.producer_id)
             return False
         return header.producer_id in fetched.aborting
 
     def _fail_at(self, offset: int, cause: Exception) -> None:
-        self._drop()
+        self.drop_records()
         self.fetch_offset = self.position if self.position is not None else offset
+        self._epochs = [each for each in self._epochs if each[1] < self.fetch_offset]
         self.version += 1
         self.error = RecordDecodeError(
             f"{self.topic}-{self.partition} cannot be read at offset {offset}: {cause}"
@@ -325,12 +404,3 @@ class Decoder(NamedTuple):
     read_committed: bool
     finish: Callable[[Any], Any] | None
     """Applies the deserializers to a record; None if there are none."""
-
-
-def _whole_batches(data: Piece) -> tuple[int, int]:
-    """Return the total size of the complete batches and the offset after them (-1 without any)."""
-    end, next_offset = 0, -1
-    for position, header in iter_headers(data):
-        end = position + header.size_bytes
-        next_offset = header.next_offset
-    return end, next_offset

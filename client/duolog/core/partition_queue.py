@@ -22,7 +22,8 @@ Rules, with the reason for each:
   because a second copy under a new number could be stored as well.
 
 Each partition has its own epoch. Brokers keep the state of a producer per partition, so without
-transactions the epochs of two partitions are independent.
+transactions the epochs of two partitions are independent. With transactions, the coordinator gives
+out the epochs: a failed batch fails its transaction, and the next one begins with a new epoch.
 """
 
 from __future__ import annotations
@@ -60,10 +61,12 @@ class PartitionQueue:
     __slots__ = (
         "_epoch_acknowledged",
         "_idempotent",
+        "_is_transactional",
         "_link",
         "_needs_bump",
         "_sequence_lost",
         "in_flight_count",
+        "is_held",
         "next_sequence",
         "numbered",
         "open",
@@ -78,6 +81,9 @@ class PartitionQueue:
         self.topic = topic
         self.partition = partition
         self._idempotent = idempotent
+        self._is_transactional = False
+        self.is_held = False
+        """No batch is sent, because the partition is not part of the transaction yet."""
         self.open: ProducerBatch | None = None
         self.waiting: deque[ProducerBatch] = deque()
         """Closed batches without a sequence number, in order."""
@@ -130,6 +136,15 @@ class PartitionQueue:
             return self.numbered[0].size_bytes
         batch = self.waiting[0] if self.waiting else self.open
         return 0 if batch is None else batch.size_bytes
+
+    def join_transaction(self, producer_id: int, producer_epoch: int) -> None:
+        """Send batches under this id and epoch. A new epoch starts at sequence number 0."""
+        self.is_held, self._is_transactional = False, True
+        if (producer_id, producer_epoch) != (self.producer_id, self.producer_epoch):
+            assert not self.numbered, (self.topic, self.partition)
+            self.producer_id, self.producer_epoch = producer_id, producer_epoch
+            self.next_sequence = 0
+            self._epoch_acknowledged = self._needs_bump = False
 
     def close_open(self) -> None:
         """Close the open batch; it accepts no more records."""
@@ -243,6 +258,8 @@ class PartitionQueue:
         batch.retry_at_ms = now_ms + delay_ms(batch.attempts)
         code = error.code if isinstance(error, BrokerError) else KafkaErrorCode.NONE
         if self._idempotent and code in _SEQUENCE_LOST:
+            if batch.sent_as_head and self._is_transactional:
+                return self._fail(batch, error)
             if batch.sent_as_head:
                 self._needs_bump = self._sequence_lost = True
             else:
@@ -333,7 +350,7 @@ class PartitionQueue:
         return [(batch, expired)]
 
     def fail_all(self, error: Error) -> Failed:
-        """Fail all batches without a result, because the producer stops."""
+        """Fail all batches without a result, because the producer stops or aborts."""
         self.close_open()
         failed: Failed = []
         for batch in list(self.numbered):

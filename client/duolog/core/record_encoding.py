@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from duolog_protocol.compression import Codec, compress
-from duolog_protocol.records import encode_batch_header
+from duolog_protocol.records import TRANSACTIONAL_BIT, encode_batch_header
 from duolog_protocol.varints import TABLE_END, VARINT, encode_varint
 
 from .producer_batch import Header, ProducerBatch
@@ -20,10 +20,11 @@ _NULL: Final = encode_varint(-1)
 class BatchEncoder:
     """Encodes batches with one compression codec."""
 
-    __slots__ = ("_codec",)
+    __slots__ = ("_attributes", "_codec")
 
-    def __init__(self, codec: int) -> None:
+    def __init__(self, codec: int, *, is_transactional: bool = False) -> None:
         self._codec = Codec(codec)
+        self._attributes = codec | (TRANSACTIONAL_BIT if is_transactional else 0)
 
     def __call__(self, batch: ProducerBatch) -> bytes:
         """Return the batch in the wire format, with its producer id and sequence number."""
@@ -70,7 +71,7 @@ class BatchEncoder:
         codec = self._codec
         return encode_batch_header(
             records if codec is Codec.NONE else compress(codec, records),
-            attributes=codec,
+            attributes=self._attributes,
             last_offset_delta=delta - 1,
             base_timestamp=base_timestamp,
             max_timestamp=max_timestamp,

@@ -91,6 +91,13 @@ def _parser() -> argparse.ArgumentParser:
     found.add_argument(
         "-f", "--format", default=r"%s\n", help=r"output format of a record (default: %%s\n)"
     )
+    found.add_argument(
+        "--isolation-level",
+        choices=["read_uncommitted", "read_committed"],
+        default="read_uncommitted",
+        help="read_committed skips aborted transactions, and the topic ends for it before the "
+        "first open one (default: %(default)s)",
+    )
     add_bootstrap(found)
     return found
 
@@ -126,7 +133,11 @@ async def _consume(options: argparse.Namespace, show: Callable[[ConsumerRecord],
         (topic,) = await admin.describe_topics([options.topic])  # fails fast if it does not exist
     numbers = [each.partition for each in topic.partitions]
     # If retention deletes records before they are read, continue with the oldest remaining ones.
-    client = Consumer(bootstrap_servers=servers, auto_offset_reset="earliest")
+    client = Consumer(
+        bootstrap_servers=servers,
+        auto_offset_reset="earliest",
+        isolation_level=options.isolation_level,
+    )
     async with connected(client, servers) as consumer:
         wanted = options.partition or numbers
         missing = [each for each in wanted if each not in numbers]
@@ -162,6 +173,7 @@ async def _consume_in_group(
         group_id=options.group,
         auto_offset_reset=resets[options.offset],
         enable_auto_commit=False,
+        isolation_level=options.isolation_level,
     )
     async with connected(Admin(bootstrap_servers=servers), servers) as admin:
         (topic,) = await admin.describe_topics([options.topic])  # fails fast if it does not exist

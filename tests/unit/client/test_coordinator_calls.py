@@ -18,7 +18,7 @@ class Cluster:
     def __init__(self) -> None:
         self.meanwhile: Any = lambda: None
 
-    async def call_any(self, _api: Any, request: Any, **_options: Any) -> FindCoordinatorResponse:
+    async def look_up(self, _api: Any, request: Any, **_options: Any) -> FindCoordinatorResponse:
         self.meanwhile()
         found = [Coordinator(key, 1, "127.0.0.1", 9092, 0, None) for key in request.keys]
         return FindCoordinatorResponse(tuple(found))
