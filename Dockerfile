@@ -1,0 +1,21 @@
+# One image with the commands zkserver, kbroker and duolog.
+# BASE is any image with bash and Python 3.11 or newer, including its module venv.
+ARG BASE=python:3.13-slim
+
+FROM ${BASE} AS build
+WORKDIR /source
+COPY . .
+# The constraints are the tested versions, without the hashes, which pip cannot mix with a directory.
+RUN sed -n 's/^\([a-z].*\) \\$/\1/p' requirements.lock > /tmp/constraints \
+    && python3 -m venv /opt/duolog \
+    && /opt/duolog/bin/pip install --no-cache-dir --constraint /tmp/constraints . \
+    && /opt/duolog/bin/pip uninstall --yes pip setuptools \
+    && install deploy/duolog-ready /opt/duolog/bin/
+
+FROM ${BASE}
+COPY --from=build /opt/duolog /opt/duolog
+RUN install -d -o 10001 -g 10001 /data
+ENV PATH=/opt/duolog/bin:$PATH ZKSERVER_DATA=/data/zkserver KBROKER_DATA=/data/kbroker
+USER 10001:10001
+VOLUME /data
+CMD ["duolog", "--help"]
