@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 VERBS: Final = {
     "up": ("cli.up", "start zkservers and kbrokers on this machine until Ctrl-C"),
+    "cluster": ("cli.cluster", "show the brokers, check their health, and elect leaders"),
     "topic": ("cli.topic", "create, list, describe, alter and delete topics"),
     "produce": ("cli.produce", "send lines of text to a topic"),
     "consume": ("cli.consume", "print the records of a topic"),
@@ -25,6 +26,7 @@ VERBS: Final = {
     "reassign": ("cli.reassign", "move partitions to other brokers"),
     "top": ("cli.top", "show traffic, lag and disk use, and refresh the numbers"),
     "zk": ("cli.zk", "read and change znodes, show the state of an ensemble"),
+    "completion": ("cli.completion", "print a script for tab completion in bash or zsh"),
 }
 _PURPOSE: Final = "Run servers for Kafka and ZooKeeper clients on this machine, and use their data."
 _EXAMPLE: Final = """\

@@ -15,14 +15,16 @@ from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
 from duolog_protocol.errors import Error
+from kbroker.server.broker import Broker
 
-from .cluster import Cluster, Member
+from .cluster import SERVE_SECONDS, Cluster, Member, describe_partition
 from .request_faults import RequestFault
 from .server_thread import ServerThread
 
 T = TypeVar("T")
 
 _REPORTED_EVENTS: Final = 20
+_REPORTED_PARTITIONS: Final = 20
 
 
 class BlockingCluster:
@@ -120,6 +122,32 @@ class BlockingCluster:
         """Continue a paused server."""
         self._cluster.resume(member)
 
+    def leader(self, topic: str, partition: int = 0, *, timeout: float = SERVE_SECONDS) -> Member:
+        """Return the broker that leads a partition: see `Cluster.leader`."""
+        return self._wait(self._cluster.leader(topic, partition, timeout=timeout))
+
+    def wait_isr(
+        self,
+        topic: str,
+        partition: int | None = None,
+        *,
+        size: int | None = None,
+        timeout: float = SERVE_SECONDS,
+    ) -> None:
+        """Wait until replicas are in sync: see `Cluster.wait_isr`."""
+        self._wait(self._cluster.wait_isr(topic, partition, size=size, timeout=timeout))
+
+    def move_leader(
+        self,
+        topic: str,
+        partition: int = 0,
+        *,
+        to: Member | None = None,
+        timeout: float = SERVE_SECONDS,
+    ) -> Member:
+        """Give a partition another leader, and return it: see `Cluster.move_leader`."""
+        return self._wait(self._cluster.move_leader(topic, partition, to=to, timeout=timeout))
+
     def expire_session(self, client_id: tuple[int, bytes] | None) -> None:
         """End the ZooKeeper session of a client: see `Cluster.expire_session`."""
         self._wait(self._cluster.expire_session(client_id))
@@ -131,16 +159,28 @@ class BlockingCluster:
         return self._cluster.fail_requests(api, error, topic=topic, count=count)
 
     def describe(self) -> str:
-        """Return the state of each server with its latest warnings and errors, for test reports."""
-        return "\n".join(_describe(each) for each in (*self.zk_servers, *self.brokers))
+        """Return the servers with their latest warnings, and the partitions, for test reports."""
+        lines = [_describe(each) for each in (*self.zk_servers, *self.brokers)]
+        partitions = [
+            f"partition {name}-{number}: {describe_partition(state)}"
+            for image in self._cluster.images()[:1]
+            for name, topic in sorted(image.topics.items())
+            if not name.startswith("__")
+            for number, state in topic.partitions.items()
+        ]
+        if (more := len(partitions) - _REPORTED_PARTITIONS) > 0:
+            partitions[_REPORTED_PARTITIONS:] = [f"and {more} more"]
+        return "\n".join(lines + partitions)
 
 
 def _describe(member: Member) -> str:
     state = "stopped"
-    if member.thread is not None and member.thread.is_paused:
+    if member.is_paused:
         state = "paused"
     elif member.is_running:
         state = "running"
+    if isinstance(member.server, Broker) and member.server.control is not None:
+        state += f", id {member.broker_id}"
     events: Iterable[str] = (
         f"  {level}: {event} " + " ".join(f"{name}={value!r}" for name, value in values.items())
         for level, event, values in member.log.records

@@ -18,9 +18,10 @@ import random
 import shutil
 import tempfile
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, Final, Self, TypeVar
 
-from duolog import Admin, NewTopic, ZkClient
+from duolog import Admin, NewTopic, TopicPartition, ZkClient
 from duolog_protocol.errors import ConfigError, Error, SessionExpiredError
 from duolog_runtime.clocks import Clock, RealClock
 from duolog_runtime.disk import DiskExecutor, DiskThread
@@ -28,6 +29,8 @@ from duolog_runtime.files import Files, RealFiles
 from duolog_runtime.logs import Logger, RecordingLogger
 from duolog_runtime.version import VERSION
 from kbroker.config import BrokerConfig
+from kbroker.controller.leader_election import steady_members
+from kbroker.controller.metadata_image import MetadataImage, PartitionImage
 from kbroker.server.broker import Broker
 
 from .inprocess_zk import ZkMember, new_zk_node
@@ -64,6 +67,16 @@ class Member:
         return f"127.0.0.1:{self.port}"
 
     @property
+    def broker_id(self) -> int:
+        """Id of a broker that was started, as clients see it."""
+        return int(self.server.control.broker_id)
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the server is suspended by `Cluster.pause`."""
+        return self.thread is not None and self.thread.is_paused
+
+    @property
     def is_running(self) -> bool:
         """Whether the server's task is running."""
         return self.task is not None and not self.task.done()
@@ -76,6 +89,8 @@ class Cluster:
     the data is temporary and never synced to the disk. `topics` maps names to numbers of
     partitions; these topics exist when the cluster has started. `broker_settings` and `zk_settings`
     are fields of the daemons' configurations. `threads`: see the module.
+
+    With three or more brokers, topics have three replicas by default.
     """
 
     def __init__(
@@ -144,10 +159,13 @@ class Cluster:
             await self.until_zk_serves()
             for broker in self.brokers:
                 await self.start_broker(broker)
+            await self._until_brokers_know_each_other()
             if self._topics:
                 async with Admin(bootstrap_servers=self.bootstrap_servers) as admin:
                     new = [NewTopic(name, count) for name, count in self._topics.items()]
                     await admin.create_topics(new)
+                for name in self._topics:
+                    await self.wait_isr(name)
         except BaseException:
             await self.close()
             raise
@@ -258,6 +276,7 @@ class Cluster:
                 "port": member.port,
                 "zookeeper": self.zookeeper,
                 "zookeeper_session_timeout_ms": 4_000,
+                "default_replication_factor": 3 if len(self.brokers) >= 3 else 1,
                 **self._broker_settings,
             }
             log: Logger = member.log
@@ -326,6 +345,134 @@ class Cluster:
         else:
             await self.start_zk(member)
             await self.until_zk_serves(member)
+
+    # ---- replicas ------------------------------------------------------------------------------
+
+    async def leader(
+        self, topic: str, partition: int = 0, *, timeout: float = SERVE_SECONDS
+    ) -> Member:
+        """Return the broker that leads a partition. Waits for a failover that is in progress.
+
+        Raises Error if the partition does not exist, or has no leader after `timeout` seconds.
+        """
+        (state,) = await self._until_partitions(topic, partition, timeout, "a leader")
+        return self._serving()[state.leader_id]
+
+    async def wait_isr(
+        self,
+        topic: str,
+        partition: int | None = None,
+        *,
+        size: int | None = None,
+        timeout: float = SERVE_SECONDS,
+    ) -> None:
+        """Wait until exactly `size` replicas are in sync; by default, all replicas.
+
+        Without `partition`, this applies to each partition of the topic. Raises Error if the
+        partition does not exist, and after `timeout` seconds.
+        """
+
+        def is_reached(state: PartitionImage) -> bool:
+            wanted = len(state.replicas) if size is None else size
+            return len(self._in_sync(state)) == len(state.isr) == wanted
+
+        goal = f"{'all' if size is None else size} replicas in sync"
+        await self._until_partitions(topic, partition, timeout, goal, is_reached)
+
+    async def move_leader(
+        self,
+        topic: str,
+        partition: int = 0,
+        *,
+        to: Member | None = None,
+        timeout: float = SERVE_SECONDS,
+    ) -> Member:
+        """Make a broker the preferred and the actual leader of a partition, and return it.
+
+        `to` must have a replica; None means any other replica that is in sync. Raises Error if
+        there is no such broker, or if a step takes over `timeout` seconds.
+        """
+        (state,) = await self._until_partitions(topic, partition, timeout, "a leader")
+        serving = self._serving()
+        running = [each for each in state.replicas if each in serving]
+        if to is None:
+            others = [each for each in (*self._in_sync(state), *running) if each != state.leader_id]
+            if not others:
+                raise Error(f"{topic}-{partition} has no other running replica: use more brokers")
+            to = serving[others[0]]
+        elif to not in [serving[each] for each in running]:
+            names = ", ".join(serving[each].name for each in running)
+            raise Error(f"{to.name} has no running replica of {topic}-{partition}: use {names}")
+        new_id, key = to.broker_id, TopicPartition(topic, partition)
+        until = partial(self._until_partitions, topic, partition, timeout)
+        replicas = sorted(state.replicas, key=lambda each: each != new_id)
+        async with Admin(bootstrap_servers=to.address) as admin:
+            await admin.alter_partition_reassignments({key: replicas}, timeout=timeout)
+            await until(
+                f"{to.name} in sync",
+                lambda now: now.replicas[0] == new_id and new_id in self._in_sync(now),
+            )
+            await admin.elect_leaders([key], timeout=timeout)
+        await until(f"{to.name} as leader", lambda now: now.leader_id == new_id)
+        return to
+
+    def _serving(self) -> dict[int, Member]:
+        """Return the brokers that are neither stopped nor paused, by id."""
+        return {
+            each.broker_id: each
+            for each in self.brokers
+            if each.is_running and not each.is_paused and each.server.control is not None
+        }
+
+    def images(self) -> list[MetadataImage]:
+        """Return the metadata of each broker that is neither stopped nor paused."""
+        return [each.server.control.image for each in self._serving().values()]
+
+    def _in_sync(self, state: PartitionImage) -> tuple[int, ...]:
+        """Return the ISR without brokers whose failure or restart it does not show yet."""
+        registrations = {
+            broker_id: own
+            for broker_id, each in self._serving().items()
+            if (own := each.server.control.image.brokers.get(broker_id)) is not None
+        }
+        return steady_members(state, registrations)
+
+    async def _until_partitions(
+        self,
+        topic: str,
+        partition: int | None,
+        timeout: float,
+        goal: str,
+        is_reached: Callable[[PartitionImage], bool] = lambda _: True,
+    ) -> list[PartitionImage]:
+        """Wait until all serving brokers know the same states, with a leader and the goal."""
+        loop = asyncio.get_running_loop()
+        end = loop.time() + timeout
+        name = f"topic {topic!r}" if partition is None else f"partition {topic}-{partition}"
+        while True:
+            views = [_partitions(image, topic, partition) for image in self.images()]
+            if not any(views):
+                raise Error(f"no running broker knows {name}: create it, or restart a broker")
+            pending = [
+                state
+                for number, state in max(views, key=len).items()
+                if any(view.get(number) != state for view in views)
+                or state.leader_id not in self._in_sync(state)
+                or not is_reached(state)
+            ]
+            if not pending:
+                return list(views[0].values())
+            if loop.time() >= end:
+                found = describe_partition(pending[0])
+                raise Error(f"{name} does not have {goal} after {timeout:g} s: {found}")
+            await asyncio.sleep(_POLL_SECONDS)
+
+    async def _until_brokers_know_each_other(self) -> None:
+        async with asyncio.timeout(SERVE_SECONDS):
+            while True:
+                if all(len(each.brokers) >= len(self.brokers) for each in self.images()):
+                    return
+                await asyncio.sleep(_POLL_SECONDS)
 
     # ---- faults --------------------------------------------------------------------------------
 
@@ -402,6 +549,17 @@ class Cluster:
             member.task.result()
             raise Error(f"{member.name} ended before it was ready")
         member.port = member.server.port
+
+
+def describe_partition(state: PartitionImage) -> str:
+    """Return the leader and the replicas of a partition as text."""
+    return f"leader {state.leader_id}, replicas {list(state.replicas)}, in sync {list(state.isr)}"
+
+
+def _partitions(image: MetadataImage, topic: str, number: int | None) -> dict[int, PartitionImage]:
+    """Return one partition of a topic, or with None all of them; empty if it is unknown."""
+    found = image.topics[topic].partitions if topic in image.topics else {}
+    return {each: state for each, state in found.items() if number in (None, each)}
 
 
 def _role(member: Member) -> str:

@@ -1,0 +1,120 @@
+"""Read the state of a cluster from its brokers, and name its problems."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from duolog import Admin
+from duolog.values import ClusterDescription, ConfigValue, PartitionDescription
+from duolog_protocol.errors import Error, UnknownTopicOrPartitionError
+
+_NAMED_PARTITIONS: Final = 5
+_ATTEMPTS: Final = 3
+
+
+class Partition(NamedTuple):
+    """A partition with the value of `min.insync.replicas` that applies to it."""
+
+    name: str
+    state: PartitionDescription
+    min_isr: int
+
+
+class ClusterState(NamedTuple):
+    """The brokers and partitions of a cluster."""
+
+    cluster: ClusterDescription
+    partitions: Sequence[Partition]
+    errors: dict[int, str]
+    """By id of a registered broker: the reason for which it cannot be used."""
+
+    @property
+    def missing_ids(self) -> list[int]:
+        """Ids of the brokers that have replicas, but are not registered."""
+        assigned = {broker for each in self.partitions for broker in each.state.replicas}
+        return sorted(assigned - {each.node_id for each in self.cluster.brokers})
+
+    def problems(self, min_brokers: int = 0) -> Iterator[str]:
+        """Yield one line for each problem. A partition counts only for its worst problem."""
+        if self.cluster.controller_id == -1:
+            yield "the cluster has no controller"
+        if len(self.cluster.brokers) < min_brokers:
+            yield f"only {len(self.cluster.brokers)} of {min_brokers} brokers are running"
+        for broker_id in self.missing_ids:
+            yield f"broker {broker_id} is down"
+        for broker_id, error in sorted(self.errors.items()):
+            yield f"broker {broker_id} {error}"
+        offline, below, behind = [], [], []
+        for name, state, min_isr in self.partitions:
+            if state.leader_id == -1:
+                offline.append(name)
+            elif len(state.isr) < min_isr:
+                below.append(name)
+            elif len(state.isr) < len(state.replicas):
+                behind.append(name)
+        for names, problem in (
+            (offline, "without a leader"),
+            (below, "below min.insync.replicas"),
+            (behind, "with replicas out of sync"),
+        ):
+            if names:
+                more = ", ..." if len(names) > _NAMED_PARTITIONS else ""
+                listed = ", ".join(names[:_NAMED_PARTITIONS])
+                yield f"{counted(len(names), 'partition')} {problem}: {listed}{more}"
+
+
+def counted(count: int, noun: str) -> str:
+    """Return a number with its noun in singular or plural."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+async def read_state(admin: Admin, timeout: float) -> ClusterState:
+    """Read the metadata and query each broker. `timeout` limits each request, in seconds.
+
+    Raises Error if no broker answers.
+    """
+    cluster = await admin.describe_cluster(timeout=timeout)
+    partitions = await _partitions(admin, timeout)
+    errors: dict[int, str] = {}
+
+    async def query(broker_id: int) -> None:
+        try:
+            found = await admin.describe_log_dirs(broker_id, timeout=timeout)
+        except Error as error:
+            errors[broker_id] = f"does not answer: {error}"
+            return
+        for directory in found[broker_id]:
+            if directory.error is not None:
+                errors[broker_id] = f"cannot use its data directory: {directory.error}"
+            elif directory.usable_bytes == 0:
+                errors[broker_id] = f"has no space left in {directory.path}"
+
+    await asyncio.gather(*(query(each.node_id) for each in cluster.brokers))
+    return ClusterState(cluster, partitions, errors)
+
+
+def _min_isr(partition: PartitionDescription, configs: dict[str, ConfigValue]) -> int:
+    """The number of replicas limits the default of the brokers, but not a topic's own value."""
+    setting = configs["min.insync.replicas"]
+    count = int(setting.value)
+    return min(count, len(partition.replicas)) if setting.is_default else count
+
+
+async def _partitions(admin: Admin, timeout: float) -> list[Partition]:
+    async def read() -> list[Partition]:
+        names = await admin.list_topics(timeout=timeout)
+        topics = await admin.describe_topics(names, timeout=timeout)
+        configs = await admin.describe_configs(names, timeout=timeout)
+        return [
+            Partition(f"{topic.name}-{each.partition}", each, _min_isr(each, configs[topic.name]))
+            for topic in sorted(topics, key=lambda topic: topic.is_internal)
+            for each in topic.partitions
+        ]
+
+    for _ in range(_ATTEMPTS - 1):
+        with contextlib.suppress(UnknownTopicOrPartitionError):  # deleted between the requests
+            return await read()
+    return await read()
