@@ -34,7 +34,7 @@ IMPURE_STORAGE = {"asyncio", "selectors", "select", "socket", "subprocess", "tim
 # Pure folders receive everything that they need from outside as an argument.
 PURE = {
     *("core", "zab", "tree", "access"),  # `core` exists in client too
-    *("partitions", "groups", "controller"),
+    *("partitions", "groups", "transactions", "controller"),
 }
 ZKSERVER_MODULES = {"config", "metrics", "security"}
 """Modules of zkserver outside its folders that `server` may import."""
@@ -51,9 +51,15 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
     "kbroker": {
         "partitions": set(),
         "groups": {"partitions"},
+        "transactions": {"groups"},
         "controller": {"partitions"},
         "storage": set(),
-        "server": {"partitions", "groups", "controller", "storage", "config", "metrics"},
+        "server": {
+            *("partitions", "groups", "transactions", "controller"),
+            "storage",
+            "config",
+            "metrics",
+        },
     },
 }
 """Folder of a daemon -> folders and modules of the same package that it may import."""

@@ -199,7 +199,8 @@ class BrokerConfig:
     offset_metadata_max_bytes: int = 4096
     """Maximum length of the text committed with an offset (Kafka: `offset.metadata.max.bytes`)."""
     offsets_commit_timeout_ms: int = 5_000
-    """Maximum time for the replicas to store a commit (Kafka: `offsets.commit.timeout.ms`)."""
+    """Maximum time for the replicas to store a commit of offsets or a step of a transaction (Kafka:
+    `offsets.commit.timeout.ms`)."""
     offsets_retention_check_interval_ms: int = 600_000
     """Time between searches for expired offsets (Kafka: `offsets.retention.check.interval.ms`)."""
     offsets_retention_minutes: int = 7 * 24 * 60
@@ -212,6 +213,13 @@ class BrokerConfig:
     (Kafka: `offsets.topic.replication.factor`)."""
     offsets_topic_segment_bytes: int = 100 * 1024 * 1024
     """Segment size of `__consumer_offsets` (Kafka: `offsets.topic.segment.bytes`)."""
+    transaction_max_timeout_ms: int = 900_000
+    """Maximum timeout of a producer's transactions (Kafka: `transaction.max.timeout.ms`)."""
+    transactional_id_expiration_ms: int = 604_800_000
+    """Time without transactions after which a transactional id is deleted (Kafka:
+    `transactional.id.expiration.ms`)."""
+    transaction_remove_expired_transaction_cleanup_interval_ms: int = 3_600_000
+    """Time between searches for expired transactional ids (Kafka: same name)."""
     transaction_state_log_min_isr: int = 2
     """`min.insync.replicas` of `__transaction_state` (Kafka: `transaction.state.log.min.isr`)."""
     transaction_state_log_num_partitions: int = 50
@@ -265,6 +273,9 @@ class BrokerConfig:
             "offsets_retention_minutes",
             "offsets_topic_num_partitions",
             "offsets_topic_replication_factor",
+            "transaction_max_timeout_ms",
+            "transactional_id_expiration_ms",
+            "transaction_remove_expired_transaction_cleanup_interval_ms",
             "transaction_state_log_min_isr",
             "transaction_state_log_num_partitions",
             "transaction_state_log_replication_factor",

@@ -17,6 +17,7 @@ from .codec import (
     INT16,
     INT32,
     INT64,
+    MAX_ARRAY_COUNT,
     FieldType,
     Piece,
     Schema,
@@ -431,7 +432,11 @@ FETCH: Final = Api(
             structure(
                 FetchPartitionResponse,
                 *(_TOPIC, INT32, INT16, INT64, INT64, INT64),
-                array(structure(AbortedTransaction, INT64, INT64)),
+                long_list(
+                    structure(AbortedTransaction, INT64, INT64),
+                    *(MAX_LIST_ENTRIES, MAX_LIST_BYTES),
+                    inline_count=MAX_ARRAY_COUNT,
+                ),
                 INT32,
                 structure(EpochEndOffset, INT32, INT64, nullable=True),
                 *(INT32, INT32),

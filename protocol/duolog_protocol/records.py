@@ -224,8 +224,8 @@ def validate_client_batch(header: BatchHeader, size_bytes: int) -> None:
 def _check_attributes(header: BatchHeader) -> None:
     if header.is_control:
         raise InvalidRecordError("clients must not send control batches")
-    if header.is_transactional:
-        raise InvalidRecordError("transactions are not supported")
+    if header.is_transactional and header.producer_id < 0:
+        raise InvalidRecordError("a batch of a transaction must have a producer id")
     if header.attributes & (TIMESTAMP_TYPE_BIT | DELETE_HORIZON_BIT):
         raise InvalidRecordError(
             f"batch has attributes {header.attributes:#x}: only a broker may set the flags for "

@@ -1,8 +1,8 @@
 """The committed offsets of one group.
 
-Only `apply` changes the offsets. A commit is pending until the log has acknowledged its records.
-This class counts the pending commits of each partition. An offset with a pending commit is not
-stable and must not expire.
+Only `apply` changes the offsets. A commit is pending until the log has acknowledged its records,
+or until its transaction ends. This class counts the pending commits of each partition. An offset
+with a pending commit is not stable and must not expire.
 
 Source: Kafka `GroupMetadata.offsets`, `GroupMetadataManager.getOffsets`.
 """

@@ -33,6 +33,7 @@ from duolog_protocol.group_messages import (
     PartitionResult,
     SyncGroupRequest,
 )
+from duolog_protocol.markers import Marker
 
 from .arrivals import Arrivals
 from .committed_offsets import PartitionName, no_offset
@@ -41,8 +42,16 @@ from .group import Group
 from .hashing import utf16_length
 from .members import Client, JoinReply, SyncReply
 from .membership import GroupState
-from .offsets_topic_records import NO_TIMESTAMP, GroupValue, OffsetKey, OffsetValue
-from .record_writer import Record, RecordWriter
+from .offsets_topic_records import (
+    NO_TIMESTAMP,
+    GroupValue,
+    OffsetKey,
+    OffsetValue,
+    Record,
+    encode_record,
+)
+from .pending_values import PendingValues
+from .record_writer import InTransaction, RecordWriter
 from .settings import MAX_TIMEOUT_MS, GroupSettings
 from .subscriptions import CONSUMER_PROTOCOL_TYPE
 from .surroundings import EventLog, Surroundings
@@ -70,7 +79,8 @@ class PartitionCoordinator:
     ) -> None:
         """`on_decided` is called when `writer` has records to append."""
         self.groups: dict[str, Group] = {}
-        self.writer = RecordWriter(self.apply, on_decided)
+        self.writer = RecordWriter(self.apply, on_decided, encode_record)
+        self._in_transactions: PendingValues[OffsetKey, OffsetValue] = PendingValues()
         self.arrivals = Arrivals(clock)
         self._around = Surroundings(
             settings, self.writer, timers, clock, new_uuid, self.arrivals, log
@@ -81,12 +91,19 @@ class PartitionCoordinator:
 
     # ---- records -------------------------------------------------------------------------------
 
-    def apply(self, record: Record) -> None:
+    def apply(self, record: Record | InTransaction | Marker) -> None:
         """Apply one record of the log to the state."""
+        if isinstance(record, InTransaction):
+            self._apply_pending(record.producer_id, *record.record)
+            return
+        if isinstance(record, Marker):
+            self._apply_marker(record)
+            return
         key, value = record
         group = self.groups.get(key.group_id)
         if isinstance(key, OffsetKey):
             assert value is None or isinstance(value, OffsetValue)
+            self._in_transactions.supersede(key)
             if group is None and value is not None:
                 group = self._create(key.group_id)
             if group is not None:
@@ -99,6 +116,20 @@ class PartitionCoordinator:
                 group.membership.apply(value)
                 if not self._is_started:
                     self._restored.append(group)
+
+    def _apply_pending(self, producer_id: int, key: OffsetKey, value: OffsetValue) -> None:
+        if self._in_transactions.add(producer_id, key, value):
+            group = self.groups.get(key.group_id) or self._create(key.group_id)
+            group.offsets.add_pending([(key.topic, key.partition)])
+
+    def _apply_marker(self, marker: Marker) -> None:
+        keys, committed = self._in_transactions.end(marker.producer_id, marker.is_committed)
+        for key in keys:
+            group, partition = self.groups[key.group_id], (key.topic, key.partition)
+            if key in committed:
+                group.offsets.apply(partition, committed[key])
+            group.offsets.remove_pending([partition])
+            self._forget_if_unused(group)
 
     def _create(self, group_id: str) -> Group:
         group = self.groups[group_id] = Group(group_id, self._around)
@@ -169,14 +200,26 @@ class PartitionCoordinator:
     # ---- offsets -------------------------------------------------------------------------------
 
     def commit_offsets(
-        self, request: OffsetCommitRequest, reply: Callable[[OffsetCommitResponse], None]
+        self,
+        request: OffsetCommitRequest,
+        reply: Callable[[OffsetCommitResponse], None],
+        producer: tuple[int, int] | None = None,
     ) -> None:
-        """Commit offsets. The reply follows when the log has acknowledged them."""
+        """Commit offsets. The reply follows when the log has acknowledged them.
+
+        With a producer id and its epoch, the offsets stay pending until its transaction ends.
+        """
         group = self.groups.get(request.group_id)
         if group is not None:
-            problem = group.membership.check_commit(
-                request.generation_id, request.member_id, request.group_instance_id
-            )
+            member = (request.generation_id, request.member_id, request.group_instance_id)
+            problem = group.membership.check_commit(*member)
+            # A producer need not name a member, and its member need not have synced (KIP-447).
+            if producer is not None and (
+                member == (-1, "", None) or problem is KafkaErrorCode.REBALANCE_IN_PROGRESS
+            ):
+                problem = OK
+            elif producer is not None and request.member_id and group.is_empty:
+                problem = KafkaErrorCode.UNKNOWN_MEMBER_ID
         else:
             problem = OK if request.generation_id < 0 else KafkaErrorCode.ILLEGAL_GENERATION
         accepted = [each for each in request.partitions if self._has_valid_metadata(each)]
@@ -202,7 +245,7 @@ class PartitionCoordinator:
             reply(self._committed(request, commit_error(error_code)))
 
         try:
-            self.writer.write(records, on_written)
+            self.writer.write(records, on_written, producer)
         except StructError:  # a number does not fit into its field
             reply(self._committed(request, KafkaErrorCode.INVALID_REQUEST))
             self._forget_if_unused(group)

@@ -11,8 +11,7 @@ from duolog_protocol.group_messages import DescribedGroup, DescribedMember, List
 
 from .committed_offsets import CommittedOffsets, PartitionName
 from .membership import GroupState, Membership
-from .offsets_topic_records import NO_TIMESTAMP, GroupKey, OffsetKey, OffsetValue
-from .record_writer import Record
+from .offsets_topic_records import NO_TIMESTAMP, GroupKey, OffsetKey, OffsetValue, Record
 from .subscriptions import CONSUMER_PROTOCOL_TYPE
 from .surroundings import Surroundings
 

@@ -24,9 +24,10 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final, NamedTuple
 
+from .record_fields import FieldReader, encode_string
+
 NO_TIMESTAMP: Final = -1
 NO_LEADER_EPOCH: Final = -1
-MAX_STRING_BYTES: Final = 0x7FFF
 
 _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
@@ -40,10 +41,6 @@ _GROUP_KEY: Final = _I16.pack(2)
 _GROUP_VALUE: Final = _I16.pack(3)
 _NULL_STRING: Final = _I16.pack(-1)
 _FLEXIBLE_VERSION: Final = 4
-
-
-class UnreadableRecordError(ValueError):
-    """A key or a value does not have the layout of its version."""
 
 
 class OffsetKey(NamedTuple):
@@ -97,9 +94,33 @@ class GroupValue(NamedTuple):
     members: tuple[StoredMember, ...]
 
 
+Record = tuple[OffsetKey, OffsetValue | None] | tuple[GroupKey, GroupValue | None]
+"""A decoded key and value. The value None deletes the group or offset of the key."""
+
+
+def encode_record(record: Record) -> tuple[bytes, bytes | None]:
+    """Return the key and the value of a record."""
+    key, value = record
+    if isinstance(key, OffsetKey):
+        assert value is None or isinstance(value, OffsetValue)
+        return encode_offset_key(*key), None if value is None else encode_offset_value(value)
+    assert value is None or isinstance(value, GroupValue)
+    return encode_group_key(key.group_id), None if value is None else encode_group_value(value)
+
+
+def decode_record(encoded_key: bytes, value: bytes) -> Record | None:
+    """Decode a record; None if the version of its key is unknown. Raises UnreadableRecordError."""
+    key = decode_key(encoded_key)
+    if isinstance(key, GroupKey):
+        return key, decode_group_value(value)
+    return None if key is None else (key, decode_offset_value(value))
+
+
 def encode_offset_key(group_id: str, topic: str, partition: int) -> bytes:
     """Encode the key of a committed offset."""
-    return b"".join((_OFFSET_KEY, _string(group_id), _string(topic), _I32.pack(partition)))
+    return b"".join(
+        (_OFFSET_KEY, encode_string(group_id), encode_string(topic), _I32.pack(partition))
+    )
 
 
 def encode_offset_value(value: OffsetValue) -> bytes:
@@ -113,25 +134,25 @@ def encode_offset_value(value: OffsetValue) -> bytes:
         return b"".join(
             (
                 _OLD_OFFSET_START.pack(1, offset),
-                _string(metadata),
+                encode_string(metadata),
                 _TWO_I64.pack(commit_ms, expire_ms),
             )
         )
     return b"".join(
-        (_OFFSET_START.pack(3, offset, leader_epoch), _string(metadata), _I64.pack(commit_ms))
+        (_OFFSET_START.pack(3, offset, leader_epoch), encode_string(metadata), _I64.pack(commit_ms))
     )
 
 
 def encode_group_key(group_id: str) -> bytes:
     """Encode the key of a group's metadata."""
-    return _GROUP_KEY + _string(group_id)
+    return _GROUP_KEY + encode_string(group_id)
 
 
 def encode_group_value(value: GroupValue) -> bytes:
     """Encode the metadata of a group."""
     pieces = [
         _GROUP_VALUE,
-        _string(value.protocol_type),
+        encode_string(value.protocol_type),
         _I32.pack(value.generation_id),
         _nullable(value.protocol_name),
         _nullable(value.leader),
@@ -140,10 +161,10 @@ def encode_group_value(value: GroupValue) -> bytes:
     ]
     for member in value.members:
         pieces += (
-            _string(member.member_id),
+            encode_string(member.member_id),
             _nullable(member.group_instance_id),
-            _string(member.client_id),
-            _string(member.client_host),
+            encode_string(member.client_id),
+            encode_string(member.client_host),
             _TWO_I32.pack(member.rebalance_timeout_ms, member.session_timeout_ms),
             _I32.pack(len(member.subscription)),
             member.subscription,
@@ -153,14 +174,8 @@ def encode_group_value(value: GroupValue) -> bytes:
     return b"".join(pieces)
 
 
-def _string(text: str) -> bytes:
-    encoded = text.encode()
-    assert len(encoded) <= MAX_STRING_BYTES, len(encoded)
-    return _I16.pack(len(encoded)) + encoded
-
-
 def _nullable(text: str | None) -> bytes:
-    return _NULL_STRING if text is None else _string(text)
+    return _NULL_STRING if text is None else encode_string(text)
 
 
 def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
@@ -168,7 +183,7 @@ def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
 
     Raises UnreadableRecordError.
     """
-    reader = _Reader(key)
+    reader = FieldReader(key)
     version = reader.i16()
     if version in {0, 1}:
         return OffsetKey(reader.string(), reader.string(), reader.i32())
@@ -179,8 +194,8 @@ def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
 
 def decode_offset_value(value: bytes) -> OffsetValue:
     """Decode a committed offset. Raises UnreadableRecordError."""
-    reader = _Reader(value)
-    version = reader.version()
+    reader = FieldReader(value)
+    version = reader.version(_FLEXIBLE_VERSION)
     offset = reader.i64()
     leader_epoch = reader.i32() if version >= 3 else NO_LEADER_EPOCH
     metadata = reader.string()
@@ -192,8 +207,8 @@ def decode_offset_value(value: bytes) -> OffsetValue:
 
 def decode_group_value(value: bytes) -> GroupValue:
     """Decode the metadata of a group. Raises UnreadableRecordError."""
-    reader = _Reader(value)
-    version = reader.version()
+    reader = FieldReader(value)
+    version = reader.version(_FLEXIBLE_VERSION)
     protocol_type = reader.string()
     generation_id = reader.i32()
     protocol_name, leader = reader.nullable(), reader.nullable()
@@ -204,7 +219,7 @@ def decode_group_value(value: bytes) -> GroupValue:
     )
 
 
-def _member(reader: _Reader, version: int) -> StoredMember:
+def _member(reader: FieldReader, version: int) -> StoredMember:
     member_id = reader.string()
     group_instance_id = reader.nullable() if version >= 3 else None
     client_id, client_host = reader.string(), reader.string()
@@ -222,85 +237,3 @@ def _member(reader: _Reader, version: int) -> StoredMember:
     )
     reader.skip_tagged_fields()
     return member
-
-
-class _Reader:
-    """Reads the fields of one key or value. Every method raises UnreadableRecordError."""
-
-    __slots__ = ("_data", "_is_flexible", "_position")
-
-    def __init__(self, data: bytes) -> None:
-        self._data = data
-        self._position = 0
-        self._is_flexible = False
-
-    def version(self) -> int:
-        """Read the version of a value. The encoding of the following fields depends on it."""
-        version = self.i16()
-        if not 0 <= version <= _FLEXIBLE_VERSION:
-            raise UnreadableRecordError(f"version {version} of the value is unknown")
-        self._is_flexible = version == _FLEXIBLE_VERSION
-        return version
-
-    def i16(self) -> int:
-        return int.from_bytes(self._take(2), "big", signed=True)
-
-    def i32(self) -> int:
-        return int.from_bytes(self._take(4), "big", signed=True)
-
-    def i64(self) -> int:
-        return int.from_bytes(self._take(8), "big", signed=True)
-
-    def string(self) -> str:
-        text = self.nullable()
-        if text is None:
-            raise UnreadableRecordError(f"a string before byte {self._position} is null")
-        return text
-
-    def nullable(self) -> str | None:
-        size = self._unsigned_varint() - 1 if self._is_flexible else self.i16()
-        if size == -1:
-            return None
-        try:
-            return self._take(size).decode()
-        except UnicodeDecodeError as error:
-            raise UnreadableRecordError(
-                f"the string before byte {self._position} is not UTF-8"
-            ) from error
-
-    def blob(self) -> bytes:
-        return self._take(self._unsigned_varint() - 1 if self._is_flexible else self.i32())
-
-    def array_length(self) -> int:
-        length = self._unsigned_varint() - 1 if self._is_flexible else self.i32()
-        if not 0 <= length <= len(self._data) - self._position:
-            raise UnreadableRecordError(
-                f"an array before byte {self._position} has length {length}"
-            )
-        return length
-
-    def skip_tagged_fields(self) -> None:
-        if self._is_flexible:
-            for _ in range(self._unsigned_varint()):
-                self._unsigned_varint()
-                self._take(self._unsigned_varint())
-
-    def _take(self, size: int) -> bytes:
-        start = self._position
-        end = start + size
-        if size < 0 or end > len(self._data):
-            raise UnreadableRecordError(
-                f"a field of {size} bytes at byte {start} does not fit into {len(self._data)} bytes"
-            )
-        self._position = end
-        return self._data[start:end]
-
-    def _unsigned_varint(self) -> int:
-        number = shift = 0
-        while shift < 35:
-            byte = self._take(1)[0]
-            number |= (byte & 0x7F) << shift
-            if byte < 0x80:
-                return number
-            shift += 7
-        raise UnreadableRecordError(f"a length before byte {self._position} has over five bytes")

@@ -10,36 +10,35 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.records import BatchBuilder, record_size_bytes
-
-from .offsets_topic_records import (
-    GroupKey,
-    GroupValue,
-    OffsetKey,
-    OffsetValue,
-    encode_group_key,
-    encode_group_value,
-    encode_offset_key,
-    encode_offset_value,
-)
+from duolog_protocol.markers import Marker, encode_marker
+from duolog_protocol.records import TRANSACTIONAL_BIT, BatchBuilder, record_size_bytes
 
 MAX_SHARED_BATCH_BYTES: Final = 64 * 1024
 """Maximum size of a batch with the records of several decisions. The log refuses a batch as a
 whole. This limit is far below `max.message.bytes`, so that a large commit does not make others
 fail."""
 
-Record = tuple[OffsetKey, OffsetValue | None] | tuple[GroupKey, GroupValue | None]
-"""A decoded key and value. The value None deletes the group or offset of the key."""
+R = TypeVar("R")
+"""A decoded record of the topic."""
+
+
+class InTransaction(NamedTuple):
+    """A record that takes effect if the next marker of its producer is a commit."""
+
+    producer_id: int
+    record: Any
 
 
 class _Decision(NamedTuple):
-    records: Sequence[Record]
+    records: Sequence[Any]
     encoded: Sequence[tuple[bytes, bytes | None]]
     size_bytes: int
     on_written: Callable[[KafkaErrorCode], None]
+    transaction: tuple[int, int] | Marker | None
+    """A producer id with its epoch, or a marker. Such a decision has a batch of its own."""
 
 
 class Batch:
@@ -55,16 +54,22 @@ class Batch:
         """Result of the append; None while it is unknown."""
 
 
-class RecordWriter:
+class RecordWriter(Generic[R]):
     """See the module."""
 
-    def __init__(self, apply: Callable[[Record], None], on_decided: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        apply: Callable[[Any], None],
+        on_decided: Callable[[], None],
+        encode: Callable[[R], tuple[bytes, bytes | None]],
+    ) -> None:
         """Create a writer.
 
-        `apply` changes the state by one record. `on_decided` is called when `take_batch` has a
-        batch to return.
+        `apply` changes the state by one record, `InTransaction` or `Marker`. `on_decided` is called
+        when `take_batch` has a batch to return.
         """
         self._apply = apply
+        self._encode = encode
         self._on_decided = on_decided
         self._decided: deque[_Decision] = deque()
         self._appended: deque[Batch] = deque()
@@ -75,16 +80,30 @@ class RecordWriter:
         return bool(self._decided)
 
     def write(
-        self, records: Sequence[Record], on_written: Callable[[KafkaErrorCode], None]
+        self,
+        records: Sequence[R],
+        on_written: Callable[[KafkaErrorCode], None],
+        producer: tuple[int, int] | None = None,
     ) -> None:
         """Append the records, apply them, then call `on_written`.
 
-        If `on_written` gets an error code, the records were not applied.
+        If `on_written` gets an error code, the records were not applied. With a producer id and its
+        epoch, the records are part of that producer's transaction.
         """
         assert records
-        encoded = [_encode(record) for record in records]
+        encoded = [self._encode(record) for record in records]
         size_bytes = sum([record_size_bytes(key, value) for key, value in encoded])
-        self._decided.append(_Decision(records, encoded, size_bytes, on_written))
+        applied: Sequence[Any] = records
+        if producer is not None:
+            applied = [InTransaction(producer[0], each) for each in records]
+        self._add(_Decision(applied, encoded, size_bytes, on_written, producer))
+
+    def write_marker(self, marker: Marker, on_written: Callable[[KafkaErrorCode], None]) -> None:
+        """Append a marker, apply it, then call `on_written`."""
+        self._add(_Decision([marker], (), 0, on_written, marker))
+
+    def _add(self, decision: _Decision) -> None:
+        self._decided.append(decision)
         if len(self._decided) == 1:
             self._on_decided()
 
@@ -93,15 +112,26 @@ class RecordWriter:
         if not self._decided:
             return None
         builder = BatchBuilder()
+        transaction = self._decided[0].transaction
         decisions: list[_Decision] = []
         while self._decided:
             decision = self._decided[0]
-            if decisions and builder.size_bytes + decision.size_bytes > MAX_SHARED_BATCH_BYTES:
+            is_full = builder.size_bytes + decision.size_bytes > MAX_SHARED_BATCH_BYTES
+            if decisions and (is_full or transaction or decision.transaction):
                 break
             decisions.append(self._decided.popleft())
             for key, value in decision.encoded:
                 builder.append(timestamp_ms, key, value)
-        batch = Batch(decisions, builder.build())
+        if transaction is None:
+            encoded = builder.build()
+        elif isinstance(transaction, Marker):
+            encoded = encode_marker(transaction, timestamp_ms)
+        else:
+            producer_id, epoch = transaction
+            encoded = builder.build(
+                producer_id=producer_id, producer_epoch=epoch, attributes=TRANSACTIONAL_BIT
+            )
+        batch = Batch(decisions, encoded)
         self._appended.append(batch)
         return batch
 
@@ -126,12 +156,3 @@ class RecordWriter:
                     for record in decision.records:
                         self._apply(record)
                 decision.on_written(first.error_code)
-
-
-def _encode(record: Record) -> tuple[bytes, bytes | None]:
-    key, value = record
-    if isinstance(key, OffsetKey):
-        assert value is None or isinstance(value, OffsetValue)
-        return encode_offset_key(*key), None if value is None else encode_offset_value(value)
-    assert value is None or isinstance(value, GroupValue)
-    return encode_group_key(key.group_id), None if value is None else encode_group_value(value)

@@ -1,8 +1,9 @@
-"""Rebuilds the state of a coordinator from its partition of `__consumer_offsets`.
+"""Rebuilds the state of a coordinator from its partition of an internal topic.
 
 The last record of a key replaces all earlier ones. `add` therefore collects the last value of each
 key, and `apply_some` decodes and applies these values. The caller serves other requests between the
-calls.
+calls. A record of a transaction counts from its commit marker on; those of open transactions are
+applied last, as `InTransaction`.
 
 Source: Kafka `GroupMetadataManager.doLoadGroupsAndOffsets`.
 """
@@ -10,24 +11,26 @@ Source: Kafka `GroupMetadataManager.doLoadGroupsAndOffsets`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import chain
+from typing import Any
 
+from duolog_protocol.markers import decode_marker
 from duolog_protocol.record_decoding import decode_columns
-from duolog_protocol.records import iter_headers
+from duolog_protocol.records import NO_PRODUCER_ID, iter_headers
 
-from .offsets_topic_records import (
-    GroupKey,
-    UnreadableRecordError,
-    decode_group_value,
-    decode_key,
-    decode_offset_value,
-)
-from .record_writer import Record
+from .offsets_topic_records import decode_record
+from .pending_values import PendingValues
+from .record_fields import UnreadableRecordError
+from .record_writer import InTransaction
 
 
 class Replay:
     """See the module."""
 
-    def __init__(self, apply: Callable[[Record], None]) -> None:
+    def __init__(
+        self, apply: Callable[[Any], None], decode: Callable[[bytes, bytes], Any] = decode_record
+    ) -> None:
+        """`decode` returns the record for a key and a value, or None to skip it."""
         self.next_offset = 0
         """Offset of the next batch to add."""
         self.unreadable_count = 0
@@ -35,26 +38,38 @@ class Replay:
         self.first_problem: str | None = None
         """The reason for the first of them."""
         self._apply = apply
+        self._decode = decode
+        self._pending: PendingValues[bytes, bytes | None] = PendingValues()
         self._latest: dict[bytes, bytes | None] = {}
-        self._survivors: Iterator[tuple[bytes, bytes | None]] | None = None
+        self._survivors: Iterator[tuple[int, bytes, bytes | None]] | None = None
 
     def add(self, batches: bytes) -> None:
         """Add complete batches, in the order of the log. Raises CorruptBatchError."""
         assert self._survivors is None, "records are applied already"
-        latest = self._latest
+        latest, pending = self._latest, self._pending
         for position, header in iter_headers(batches):
             self.next_offset = header.next_offset
-            # The broker accepts no transactional commits, so there are no markers to evaluate.
-            if not header.is_control and not header.is_transactional:
-                columns = decode_columns(batches, position, header)
-                latest.update(
-                    zip((key or b"" for key in columns.keys), columns.values, strict=True)
-                )
+            if header.is_control:
+                marker = decode_marker(batches, position, header)
+                if marker is not None:
+                    latest.update(pending.end(marker.producer_id, marker.is_committed)[1])
+                continue
+            columns = decode_columns(batches, position, header)
+            records = dict(zip((key or b"" for key in columns.keys), columns.values, strict=True))
+            if header.is_transactional:
+                for key, value in records.items():
+                    pending.add(header.producer_id, key, value)
+                continue
+            latest.update(records)
+            if pending:
+                for key in records:
+                    pending.supersede(key)
 
     def apply_some(self, count: int) -> bool:
         """Apply up to `count` records. Returns True once all records are applied."""
         if self._survivors is None:
-            self._survivors = iter(self._latest.items())
+            committed = ((NO_PRODUCER_ID, key, value) for key, value in self._latest.items())
+            self._survivors = chain(committed, self._pending)
         for _ in range(count):
             record = next(self._survivors, None)
             if record is None:
@@ -66,11 +81,9 @@ class Replay:
                 self.first_problem = self.first_problem or str(error)
         return False
 
-    def _apply_one(self, encoded_key: bytes, encoded_value: bytes | None) -> None:
+    def _apply_one(self, producer_id: int, encoded_key: bytes, encoded_value: bytes | None) -> None:
         if encoded_value is None:
             return  # earlier values of this key were not applied, so there is nothing to delete
-        key = decode_key(encoded_key)
-        if isinstance(key, GroupKey):
-            self._apply((key, decode_group_value(encoded_value)))
-        elif key is not None:
-            self._apply((key, decode_offset_value(encoded_value)))
+        record = self._decode(encoded_key, encoded_value)
+        if record is not None:
+            self._apply(record if producer_id < 0 else InTransaction(producer_id, record))

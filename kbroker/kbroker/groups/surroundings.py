@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, Protocol
 
 from .arrivals import Arrivals
+from .offsets_topic_records import Record
 from .record_writer import RecordWriter
 from .settings import GroupSettings
 from .timers import Clock, Timers
@@ -23,7 +24,7 @@ class Surroundings(NamedTuple):
     """See the module."""
 
     settings: GroupSettings
-    writer: RecordWriter
+    writer: RecordWriter[Record]
     timers: Timers
     clock: Clock
     new_uuid: Callable[[], str]

@@ -4,6 +4,8 @@ It has the epoch and the last five batches of each producer id. `check` examines
 is appended, and changes nothing. `replay` records a batch that is in the log, during normal
 operation and recovery, and never refuses it.
 
+It also has the open transactions, which determine the last stable offset.
+
 No check depends on a clock (KAFKA-8803). `expire` removes idle producers. Their idle time depends
 on the appends that this broker saw, not on the timestamps in the records.
 
@@ -12,11 +14,13 @@ Source: KIP-98, Kafka `ProducerAppendInfo`, `ProducerStateManager`.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from typing import NamedTuple
 
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.records import BatchHeader
+from duolog_protocol.markers import Marker
+from duolog_protocol.records import CONTROL_BIT, TRANSACTIONAL_BIT, BatchHeader
 
 REMEMBERED_BATCHES = 5
 SEQUENCE_MODULUS = 2**31
@@ -57,6 +61,7 @@ class _Producer:
         "current_txn_first_offset",
         "epoch",
         "idle_since_ms",
+        "last_marker_offset",
         "was_active",
     )
 
@@ -65,7 +70,8 @@ class _Producer:
         self.batches: list[_Batch] = []
         """The last five batches of this epoch, oldest first."""
         self.coordinator_epoch = -1
-        """Only a part of Kafka's snapshot format: read and written, but never checked."""
+        """That of the last marker."""
+        self.last_marker_offset = NO_OFFSET
         self.current_txn_first_offset = NO_OFFSET
         self.idle_since_ms = 0
         """Time of the first `expire` after the last append; valid if `was_active` is false."""
@@ -76,13 +82,20 @@ class _Producer:
 class ProducerStates:
     """The producers of one partition, least recently active first."""
 
-    __slots__ = ("_producers", "max_producer_ids")
+    __slots__ = ("_ended", "_expected", "_open", "_producers", "max_producer_ids")
 
     def __init__(self, max_producer_ids: int = 10_000) -> None:
         assert max_producer_ids > 0, max_producer_ids
         self.max_producer_ids = max_producer_ids
         """Maximum number of producers; above it, the least recently active one is removed."""
         self._producers: dict[int, _Producer] = {}
+        self._open: dict[int, None] = {}
+        """First offsets of the open transactions, ascending."""
+        self._ended: list[tuple[int, int]] = []
+        """Marker offset and first offset of the transactions whose marker may be above the high
+        watermark, ascending."""
+        self._expected: dict[int, tuple[int, int]] = {}
+        """Epoch and lowest sequence of unknown producers: see `expect`."""
 
     def __len__(self) -> int:
         return len(self._producers)
@@ -99,15 +112,19 @@ class ProducerStates:
         must be 0, and the next one in the same epoch must follow without a gap. A batch with the
         same sequence numbers as one of the last five is a duplicate. Any other batch is refused
         with OUT_OF_ORDER_SEQUENCE_NUMBER. Any sequence of an unknown producer is accepted, because
-        its state may have expired.
+        its state may have expired. A producer with an open transaction must not write outside it.
         """
         producer = self._producers.get(header.producer_id)
-        if producer is None or header.producer_id < 0:
-            return None
         sequence = header.base_sequence
+        if producer is None:
+            epoch, lowest = self._expected.get(header.producer_id, (-1, sequence))
+            has_gap = epoch == header.producer_epoch and sequence > lowest
+            return KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER if has_gap else None
+        if header.producer_epoch < producer.epoch:
+            return KafkaErrorCode.INVALID_PRODUCER_EPOCH
+        if producer.current_txn_first_offset != NO_OFFSET and not header.is_transactional:
+            return KafkaErrorCode.INVALID_TXN_STATE
         if header.producer_epoch != producer.epoch:
-            if header.producer_epoch < producer.epoch:
-                return KafkaErrorCode.INVALID_PRODUCER_EPOCH
             return None if sequence == 0 else KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
         batches = producer.batches
         expected = next_sequence(batches[-1].last_sequence) if batches else 0
@@ -120,6 +137,33 @@ class ProducerStates:
                     batch.last_offset - batch.offset_delta, batch.last_offset, batch.timestamp_ms
                 )
         return KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+    def check_epochs(self, header: BatchHeader, marker: Marker | None) -> KafkaErrorCode | None:
+        """Check a coordinator's batch, which has no sequence: a marker, or offsets of a group."""
+        producer = self._producers.get(header.producer_id)
+        if producer is None:
+            return None
+        if header.producer_epoch < producer.epoch:
+            return KafkaErrorCode.INVALID_PRODUCER_EPOCH
+        if marker is not None and marker.coordinator_epoch < producer.coordinator_epoch:
+            return KafkaErrorCode.TRANSACTION_COORDINATOR_FENCED
+        return None
+
+    def expect(self, header: BatchHeader) -> None:
+        """Note a batch of an unknown producer, so that later ones cannot overtake its retry.
+
+        The verification of a first batch can fail while that of the second succeeds (KAFKA-14920).
+        """
+        producer_id, expected = header.producer_id, self._expected
+        if producer_id in self._producers:
+            return
+        epoch, lowest = expected.get(producer_id, (-1, 0))
+        if header.producer_epoch > epoch or (
+            header.producer_epoch == epoch and header.base_sequence < lowest
+        ):
+            expected[producer_id] = (header.producer_epoch, header.base_sequence)
+        if len(expected) > self.max_producer_ids:
+            del expected[next(iter(expected))]
 
     # ---- replay --------------------------------------------------------------------------------
 
@@ -134,15 +178,16 @@ class ProducerStates:
             return
         producers = self._producers
         producer = producers.pop(producer_id, None)
-        if producer is None or producer.epoch != header.producer_epoch:
-            opened = producer.current_txn_first_offset if producer is not None else NO_OFFSET
+        if producer is None:
             producer = _Producer(header.producer_epoch)
-            producer.current_txn_first_offset = opened
+            self._expected.pop(producer_id, None)
+        elif producer.epoch != header.producer_epoch:
+            producer.epoch, producer.batches = header.producer_epoch, []
         producers[producer_id] = producer
         producer.was_active = True
-        if header.is_control:
-            producer.current_txn_first_offset = NO_OFFSET
-        elif header.base_sequence != NO_SEQUENCE:
+        if header.attributes & (TRANSACTIONAL_BIT | CONTROL_BIT):
+            self._replay_transaction(producer, header)
+        if header.base_sequence != NO_SEQUENCE:
             last_offset = header.last_offset
             delta = header.last_offset_delta
             producer.batches.append(
@@ -156,10 +201,30 @@ class ProducerStates:
             )
             if len(producer.batches) > REMEMBERED_BATCHES:
                 del producer.batches[0]
-            if header.is_transactional and producer.current_txn_first_offset == NO_OFFSET:
-                producer.current_txn_first_offset = header.base_offset
         if len(producers) > self.max_producer_ids:
             self._forget_idlest()
+
+    def _replay_transaction(self, producer: _Producer, header: BatchHeader) -> None:
+        first_offset = producer.current_txn_first_offset
+        if header.is_control:
+            producer.last_marker_offset = header.base_offset
+            producer.current_txn_first_offset = NO_OFFSET
+            if first_offset != NO_OFFSET:
+                del self._open[first_offset]
+                self._ended.append((header.base_offset, first_offset))
+        elif first_offset == NO_OFFSET and header.records_count:
+            # Compaction keeps an empty batch for its sequence, but may remove its marker.
+            producer.current_txn_first_offset = header.base_offset
+            self._open[header.base_offset] = None
+
+    def replay_marker(self, header: BatchHeader, coordinator_epoch: int) -> int:
+        """Record a marker. Returns the first offset of its transaction, -1 if none was open."""
+        producer = self._producers.setdefault(header.producer_id, _Producer(header.producer_epoch))
+        first_offset = producer.current_txn_first_offset
+        producer.coordinator_epoch = coordinator_epoch
+        self._expected.pop(header.producer_id, None)
+        self.replay(header)
+        return first_offset
 
     def expire(self, now_ms: int, producer_id_expiration_ms: int) -> int:
         """Remove the producers that were idle for `producer_id_expiration_ms`; returns how many.
@@ -182,13 +247,41 @@ class ProducerStates:
             del self._producers[producer_id]
         return len(expired)
 
-    # ---- for compaction ------------------------------------------------------------------------
+    # ---- transactions --------------------------------------------------------------------------
 
     @property
     def first_open_transaction_offset(self) -> int | None:
         """First offset of the oldest open transaction; None if there is none."""
-        offsets = [each.current_txn_first_offset for each in self._producers.values()]
-        return min([offset for offset in offsets if offset != NO_OFFSET], default=None)
+        return next(iter(self._open), None)
+
+    def last_stable_offset(self, high_watermark: int) -> int:
+        """Return the offset below which all transactions have a marker below the high watermark."""
+        if not self._open and not self._ended:
+            return high_watermark
+        self.on_high_watermark(high_watermark)
+        first_open = next(iter(self._open), high_watermark)
+        return min(high_watermark, first_open, *[first for _, first in self._ended])
+
+    def on_high_watermark(self, high_watermark: int) -> None:
+        """Forget the transactions whose marker is below the high watermark."""
+        if self._ended:
+            del self._ended[: bisect_left(self._ended, (high_watermark, NO_OFFSET))]
+
+    def is_in_transaction(self, producer_id: int, epoch: int) -> bool:
+        """Return whether the producer has an open transaction in this epoch."""
+        producer = self._producers.get(producer_id)
+        return (
+            producer is not None
+            and producer.epoch == epoch
+            and producer.current_txn_first_offset != NO_OFFSET
+        )
+
+    def last_marker_offset(self, producer_id: int) -> int:
+        """Return the offset of the producer's last marker; -1 if it has none since `load`."""
+        producer = self._producers.get(producer_id)
+        return NO_OFFSET if producer is None else producer.last_marker_offset
+
+    # ---- for compaction ------------------------------------------------------------------------
 
     def last_batches(self) -> dict[int, tuple[int, int]]:
         """Map producer ids to the last offset of the newest batch (-1 if unknown) and the epoch.
@@ -244,11 +337,13 @@ class ProducerStates:
                     _Batch(first_sequence, last_sequence, last_offset, delta, timestamp_ms)
                 )
                 del producer.batches[:-REMEMBERED_BATCHES]
+        firsts = {each.current_txn_first_offset for each in self._producers.values()}
+        self._open = dict.fromkeys(sorted(firsts - {NO_OFFSET}))
+        self._ended.clear()
 
     def _forget_idlest(self) -> None:
-        """Remove the least recently active producer, if possible one without a transaction."""
+        """Remove the least recently active producer that has no open transaction."""
         for producer_id, producer in self._producers.items():
             if producer.current_txn_first_offset == NO_OFFSET:
                 del self._producers[producer_id]
                 return
-        del self._producers[next(iter(self._producers))]

@@ -39,7 +39,7 @@ from duolog_runtime.tasks import first_of
 
 from ..config import BrokerConfig
 from ..controller.listeners import Listener
-from ..controller.topic_names import CONSUMER_OFFSETS
+from ..controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from ..metrics import metrics_endpoint
 from ..partitions.purgatory import Purgatory
 from ..storage.checkpoints import MetaProperties, write_atomically
@@ -55,9 +55,9 @@ from .controller_link import ControllerLink
 from .data_apis import MAX_WAIT_MS, DataApis
 from .group_apis import GroupApis
 from .group_coordinator import GroupCoordinator
+from .internal_topic import InternalTopic
 from .log_cleaner import LogCleaner
 from .log_manager import LogManager
-from .offsets_topic import OffsetsTopic
 from .partition_logs import PartitionLogs
 from .registration import Registration
 from .replica_fetcher import FetchLimits
@@ -65,6 +65,7 @@ from .replica_manager import ReplicaManager
 from .replication import ReplicationLinks
 from .topic_apis import TopicApis
 from .topic_creation import TopicCreation
+from .transaction_apis import TransactionApis
 
 SESSION_FILE: Final = "zookeeper-session"
 STOP_SECONDS: Final = 5.0
@@ -152,6 +153,7 @@ class Broker:
         self.control: ClusterControl | None = None
         self._replication: ReplicationLinks | None = None
         self._groups: GroupCoordinator | None = None
+        self.transactions: TransactionApis | None = None
         self._metrics: HttpServer | None = None
 
     async def serve(self, stop: asyncio.Event, on_listening: Callable[[], None]) -> None:
@@ -202,8 +204,7 @@ class Broker:
             await self._run(tasks, zk, stop)
             self._close_ports()
             connections.stop()
-            if self._groups is not None:
-                self._groups.stop()
+            self._stop_coordinators()
             await self._finish_requests()
             await connections.end_pending()
             connections.close()
@@ -216,11 +217,17 @@ class Broker:
         finally:
             self._close_ports()
             connections.abort()
+            self._stop_coordinators()
             zk.remove_listener(self._on_session_state)
             zk.abandon()  # has no effect after `close`
             self._cancel_timer()
             if self._metrics is not None:
                 await self._metrics.close()
+
+    def _stop_coordinators(self) -> None:
+        for each in (self._groups, self.transactions):
+            if each is not None:
+                each.stop()
 
     def _translated(self, error: BaseException) -> BaseException:
         """Convert an OSError of the data directory to a StorageError. Keeps other errors."""
@@ -250,7 +257,7 @@ class Broker:
     async def _run(self, tasks: asyncio.TaskGroup, zk: ZkClient, stop: asyncio.Event) -> None:
         """Connect to zkserver and serve until `stop` is set or the log directory fails."""
         assert self.control is not None and self._groups is not None
-        assert self._replication is not None
+        assert self._replication is not None and self.transactions is not None
         await self._start_metrics()
         stopping = tasks.create_task(stop.wait(), name="stop")
         connecting = tasks.create_task(self._connect(zk), name="connect")
@@ -266,6 +273,7 @@ class Broker:
             tasks.create_task(self._upkeep(), name="upkeep"),
             tasks.create_task(self._rebalance_leaders(self.control), name="rebalance"),
             tasks.create_task(self._groups.run(), name="groups"),
+            tasks.create_task(self.transactions.coordinator.run(), name="transactions"),
             tasks.create_task(self._replication.run(), name="replication"),
         ]
         ends: list[asyncio.Future[Any]] = [stopping, self._halted]
@@ -393,8 +401,14 @@ class Broker:
         partition_logs = PartitionLogs(self.logs, self.replicas, settings, lambda: control.image)
         admin_apis = AdminApis(control, control, partition_logs, self._addresses)
         groups = self._groups = self._new_group_coordinator(control, topic_creation)
-        group_apis = GroupApis(groups, control, self._addresses)
-        families = (data_apis, topic_apis, config_apis, admin_apis, group_apis)
+        states = self._internal_topic(
+            control, topic_creation, TRANSACTION_STATE, config.transaction_state_log_num_partitions
+        )
+        transactions = self.transactions = data_apis.transactions = TransactionApis(
+            self.replicas, states, groups, config, clock=self._clock, log=self._log
+        )
+        group_apis = GroupApis(groups, control, self._addresses, transactions.coordinator)
+        families = (data_apis, topic_apis, config_apis, admin_apis, group_apis, transactions)
         connections.serve(
             Apis(
                 [each.handlers for each in families],
@@ -405,11 +419,10 @@ class Broker:
             self.replicas.fetch_problem,
         )
 
-    def _new_group_coordinator(
-        self, control: ControllerLink, creation: TopicCreation
-    ) -> GroupCoordinator:
-        config = self.config
-        topic = OffsetsTopic(
+    def _internal_topic(
+        self, control: ControllerLink, creation: TopicCreation, name: str, partitions: int
+    ) -> InternalTopic:
+        return InternalTopic(
             self.replicas,
             control,
             creation,
@@ -417,8 +430,17 @@ class Broker:
             self._disk,
             arm_timer=self._arm_timer,
             clock=self._clock,
-            new_partitions=config.offsets_topic_num_partitions,
-            commit_timeout_ms=config.offsets_commit_timeout_ms,
+            new_partitions=partitions,
+            commit_timeout_ms=self.config.offsets_commit_timeout_ms,
+            name=name,
+        )
+
+    def _new_group_coordinator(
+        self, control: ControllerLink, creation: TopicCreation
+    ) -> GroupCoordinator:
+        config = self.config
+        topic = self._internal_topic(
+            control, creation, CONSUMER_OFFSETS, config.offsets_topic_num_partitions
         )
         groups = GroupCoordinator(
             topic,

@@ -6,7 +6,7 @@ Source: Kafka `KafkaApis`.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -32,9 +32,11 @@ from ..partitions.purgatory import Purgatory
 from .control_plane import ControlPlane
 from .delayed import ColdReads, DelayedFetch, DelayedProduce
 from .follower_fetches import FollowerFetches
+from .replica import READ_COMMITTED, Appended
 from .replica_manager import ReplicaManager
 from .requests import Handler, RequestContext
 from .response_memory import ResponseMemory
+from .transaction_apis import TransactionApis
 
 ACKS: Final = (0, 1, -1)
 _REPEATED: Final = int(KafkaErrorCode.INVALID_REQUEST)
@@ -57,6 +59,8 @@ class DataApis:
         max_fetch_bytes: int,
         response_memory: ResponseMemory | None = None,
     ) -> None:
+        self.transactions: TransactionApis
+        """Serves the requests with a transactional id. The broker sets it before the first one."""
         self._replicas = replicas
         self._control = control
         self._purgatory = purgatory
@@ -75,18 +79,30 @@ class DataApis:
             INIT_PRODUCER_ID.key: self.on_init_producer_id,
         }
 
-    def on_produce(self, context: RequestContext, request: ProduceRequest) -> None:
+    def on_produce(
+        self, context: RequestContext, request: ProduceRequest
+    ) -> Awaitable[None] | None:
         """Append batches. The response follows when they are acknowledged or at the timeout."""
         acks = request.acks
         if acks not in ACKS:
             raise InvalidRequiredAcksError(f"acks is {acks}, must be 0, 1 or -1 (all)")
-        if request.transactional_id is not None:
-            raise InvalidRequestError("transactions are not supported yet")
         partitions = request.partitions
         if len({(each.topic, each.partition) for each in partitions}) != len(partitions):
             raise InvalidRequestError("a produce request may contain each partition only once")
+        if request.transactional_id is not None:
+            if acks != -1:
+                raise InvalidRequiredAcksError(f"acks is {acks}, must be -1 (all) in a transaction")
+            return self.transactions.verifier.produce(
+                request, partial(self._acknowledge, context, request)
+            )
         append = self._replicas.append
-        appended = [append(each, acks) for each in partitions]
+        self._acknowledge(context, request, [append(each, acks) for each in partitions])
+        return None
+
+    def _acknowledge(
+        self, context: RequestContext, request: ProduceRequest, appended: Sequence[Appended]
+    ) -> None:
+        acks, partitions = request.acks, request.partitions
         if acks == 0:
             for each in appended:
                 if each.error_code:
@@ -141,7 +157,7 @@ class DataApis:
         partitions = request.partitions
         counts = Counter([(each.topic, each.partition) for each in partitions])
         found = [
-            self._replicas.list_offset(each)
+            self._replicas.list_offset(each, only_stable=request.isolation_level == READ_COMMITTED)
             if counts[each.topic, each.partition] == 1
             else ListOffsetsPartitionResponse(each.topic, each.partition, _REPEATED, -1, -1, -1)
             for each in partitions
@@ -151,11 +167,12 @@ class DataApis:
     async def on_init_producer_id(
         self, context: RequestContext, request: InitProducerIdRequest
     ) -> None:
-        """Return a producer id that is unique in the cluster."""
-        if request.transactional_id is not None:
-            raise InvalidRequestError("transactions are not supported yet")
+        """Return a producer id that is unique in the cluster, or that of a transactional id."""
         producer_id = next(self._producer_ids, None)
         while producer_id is None:
             self._producer_ids = iter(await self._control.allocate_producer_ids())
             producer_id = next(self._producer_ids, None)
-        context.answer(InitProducerIdResponse(producer_id, 0))
+        if request.transactional_id is None:
+            context.answer(InitProducerIdResponse(producer_id, 0))
+        else:
+            context.answer(await self.transactions.init_producer(request, producer_id))

@@ -25,7 +25,7 @@ from duolog_protocol.errors import StorageError
 from duolog_protocol.kafka.conversions import RejectedRecords
 from duolog_runtime.disk import DiskExecutor
 
-from .replica import Appended, Read
+from .replica import READ_COMMITTED, Appended, Read
 from .replica_manager import ReplicaManager, appended_key
 from .response_memory import ResponseMemory
 
@@ -186,6 +186,8 @@ class DelayedFetch:
         self._read_partition = replicas.read
         if request.replica_id >= 0:
             self._read_partition = partial(replicas.read_as_follower, request.replica_id)
+        elif request.isolation_level == READ_COMMITTED:
+            self._read_partition = partial(replicas.read, only_stable=True)
         self._cold_reads = cold_reads
         self._answer = answer
         self._errors = replicas.read_errors
@@ -279,9 +281,11 @@ def fetch_response(
                     partition.partition,
                     read.error_code,
                     read.high_watermark,
-                    read.high_watermark,
+                    read.high_watermark
+                    if read.last_stable_offset is None
+                    else read.last_stable_offset,
                     read.log_start_offset,
-                    (),
+                    read.aborted,
                     -1,
                     read.diverging,
                     *(read.leader if read.error_code else (-1, -1)),

@@ -28,6 +28,7 @@ from duolog_protocol.group_messages import (
     OFFSET_DELETE,
     OFFSET_FETCH,
     SYNC_GROUP,
+    TRANSACTION_KEY_TYPE,
     Coordinator,
     DeletedGroup,
     DeleteGroupsRequest,
@@ -64,11 +65,12 @@ from ..groups.errors import join_error, sync_error
 from ..groups.members import Client
 from .addresses import Addresses
 from .control_plane import ControlPlane
+from .coordinator_host import CoordinatorHost, CoordinatorTopic
 from .group_coordinator import GroupCoordinator
 from .requests import Handler, RequestContext
 
 COORDINATOR_WAIT_SECONDS: Final = 5.0
-"""Maximum wait of FindCoordinator for the creation and loading of `__consumer_offsets`."""
+"""Maximum wait of FindCoordinator for the creation and loading of an internal topic."""
 
 UNKNOWN_PARTITION: Final = int(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
@@ -77,8 +79,17 @@ class GroupApis:
     """See the module."""
 
     def __init__(
-        self, coordinator: GroupCoordinator, control: ControlPlane, addresses: Addresses
+        self,
+        coordinator: GroupCoordinator,
+        control: ControlPlane,
+        addresses: Addresses,
+        transactions: CoordinatorHost[Any] | None = None,
     ) -> None:
+        """FindCoordinator needs `transactions` for transactional ids."""
+        self._by_key_type: dict[int, CoordinatorHost[Any] | None] = {
+            GROUP_KEY_TYPE: coordinator,
+            TRANSACTION_KEY_TYPE: transactions,
+        }
         self._coordinator = coordinator
         self._control = control
         self._addresses = addresses
@@ -101,41 +112,44 @@ class GroupApis:
     async def on_find_coordinator(
         self, context: RequestContext, request: FindCoordinatorRequest
     ) -> None:
-        """Find the brokers that coordinate groups.
+        """Find the brokers that coordinate groups or transactional ids.
 
-        The first request creates `__consumer_offsets` and waits for it: a client that got
+        The first request creates the internal topic and waits for it: a client that got
         COORDINATOR_NOT_AVAILABLE would retry only after its back-off time.
         """
-        if request.key_type != GROUP_KEY_TYPE:
+        host = self._by_key_type.get(request.key_type)
+        if host is None:
             raise InvalidRequestError(
-                f"key_type is {request.key_type}, must be {GROUP_KEY_TYPE} (group): "
-                "transactions are not supported yet"
+                f"key_type is {request.key_type}, must be {GROUP_KEY_TYPE} (group) or "
+                f"{TRANSACTION_KEY_TYPE} (transaction)"
             )
-        partitions = [self._coordinator.partition_of(each) for each in request.keys]
+        partitions = [host.partition_of(each) for each in request.keys]
         try:
             async with asyncio.timeout(COORDINATOR_WAIT_SECONDS):
-                if any(self._coordinator.topic.coordinator_of(each) is None for each in partitions):
-                    await self._coordinator.topic.ensure_offsets_topic()
-                    partitions = [self._coordinator.partition_of(each) for each in request.keys]
+                if any(host.topic.coordinator_of(each) is None for each in partitions):
+                    await host.topic.ensure_exists()
+                    partitions = [host.partition_of(each) for each in request.keys]
                 for each in partitions:
-                    await self._coordinator.wait_until_loaded(each)
+                    await host.wait_until_loaded(each)
         except (BrokerError, TimeoutError):
-            pass  # the response reports COORDINATOR_NOT_AVAILABLE for each group
-        for key in request.keys:
+            pass  # the response reports COORDINATOR_NOT_AVAILABLE for each key
+        for key in request.keys if host is self._coordinator else ():
             coordinator = self._coordinator.find(key)
             if not isinstance(coordinator, KafkaErrorCode):
                 coordinator.arrivals.on_asked(key, context.peer, context.client_id)
         found = [
-            self._find_coordinator(context, key, partition)
+            self._find_coordinator(context, host.topic, key, partition)
             for key, partition in zip(request.keys, partitions, strict=True)
         ]
         context.answer(FindCoordinatorResponse(tuple(found)))
 
-    def _find_coordinator(self, context: RequestContext, key: str, partition: int) -> Coordinator:
-        found = self._coordinator.topic.coordinator_of(partition)
+    def _find_coordinator(
+        self, context: RequestContext, topic: CoordinatorTopic, key: str, partition: int
+    ) -> Coordinator:
+        found = topic.coordinator_of(partition)
         if found is None:
             code = KafkaErrorCode.COORDINATOR_NOT_AVAILABLE
-            message = f"partition {partition} of __consumer_offsets has no leader"
+            message = f"partition {partition} of {topic.name} has no leader"
             return Coordinator(key, NO_LEADER, "", -1, int(code), message)
         node_id, host, port = found
         broker = self._control.image.brokers.get(node_id)
@@ -197,7 +211,7 @@ class GroupApis:
             all_partitions = request.partitions
 
             def reply(response: OffsetCommitResponse) -> None:
-                results = _with_unknown(all_partitions, response.partitions)
+                results = with_unknown(all_partitions, response.partitions)
                 context.answer(OffsetCommitResponse(results))
 
             if not known:
@@ -238,7 +252,7 @@ class GroupApis:
 
         def reply(response: OffsetDeleteResponse) -> None:
             if not response.error_code:
-                results = _with_unknown(request.partitions, response.partitions)
+                results = with_unknown(request.partitions, response.partitions)
                 response = response._replace(partitions=results)
             context.answer(response)
 
@@ -269,11 +283,7 @@ class GroupApis:
                 if (not states or each.state.lower() in states)
                 and (not types or each.group_type in types)
             ]
-        code = KafkaErrorCode.NONE
-        if self._coordinator.is_stopped:
-            code = KafkaErrorCode.COORDINATOR_NOT_AVAILABLE
-        elif self._coordinator.is_loading:
-            code = KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+        code = self._coordinator.listing_problem
         context.answer(ListGroupsResponse(int(code), tuple(listed)))
 
     def on_delete_groups(self, context: RequestContext, request: DeleteGroupsRequest) -> None:
@@ -297,7 +307,7 @@ class GroupApis:
                 coordinator.delete_group(group_id, partial(finish, group_id))
 
 
-def _with_unknown(
+def with_unknown(
     wanted: Iterable[OffsetCommitPartition | TopicPartitionName],
     results: tuple[PartitionResult, ...],
 ) -> tuple[PartitionResult, ...]:

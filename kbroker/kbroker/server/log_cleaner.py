@@ -95,9 +95,13 @@ class LogCleaner:
         found = max(self._due(), key=lambda each: each.dirty_ratio, default=None)
         if found is None:
             return
-        compaction = found.log.start_compaction(
-            found.plan, memory_bytes=self._memory_bytes, wall_ms=self._clock.wall_ms()
-        )
+        try:
+            compaction = found.log.start_compaction(
+                found.plan, memory_bytes=self._memory_bytes, wall_ms=self._clock.wall_ms()
+            )
+        except StorageError as error:
+            self._logs.halt(error)
+            return
         self._is_busy = True
         self._submit(_Run(found.key, found.log, compaction, found.log.size_bytes))
 

@@ -12,10 +12,12 @@ Source: Kafka `Partition.appendRecordsToLeader`, `Partition.fetchRecords`, `Unif
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from enum import Enum
 from typing import Final, NamedTuple
 
 from duolog_protocol.broker_messages import (
     LATEST_TIMESTAMP,
+    AbortedTransaction,
     EpochEndOffset,
     FetchPartition,
     ListOffsetsPartition,
@@ -25,6 +27,7 @@ from duolog_protocol.checksums import Buffer
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import OffsetOutOfRangeError
 from duolog_protocol.kafka.conversions import RecordError
+from duolog_protocol.markers import decode_marker
 from duolog_protocol.record_validation import NO_LIMIT, check_client_records
 from duolog_protocol.records import (
     HEADER_BYTES,
@@ -36,6 +39,7 @@ from duolog_protocol.records import (
 )
 from duolog_protocol.types import LeaderAndEpoch, TopicPartition
 
+from ..controller.topic_names import INTERNAL_TOPICS
 from ..partitions.divergence import diverging_epoch, truncation_offset
 from ..partitions.partition import NO_LEADER, Partition
 from ..partitions.producer_state import Duplicate, ProducerStates
@@ -44,6 +48,16 @@ from ..storage.log import DeletedSegment, Log, LogSlice
 
 NO_OFFSET: Final = -1
 ACKS_ALL: Final = -1
+READ_COMMITTED: Final = 1
+
+
+class Origin(Enum):
+    """The source of a batch, if it is not a producer without transactions."""
+
+    VERIFIED = 1
+    """A producer whose transaction includes the partition (KIP-890)."""
+    COORDINATOR = 2
+    """The coordinator of groups or of transactions. Its batches have no sequence numbers."""
 
 
 class Appended(NamedTuple):
@@ -72,11 +86,23 @@ class Read(NamedTuple):
     """Set if the log of the follower that reads differs from the leader's."""
     replica: Replica | None = None
     """The partition whose counters include the records once a consumer gets them."""
+    last_stable_offset: int | None = None
+    """None if it was not determined; the response then has the high watermark."""
+    aborted: tuple[AbortedTransaction, ...] = ()
 
 
 def refused(code: int, message: str, leader: LeaderAndEpoch = NO_LEADER) -> Appended:
     """Return the result of a refused append."""
     return Appended(int(code), message, NO_OFFSET, NO_OFFSET, -1, -1, leader)
+
+
+def _refused_producer(code: KafkaErrorCode, header: BatchHeader) -> Appended:
+    reason = {
+        KafkaErrorCode.INVALID_PRODUCER_EPOCH: "the partition knows a newer epoch",
+        KafkaErrorCode.INVALID_TXN_STATE: "the batch is not part of its open transaction",
+        KafkaErrorCode.TRANSACTION_COORDINATOR_FENCED: "the partition knows a newer coordinator",
+    }.get(code, f"sequence {header.base_sequence} does not follow the last batch")
+    return refused(code, f"producer {header.producer_id} epoch {header.producer_epoch}: {reason}")
 
 
 def unread(code: int, leader: LeaderAndEpoch) -> Read:
@@ -148,6 +174,15 @@ class Replica:
             return log.durable_end_offset
         return log.log_end_offset
 
+    @property
+    def last_stable_offset(self) -> int:
+        """End offset (exclusive) of the records that `read_committed` consumers can read."""
+        high_watermark = self.state.high_watermark
+        stable = self.producers.last_stable_offset(high_watermark)
+        if stable == high_watermark:
+            return stable
+        return min(max(stable, self.log.log_start_offset), high_watermark)
+
     def configure(self, config: TopicConfig) -> None:
         """Apply changed settings of the topic."""
         self.config = config
@@ -156,8 +191,14 @@ class Replica:
 
     # ---- the leader and its clients ------------------------------------------------------------
 
-    def append(self, records: bytes | bytearray | memoryview, acks: int, wall_ms: int) -> Appended:
-        """Append a client's batch. Raises CorruptBatchError, BrokerError, StorageError."""
+    def append(
+        self,
+        records: bytes | bytearray | memoryview,
+        acks: int,
+        wall_ms: int,
+        origin: Origin | None = None,
+    ) -> Appended:
+        """Append a batch as the leader. Raises CorruptBatchError, BrokerError, StorageError."""
         state, log, config = self.state, self.log, self.config
         if not state.is_leader:
             return self._refuse_as_follower()
@@ -169,6 +210,12 @@ class Replica:
             )
         batch = bytearray(records)
         size = len(batch)
+        if origin is not None and origin is Origin.COORDINATOR:
+            return self._append_as_coordinator(batch, wall_ms)
+        if self.key.topic in INTERNAL_TOPICS:
+            return refused(
+                KafkaErrorCode.INVALID_TOPIC_EXCEPTION, f"only brokers write to {self.key.topic}"
+            )
         if size > config.max_message_bytes:
             return refused(
                 KafkaErrorCode.MESSAGE_TOO_LARGE,
@@ -189,16 +236,36 @@ class Replica:
                 f"batch of {size} bytes exceeds segment.bytes={config.segment_bytes}",
             )
         if header.producer_id >= 0:
+            if header.is_transactional and origin is None:
+                return refused(
+                    KafkaErrorCode.INVALID_RECORD,
+                    "a batch of a transaction needs a request with its transactional id",
+                )
             seen = self.producers.check(header)
             if isinstance(seen, Duplicate):
                 time_ms = -1 if is_create_time else seen.timestamp_ms
                 return self._accepted(seen.base_offset, seen.last_offset + 1, time_ms)
             if seen is not None:
-                return refused(
-                    seen,
-                    f"producer {header.producer_id} epoch {header.producer_epoch}: sequence "
-                    f"{header.base_sequence} does not follow the last batch",
-                )
+                return _refused_producer(seen, header)
+        return self._store(batch, header, is_create_time, wall_ms)
+
+    def _append_as_coordinator(self, batch: bytearray, wall_ms: int) -> Appended:
+        header, config = read_header(batch), self.config
+        limit = min(config.max_message_bytes, config.segment_bytes)
+        if len(batch) > limit and not header.is_control:
+            return refused(
+                KafkaErrorCode.MESSAGE_TOO_LARGE, f"batch of {len(batch)} bytes exceeds {limit}"
+            )
+        problem = self.producers.check_epochs(header, decode_marker(batch, 0, header))
+        if problem is not None:
+            return _refused_producer(problem, header)
+        self.producers.on_high_watermark(self.state.high_watermark)
+        return self._store(batch, header, True, wall_ms)
+
+    def _store(
+        self, batch: bytearray, header: BatchHeader, is_create_time: bool, wall_ms: int
+    ) -> Appended:
+        state, log, config = self.state, self.log, self.config
         base_offset = log.log_end_offset
         stamp(batch, base_offset, state.leader_epoch)
         max_timestamp, log_append_time_ms = header.max_timestamp, -1
@@ -213,7 +280,7 @@ class Replica:
         assert info.base_offset == base_offset, (info, base_offset)
         self.appends_count += 1
         self.received_count += info.end_offset - base_offset
-        self.received_bytes += size
+        self.received_bytes += len(batch)
         if state.followers:
             self._on_appended(self.key)
         self._on_stored()
@@ -242,8 +309,18 @@ class Replica:
         if self.state.on_stored(self.stored_end_offset):
             self._on_changed()
 
-    def read(self, request: FetchPartition, max_bytes: int, *, min_one_batch: bool) -> Read:
-        """Read complete batches up to the high watermark. Raises StorageError, OSError."""
+    def read(
+        self,
+        request: FetchPartition,
+        max_bytes: int,
+        *,
+        min_one_batch: bool,
+        only_stable: bool = False,
+    ) -> Read:
+        """Read complete batches up to the high watermark, or up to the last stable offset.
+
+        Raises StorageError, OSError.
+        """
         state, log = self.state, self.log
         leader = state.leader
         if not state.is_leader:
@@ -255,15 +332,22 @@ class Replica:
         offset = request.fetch_offset
         if not start <= offset <= log.log_end_offset:
             return Read(KafkaErrorCode.OFFSET_OUT_OF_RANGE, end, start, None, leader)
+        stable = self.last_stable_offset
+        limit = stable if only_stable else end
         try:
             found = log.read(
-                offset, max_bytes=max_bytes, end_offset=end, min_one_batch=min_one_batch
+                offset, max_bytes=max_bytes, end_offset=limit, min_one_batch=min_one_batch
             )
         except OffsetOutOfRangeError:
             return Read(KafkaErrorCode.OFFSET_OUT_OF_RANGE, end, start, None, leader)
-        return Read(0, end, start, found if found.size_bytes else None, leader, None, self)
+        if not found.size_bytes:
+            return Read(0, end, start, None, leader, None, self, stable)
+        aborted = log.aborted.overlapping(offset, found.end_offset) if only_stable else ()
+        return Read(0, end, start, found, leader, None, self, stable, aborted)
 
-    def list_offset(self, request: ListOffsetsPartition) -> ListOffsetsPartitionResponse:
+    def list_offset(
+        self, request: ListOffsetsPartition, *, only_stable: bool = False
+    ) -> ListOffsetsPartitionResponse:
         """Find an offset by timestamp. Raises StorageError, OSError."""
         state = self.state
         code: int | None = KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
@@ -271,8 +355,9 @@ class Replica:
         if state.is_leader:
             code = state.epoch_problem(request.current_leader_epoch)
             if code is None:
+                end = self.last_stable_offset if only_stable else state.high_watermark
                 try:
-                    found = self.log.list_offset(request.timestamp_ms, state.high_watermark)
+                    found = self.log.list_offset(request.timestamp_ms, end)
                 except ValueError:
                     code = KafkaErrorCode.UNSUPPORTED_VERSION
                 if not state.knows_high_watermark and (
@@ -375,6 +460,7 @@ class Replica:
             info = log.append([batches], headers, wall_ms=wall_ms)
             needs_sync = is_unsynced or info.rolled or not self.is_stored
         state.on_leader_high_watermark(high_watermark, log.log_end_offset)
+        self.producers.on_high_watermark(state.high_watermark)
         if log_start_offset > log.log_start_offset:
             log.advance_log_start_offset(min(log_start_offset, state.high_watermark))
         return needs_sync

@@ -57,7 +57,7 @@ from ..partitions.topic_config import TopicConfig
 from ..storage.log import Log, LogSlice
 from ..storage.log_types import NO_ROOM
 from .log_manager import LogManager
-from .replica import ACKS_ALL, NO_OFFSET, Appended, Read, Replica, refused, unread
+from .replica import ACKS_ALL, NO_OFFSET, Appended, Origin, Read, Replica, refused, unread
 
 
 class LeadershipListener(Protocol):
@@ -142,6 +142,8 @@ class ReplicaManager:
         self._clock = clock
         self._log = log
         self._replicas: dict[tuple[str, int], Replica] = {}
+        self.get = self._replicas.get
+        """Returns the replica of a partition, None if this broker has none."""
         self._image = EMPTY_IMAGE
         """The image that was applied last."""
         self._listeners: dict[str, LeadershipListener] = {}
@@ -188,6 +190,11 @@ class ReplicaManager:
     def fenced(self) -> str | None:
         """Reason to refuse produce requests; None while the broker is registered."""
         return self._fenced
+
+    @property
+    def image(self) -> MetadataImage:
+        """The newest image; it may not be applied completely yet."""
+        return self._image
 
     def listen(self, topic: str, listener: LeadershipListener) -> None:
         """Register the listener of a topic, before the first image."""
@@ -444,8 +451,10 @@ class ReplicaManager:
 
     # ---- requests ------------------------------------------------------------------------------
 
-    def append(self, request: ProducePartition, acks: int = ACKS_ALL) -> Appended:
-        """Append a client's batch as the leader. Errors are reported in the result."""
+    def append(
+        self, request: ProducePartition, acks: int = ACKS_ALL, origin: Origin | None = None
+    ) -> Appended:
+        """Append a batch as the leader. Errors are reported in the result."""
         topic, partition, records = request
         replica = self._replicas.get((topic, partition))
         if replica is None:
@@ -454,7 +463,7 @@ class ReplicaManager:
         if self._fenced is not None and replica.state.is_leader:
             return refused(KafkaErrorCode.BROKER_NOT_AVAILABLE, self._fenced)
         try:
-            return replica.append(records, acks, self._clock.wall_ms())
+            return replica.append(records, acks, self._clock.wall_ms(), origin)
         except CorruptBatchError as error:
             return refused(KafkaErrorCode.CORRUPT_MESSAGE, str(error))
         except BrokerError as error:
@@ -486,13 +495,22 @@ class ReplicaManager:
             return None
         return KafkaErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND
 
-    def read(self, request: FetchPartition, max_bytes: int, *, min_one_batch: bool) -> Read:
+    def read(
+        self,
+        request: FetchPartition,
+        max_bytes: int,
+        *,
+        min_one_batch: bool,
+        only_stable: bool = False,
+    ) -> Read:
         """Read complete batches up to the high watermark. Errors are reported in the result."""
         replica = self._replicas.get((request.topic, request.partition))
         if replica is None:
             return unread(*self._elsewhere(request.topic, request.partition))
         try:
-            return replica.read(request, max_bytes, min_one_batch=min_one_batch)
+            return replica.read(
+                request, max_bytes, min_one_batch=min_one_batch, only_stable=only_stable
+            )
         except (StorageError, OSError) as error:
             self._log.error("read_failed", partition=replica.key, error=str(error))
             return unread(KafkaErrorCode.KAFKA_STORAGE_ERROR, replica.state.leader)
@@ -518,7 +536,9 @@ class ReplicaManager:
         found = log.read(offset, max_bytes=max_bytes, end_offset=log.log_end_offset)
         return found if found.size_bytes else None
 
-    def list_offset(self, request: ListOffsetsPartition) -> ListOffsetsPartitionResponse:
+    def list_offset(
+        self, request: ListOffsetsPartition, *, only_stable: bool = False
+    ) -> ListOffsetsPartitionResponse:
         """Find an offset by timestamp. Errors are reported in the result."""
         topic, partition = request.topic, request.partition
         replica = self._replicas.get((topic, partition))
@@ -526,7 +546,7 @@ class ReplicaManager:
             code, _ = self._elsewhere(topic, partition)
             return ListOffsetsPartitionResponse(topic, partition, code, -1, NO_OFFSET, -1)
         try:
-            return replica.list_offset(request)
+            return replica.list_offset(request, only_stable=only_stable)
         except (StorageError, OSError) as error:
             self._log.error("lookup_failed", partition=replica.key, error=str(error))
             code = KafkaErrorCode.KAFKA_STORAGE_ERROR

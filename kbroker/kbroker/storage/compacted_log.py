@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from kbroker.storage.compaction import Compaction, Slice, Source
 from kbroker.storage.compaction_plan import CompactionConfig, CompactionPlan, plan_compaction
 from kbroker.storage.durable_log import DurableLog
-from kbroker.storage.log_types import DeletedSegment
+from kbroker.storage.log_types import NO_ROOM, DeletedSegment
 from kbroker.storage.offset_map import BYTES_PER_KEY
 from kbroker.storage.segment_swap import SegmentSwap
 
@@ -31,10 +31,9 @@ class CompactedLog(DurableLog):
         """Return the part of the log that can be compacted. Raises OSError, CorruptRecordError."""
         config = self._config.compaction or CompactionConfig()
         segments = self._segments
-        stable_end_offset = min(high_watermark, self.durable_end_offset)
-        open_offset = self.producers.first_open_transaction_offset
-        if open_offset is not None:
-            stable_end_offset = min(stable_end_offset, open_offset)
+        stable_end_offset = self.producers.last_stable_offset(
+            min(high_watermark, self.durable_end_offset)
+        )
         return plan_compaction(
             segments.infos(),
             config,
@@ -50,11 +49,17 @@ class CompactedLog(DurableLog):
     ) -> Compaction:
         """Start a compaction. The caller runs its steps and passes each slice to `take_slice`.
 
-        `memory_bytes` limits the memory for the keys.
+        `memory_bytes` limits the memory for the keys. Raises LogOfflineError.
         """
         self._check_online()
         assert self._compaction is None, self.directory
         config = self._config.compaction or CompactionConfig()
+        try:
+            # Earlier compactions have removed the records of these transactions.
+            self.aborted.truncate_from_start(plan.first_dirty_offset, durably=True)
+        except OSError as error:
+            if error.errno not in NO_ROOM:
+                self._refuse(error)
         self._compaction = Compaction(
             self._files,
             self.directory,
@@ -65,6 +70,7 @@ class CompactedLog(DurableLog):
             plan,
             self._config.segment_limits,
             self.producers.last_batches(),
+            indexed_markers=self.aborted.marker_offsets(),
             max_keys=max(1, memory_bytes // BYTES_PER_KEY),
             delete_retention_ms=config.delete_retention_ms,
             wall_ms=wall_ms,

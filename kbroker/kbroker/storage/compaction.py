@@ -73,6 +73,7 @@ class Compaction:
         limits: SegmentLimits,
         producers: Mapping[int, tuple[int, int]],
         *,
+        indexed_markers: frozenset[int],
         max_keys: int,
         delete_retention_ms: int,
         wall_ms: int,
@@ -89,6 +90,7 @@ class Compaction:
         self._sources = sources
         self._limits = limits
         self._producers = producers
+        self._indexed_markers = indexed_markers
         self._newest = OffsetMap(max_keys)
         self._delete_retention_ms = delete_retention_ms
         self._wall_ms = wall_ms
@@ -126,7 +128,7 @@ class Compaction:
         batch_filter = BatchFilter(
             self._newest,
             self.end_offset,
-            TransactionTracker(self._aborted),
+            TransactionTracker(self._aborted, self._indexed_markers),
             self._producers,
             now_ms=self._wall_ms,
             delete_retention_ms=self._delete_retention_ms,

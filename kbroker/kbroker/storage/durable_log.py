@@ -11,6 +11,7 @@ from typing import NoReturn
 
 from duolog_protocol.errors import DiskFullError, LogOfflineError, StorageError
 from duolog_runtime.files import Files
+from kbroker.storage.aborted_index import AbortedIndex
 from kbroker.storage.checkpoints import PARTITION_METADATA_FILE, PartitionCheckpoints
 from kbroker.storage.flush import FlushTarget
 from kbroker.storage.log_types import NO_ROOM, LogConfig, ProducerStates
@@ -30,6 +31,7 @@ class DurableLog:
         config: LogConfig,
         checkpoints: PartitionCheckpoints,
         producers: ProducerStates,
+        aborted: AbortedIndex,
         segments: list[Segment],
         log_start_offset: int,
         tail_budget: TailBudget | None = None,
@@ -46,6 +48,7 @@ class DurableLog:
         self.offline: StorageError | None = None
         """The error that took the log offline permanently; None if it is online."""
         self.producers = producers
+        self.aborted = aborted
         self._files = files
         self._config = config
         self._checkpoints = checkpoints

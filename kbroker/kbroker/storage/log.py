@@ -27,9 +27,10 @@ from duolog_protocol.errors import (
     OffsetOutOfRangeError,
     StorageError,
 )
-from duolog_protocol.records import NO_TIMESTAMP, BatchHeader
+from duolog_protocol.records import CONTROL_BIT, NO_TIMESTAMP, BatchHeader
 from duolog_runtime.files import Buffer, Files
 from kbroker.storage import producer_snapshot
+from kbroker.storage.aborted_index import AbortedIndex
 from kbroker.storage.checkpoints import PartitionCheckpoints
 from kbroker.storage.compacted_log import CompactedLog
 from kbroker.storage.epoch_cache import EpochCache
@@ -43,7 +44,7 @@ from kbroker.storage.log_types import (
     split_batches,
 )
 from kbroker.storage.memory_tail import TailBudget
-from kbroker.storage.producer_restore import restore_producers
+from kbroker.storage.producer_restore import replay_control_batch, restore_producers
 from kbroker.storage.retention import SegmentInfo, StartOffsetReason, decide_retention
 from kbroker.storage.segment import Segment
 from kbroker.storage.timestamps import (
@@ -68,6 +69,7 @@ class Log(CompactedLog):
         config: LogConfig,
         checkpoints: PartitionCheckpoints,
         producers: ProducerStates,
+        aborted: AbortedIndex,
         epochs: EpochCache,
         segments: list[Segment],
         log_start_offset: int,
@@ -79,6 +81,7 @@ class Log(CompactedLog):
             config=config,
             checkpoints=checkpoints,
             producers=producers,
+            aborted=aborted,
             segments=segments,
             log_start_offset=log_start_offset,
             tail_budget=tail_budget,
@@ -351,6 +354,7 @@ class Log(CompactedLog):
         try:
             deleted = segments.delete(segments.items[:count], reason)
             segments.set(segments.items[count:])
+            self.aborted.truncate_from_start(segments.base_offsets[0])
             segments.reader.forget_positions()
             producer_snapshot.delete_outside(
                 self._files,
@@ -392,6 +396,7 @@ class Log(CompactedLog):
 
         Raises OSError.
         """
+        self.aborted.save()
         self._unsynced_paths.append(
             producer_snapshot.write(
                 self._files, self.directory, self.log_end_offset, self.producers.snapshot()
@@ -473,8 +478,12 @@ class Log(CompactedLog):
         active.modified_ms = wall_ms
         self.log_end_offset = active.end_offset
         replay = self.producers.replay
-        for header in headers:
-            if header.producer_id >= 0:
+        batches = None
+        for index, header in enumerate(headers):
+            if header.attributes & CONTROL_BIT and header.producer_id >= 0:
+                batches = batches or split_batches(buffers, headers)
+                replay_control_batch(self.producers, self.aborted, batches[index], header)
+            elif header.producer_id >= 0:
                 replay(header)
 
     def _roll(self, base_offset: int, wall_ms: int) -> None:
@@ -485,6 +494,7 @@ class Log(CompactedLog):
         try:
             self.epochs.write_new()
             old.seal()
+            self.aborted.save()
             producer_snapshot.write(
                 self._files, self.directory, base_offset, self.producers.snapshot()
             )
@@ -572,5 +582,6 @@ class Log(CompactedLog):
             self.directory,
             self.producers,
             self._segments.items,
+            aborted=self.aborted,
             end_offset=end_offset,
         )

@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from duolog_protocol.errors import CorruptRecordError
 from duolog_runtime.files import Files
 from kbroker.storage import epoch_cache, producer_snapshot
+from kbroker.storage.aborted_index import AbortedIndex
 from kbroker.storage.checkpoints import TEMPORARY_SUFFIX, PartitionCheckpoints
 from kbroker.storage.epoch_cache import EpochCache
 from kbroker.storage.index import MAX_RELATIVE_OFFSET
@@ -82,6 +83,7 @@ def create_log(
         config=config,
         checkpoints=checkpoints,
         producers=producers,
+        aborted=AbortedIndex(files, directory),
         epochs=EpochCache(files, f"{directory}/{epoch_cache.FILE_NAME}"),
         segments=[segment],
         log_start_offset=start_offset,
@@ -117,6 +119,7 @@ def open_log(
         config=config,
         checkpoints=checkpoints,
         producers=producers,
+        aborted=recovery.aborted,
         epochs=epochs,
         segments=recovery.segments,
         log_start_offset=recovery.log_start_offset,
@@ -154,6 +157,7 @@ class _Recovery:
         self.log_start_offset = checkpoints.log_start_offset or 0
         self.wall_ms = wall_ms
         self.segments: list[Segment] = []
+        self.aborted = AbortedIndex(files, directory)
         self.scan_start = 0
         """Offset from which on all batches were checked."""
         self.transitions: list[tuple[int, int, int]] = []
@@ -186,8 +190,18 @@ class _Recovery:
             producer_snapshot.delete_outside(
                 self.files, self.directory, first=0, last=max(self.scan_start, 0)
             )
+        if not self.aborted.load():
+            # Only the index needs the whole log: a snapshot also has producers without batches.
+            restore_producers(
+                *(self.files, self.directory, producers, self.segments),
+                aborted=self.aborted,
+                end_offset=end_offset,
+                from_start=True,
+            )
         restore_producers(
-            self.files, self.directory, producers, self.segments, end_offset=end_offset
+            *(self.files, self.directory, producers, self.segments),
+            aborted=self.aborted,
+            end_offset=end_offset,
         )
         return epochs
 

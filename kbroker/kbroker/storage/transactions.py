@@ -52,9 +52,16 @@ class TransactionScan:
 class TransactionTracker:
     """Decides which batches compaction may remove. The batches must be passed in order."""
 
-    __slots__ = ("_aborted", "_next", "_open_aborted", "_with_records")
+    __slots__ = ("_aborted", "_indexed_markers", "_next", "_open_aborted", "_with_records")
 
-    def __init__(self, aborted: Sequence[AbortedTransaction]) -> None:
+    def __init__(
+        self, aborted: Sequence[AbortedTransaction], indexed_markers: frozenset[int] = frozenset()
+    ) -> None:
+        """`indexed_markers` are the offsets of the markers in the log's `AbortedIndex`.
+
+        They stay, because a consumer skips the batches of a listed producer until its marker.
+        """
+        self._indexed_markers = indexed_markers
         self._aborted = sorted(aborted, key=lambda each: each.first_offset)
         self._next = 0
         """Index of the first aborted transaction that starts after the current batch."""
@@ -85,7 +92,8 @@ class TransactionTracker:
         if marker is None:
             return True
         if marker == ABORT:
-            return not self._open_aborted.pop(producer_id, False)
+            has_records = self._open_aborted.pop(producer_id, False)
+            return not has_records and header.base_offset not in self._indexed_markers
         if marker == COMMIT:
             is_unused = producer_id not in self._with_records
             self._with_records.discard(producer_id)

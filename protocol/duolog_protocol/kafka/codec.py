@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from ..admin_messages import ADMIN_APIS
 from ..apis import API_VERSIONS, AnyApi, ApiVersionRange
-from ..broker_messages import BROKER_APIS, FETCH, PRODUCE
+from ..broker_messages import BROKER_APIS, FETCH, INIT_PRODUCER_ID, PRODUCE
 from ..codec import Piece
 from ..error_codes import KafkaErrorCode
 from ..errors import DecodeError, LocalProtocolError
@@ -30,9 +30,11 @@ from ..transaction_messages import TRANSACTION_APIS
 from .conversions import (
     CONVERSIONS,
     FIRST_FETCH_WITH_ZSTD,
+    FIRST_INIT_WITH_PRODUCER_FENCED,
     Conversion,
     KafkaApiVersionsResponse,
     RefusedError,
+    old_fencing_code,
     refuse_fetch,
 )
 from .error_responses import ERROR_RESPONSES, retriable_code
@@ -194,6 +196,9 @@ class KafkaCodec:
         A Produce request with acks=0 has no response: close the connection instead.
         """
         code = retriable_code(call.key, code)
+        version = call.header[0].version
+        if call.key == INIT_PRODUCER_ID.key and version < FIRST_INIT_WITH_PRODUCER_FENCED:
+            code = old_fencing_code(code)
         if call.key == API_VERSIONS.key:
             message: Any = KafkaApiVersionsResponse(())
         else:

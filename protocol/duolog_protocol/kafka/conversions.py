@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, Self
 from .. import admin_messages as admin
 from .. import broker_messages as broker
 from .. import group_messages as group
+from .. import transaction_messages as txn
 from ..apis import ApiVersionRange
 from ..codec import Piece
 from ..compression import Codec
@@ -35,6 +36,7 @@ FIRST_PRODUCE_WITH_ZSTD: Final = 7
 FIRST_FETCH_WITH_BATCHES: Final = 4
 """First version of Fetch with record batches (magic 2)."""
 FIRST_FETCH_WITH_ZSTD: Final = 10
+FIRST_INIT_WITH_PRODUCER_FENCED: Final = 4
 MAX_CONVERTED_BYTES: Final = 1024 * 1024
 """Maximum size of the records in one response after a conversion to an old format."""
 _FULL_FETCH_EPOCHS: Final = (0, -1)
@@ -564,6 +566,31 @@ def _write_describe_groups(
     )
 
 
+# ---- Transactions ------------------------------------------------------------------------------
+
+
+def old_fencing_code(code: int) -> int:
+    """Replace PRODUCER_FENCED for the versions of requests before KIP-588."""
+    return KafkaErrorCode.INVALID_PRODUCER_EPOCH if code == KafkaErrorCode.PRODUCER_FENCED else code
+
+
+def _write_old_fencing(
+    _request: Any, response: Any, _version: int, _topics: RequestTopics | None
+) -> Any:
+    return (old_fencing_code(response.error_code),)
+
+
+def _write_add_partitions(
+    _request: txn.AddPartitionsToTxnRequest,
+    response: txn.AddPartitionsToTxnResponse,
+    _version: int,
+    _topics: RequestTopics | None,
+) -> Any:
+    transactional_id, partitions = response.transactions[0]
+    results = [(topic, number, old_fencing_code(code)) for topic, number, code in partitions]
+    return response.error_code, [(transactional_id, results)]
+
+
 # ---- Administration ----------------------------------------------------------------------------
 
 
@@ -640,6 +667,9 @@ CONVERSIONS: Final[dict[int, Conversion]] = {
     18: Conversion(response=KafkaApiVersionsResponse),
     19: Conversion(response=KafkaCreateTopicsResponse, write=_write_create_topics),
     20: Conversion(KafkaDeleteTopicsRequest, None, _read_delete_topics, _write_delete_topics),
+    24: Conversion(write=_write_add_partitions, last_version=1),
+    25: Conversion(write=_write_old_fencing, last_version=1),
+    26: Conversion(write=_write_old_fencing, last_version=1),
     32: Conversion(write=_write_describe_configs, last_version=0),
     60: Conversion(
         KafkaDescribeClusterRequest,

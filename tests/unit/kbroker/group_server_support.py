@@ -34,6 +34,7 @@ class MemoryTopic:
     """`__consumer_offsets` in memory. It acknowledges at once unless it is `held`."""
 
     def __init__(self, partitions_count: int = 50) -> None:
+        self.name = "__consumer_offsets"
         self.partitions_count = partitions_count
         self.logs: dict[int, list[bytes]] = {}
         self.next_offsets: dict[int, int] = {}
@@ -75,7 +76,7 @@ class MemoryTopic:
                 found += batch
         return found
 
-    async def ensure_offsets_topic(self) -> None:
+    async def ensure_exists(self) -> None:
         await asyncio.sleep(0)
         if not self.is_created:
             self.is_created = True

@@ -174,7 +174,7 @@ def client_header(**changes: int) -> BatchHeader:
     ("changes", "problem"),
     [
         ({"attributes": CONTROL_BIT}, "control"),
-        ({"attributes": TRANSACTIONAL_BIT}, "transactions"),
+        ({"attributes": TRANSACTIONAL_BIT}, "must have a producer id"),
         ({"attributes": 0x08}, "only a broker"),
         ({"attributes": 0x40}, "only a broker"),
         ({"records_count": 0}, "0 records"),

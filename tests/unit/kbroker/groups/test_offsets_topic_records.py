@@ -10,7 +10,6 @@ from kbroker.groups.offsets_topic_records import (
     OffsetKey,
     OffsetValue,
     StoredMember,
-    UnreadableRecordError,
     decode_group_value,
     decode_key,
     decode_offset_value,
@@ -19,6 +18,7 @@ from kbroker.groups.offsets_topic_records import (
     encode_offset_key,
     encode_offset_value,
 )
+from kbroker.groups.record_fields import UnreadableRecordError
 
 MEMBER = StoredMember("m-1", "i", "c", "/127.0.0.1", 300_000, 45_000, b"sub", b"as")
 GROUP = GroupValue("consumer", 7, "range", "m-1", 1_700_000_000_000, (MEMBER,))

@@ -11,7 +11,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.records import BatchBuilder
 from duolog_runtime.clocks import RealClock
 from kbroker.groups.coordinator import PartitionCoordinator
-from kbroker.server import group_coordinator
+from kbroker.server import coordinator_host
 from tests.support import until
 
 from ..group_server_support import GroupServer, MemoryTopic, serving
@@ -128,7 +128,7 @@ async def test_a_long_log_is_loaded_in_portions() -> None:
     while server.coordinator.is_loading:
         turns += 1
         await asyncio.sleep(0)
-    assert turns > 1_000 / group_coordinator.APPLIED_AT_ONCE
+    assert turns > 1_000 / coordinator_host.APPLIED_AT_ONCE
     assert await offset_of(server, "g432") == 432
     task.cancel()
     await asyncio.wait({task})
@@ -164,7 +164,7 @@ async def test_an_acknowledgement_after_the_move_still_reaches_the_client() -> N
 
 
 async def test_a_failed_read_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(group_coordinator, "READ_RETRY_SECONDS", 0)
+    monkeypatch.setattr(coordinator_host, "READ_RETRY_SECONDS", 0)
     topic = MemoryTopic(1)
     async with serving(topic) as server:
         await server.ask(gm.OFFSET_COMMIT, commit("g", 5))

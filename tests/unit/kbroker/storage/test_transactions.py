@@ -73,6 +73,7 @@ def test_aborted_records_neither_remain_nor_hide_others() -> None:
     assert markers(log) == [(3, COMMIT), (4, ABORT), (6, COMMIT)]
     log.producers.load([])  # the producers expire: the headers of their last batches go, too
     compact(log, wall_ms=1001)
+    store.checkpoint(log)  # as the cleaner does
     compact(log, wall_ms=1002)  # finds nothing of the second and the third transaction
     compact(log, wall_ms=1101)
     assert markers(log) == [(3, COMMIT), (4, ABORT), (6, COMMIT)]

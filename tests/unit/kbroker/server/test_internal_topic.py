@@ -10,14 +10,14 @@ from duolog_protocol.types import LeaderAndEpoch
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.disk import InlineDisk
 from kbroker.partitions.purgatory import Purgatory
-from kbroker.server.offsets_topic import OffsetsTopic
+from kbroker.server.internal_topic import InternalTopic
 from kbroker.server.replica import Appended
 
 
 class SlowReplicas:
     """Replicas whose appends are never acknowledged."""
 
-    def append(self, _request: Any) -> Appended:
+    def append(self, *_request: Any) -> Appended:
         return Appended(0, None, 0, 1, -1, 0, LeaderAndEpoch(1, 1))
 
     def acknowledgement(self, _key: Any, _appended: Appended) -> int | None:
@@ -28,7 +28,7 @@ async def test_an_append_above_the_limit_of_delayed_operations_has_a_result() ->
     replicas: Any = SlowReplicas()
     unused: Any = None
     purgatory = Purgatory(1)
-    topic = OffsetsTopic(
+    topic = InternalTopic(
         *(replicas, unused, unused, purgatory, InlineDisk()),
         arm_timer=lambda: None,
         clock=ManualClock(),

@@ -1,0 +1,67 @@
+"""Records of open transactions in a compacted topic, which take effect with a commit marker.
+
+Of two records with the same key, the later one in the log counts, whichever is committed first.
+Compaction keeps the same one.
+
+Source: Kafka `GroupMetadata.completePendingTxnOffsetCommit`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Generic, TypeVar
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class PendingValues(Generic[K, V]):
+    """See the module. The methods must be called in the order of the log."""
+
+    __slots__ = ("_keys", "_values")
+
+    def __init__(self) -> None:
+        self._keys: dict[int, dict[K, None]] = {}
+        """The keys that each producer id has written in its open transaction."""
+        self._values: dict[K, dict[int, V]] = {}
+        """The values that can still take effect, by key and producer id, oldest first."""
+
+    def __bool__(self) -> bool:
+        return bool(self._keys)
+
+    def __iter__(self) -> Iterator[tuple[int, K, V]]:
+        """Yield producer id, key and value of the records that can still take effect."""
+        for key, values in self._values.items():
+            for producer_id, value in values.items():
+                yield producer_id, key, value
+
+    def add(self, producer_id: int, key: K, value: V) -> bool:
+        """Add a record of a transaction. Returns whether its key is new in the transaction."""
+        values = self._values.setdefault(key, {})
+        values.pop(producer_id, None)
+        values[producer_id] = value
+        keys = self._keys.setdefault(producer_id, {})
+        is_new = key not in keys
+        keys[key] = None
+        return is_new
+
+    def supersede(self, key: K) -> None:
+        """Discard the values of a key, because a record outside of transactions follows them."""
+        self._values.pop(key, None)
+
+    def end(self, producer_id: int, is_committed: bool) -> tuple[list[K], dict[K, V]]:
+        """End a transaction. Returns all its keys, and the values that take effect."""
+        keys = list(self._keys.pop(producer_id, ()))
+        committed: dict[K, V] = {}
+        for key in keys:
+            values = self._values.get(key)
+            if values is None or producer_id not in values:
+                continue
+            if is_committed:
+                committed[key] = values[producer_id]
+                while (oldest := next(iter(values))) != producer_id:
+                    del values[oldest]
+            del values[producer_id]
+            if not values:
+                del self._values[key]
+        return keys, committed

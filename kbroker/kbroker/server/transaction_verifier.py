@@ -1,0 +1,192 @@
+"""Verifies that a partition belongs to a transaction, before its first batch is appended.
+
+A late batch of a transaction that has ended would otherwise open a transaction that no coordinator
+knows, and block `read_committed` consumers forever. The leader therefore asks the coordinator. The
+answer is valid only if the partition has got no marker of the producer since the question.
+
+Source: KIP-890, Kafka `AddPartitionsToTxnManager`, `VerificationGuard`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Final
+
+from duolog_protocol.broker_messages import ProducePartition, ProduceRequest
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import Error
+from duolog_protocol.group_messages import TopicPartitionName
+from duolog_protocol.records import CorruptBatchError, read_header
+from duolog_protocol.transaction_messages import (
+    ADD_PARTITIONS_TO_TXN,
+    AddPartitionsToTxnRequest,
+    TransactionPartitions,
+)
+
+from ..transactions.transitions import Producer
+from .broker_calls import BrokerCalls
+from .replica import Appended, Origin, Replica, refused
+from .replica_manager import ReplicaManager
+from .transaction_coordinator import TransactionCoordinator
+
+UNVERIFIED: Final = KafkaErrorCode.COORDINATOR_NOT_AVAILABLE
+"""The coordinator gave no valid answer; the client should retry."""
+_RESULTS: Final[dict[int, KafkaErrorCode]] = {
+    KafkaErrorCode.NONE: KafkaErrorCode.NONE,
+    KafkaErrorCode.PRODUCER_FENCED: KafkaErrorCode.INVALID_PRODUCER_EPOCH,
+    KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING: KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING,
+    KafkaErrorCode.INVALID_TXN_STATE: KafkaErrorCode.INVALID_TXN_STATE,
+    KafkaErrorCode.INVALID_REQUEST: KafkaErrorCode.INVALID_REQUEST,
+}
+"""The final answers of a coordinator, and the errors that the producer gets for them."""
+_REASONS: Final = {
+    KafkaErrorCode.INVALID_PRODUCER_EPOCH: "a newer producer or a timeout has ended the epoch",
+    KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING: "the id has expired or has another producer id",
+    KafkaErrorCode.INVALID_TXN_STATE: "the partition was not added to an ongoing transaction",
+    KafkaErrorCode.INVALID_REQUEST: "the id is empty or too long",
+    UNVERIFIED: "its coordinator is not available; retry",
+}
+
+Writers = Mapping[tuple[str, int], Producer]
+"""The producer that wants to write to each partition."""
+Results = Mapping[tuple[str, int], KafkaErrorCode]
+"""The results by partition. A partition without a result needs no verification."""
+
+
+class TransactionVerifier:
+    """See the module."""
+
+    def __init__(
+        self, replicas: ReplicaManager, coordinator: TransactionCoordinator, calls: BrokerCalls
+    ) -> None:
+        self._replicas = replicas
+        self._coordinator = coordinator
+        self._calls = calls
+        self._last: dict[str, asyncio.Event] = {}
+        """For each transactional id with waiting requests, the end of the last one."""
+
+    def produce(
+        self, request: ProduceRequest, on_appended: Callable[[Sequence[Appended]], None]
+    ) -> Awaitable[None] | None:
+        """Verify and append the batches of a request. The result is that of `verify`."""
+        transactional_id, partitions = request.transactional_id, request.partitions
+        assert transactional_id is not None
+        writers: dict[tuple[str, int], Producer] = {}
+        for topic, number, records in partitions:
+            try:
+                header = read_header(records)
+            except CorruptBatchError:
+                continue  # the append reports it
+            if header.is_transactional:
+                writers[topic, number] = (header.producer_id, header.producer_epoch)
+                if (replica := self._replicas.get((topic, number))) is not None:
+                    replica.producers.expect(header)
+
+        def append(partition: ProducePartition, results: Results) -> Appended:
+            code = results.get((partition.topic, partition.partition))
+            if not code:
+                return self._replicas.append(partition, request.acks, Origin.VERIFIED)
+            text = f"transactional id {transactional_id[:100]!r}: {_REASONS[code]}"
+            # Kafka's producers do not retry the errors of coordinators in a response to Produce.
+            return refused(KafkaErrorCode.NOT_ENOUGH_REPLICAS if code is UNVERIFIED else code, text)
+
+        def write(results: Results) -> None:
+            on_appended([append(each, results) for each in partitions])
+
+        return self.verify(transactional_id, writers, write)
+
+    def verify(
+        self, transactional_id: str, writers: Writers, write: Callable[[Results], None]
+    ) -> Awaitable[None] | None:
+        """Call `write` with the results, which are valid until it returns.
+
+        If that is not possible at once, the caller must await the result. The requests of one
+        transactional id keep their order.
+        """
+        previous = self._last.get(transactional_id)
+        if previous is None:
+            results = self._ask_here(transactional_id, writers)
+            if results is not None:
+                write(results)
+                return None
+        done = self._last[transactional_id] = asyncio.Event()
+
+        async def in_turn() -> None:
+            try:
+                if previous is not None:
+                    await previous.wait()
+                results = self._ask_here(transactional_id, writers)
+                if results is None:
+                    results = await self._ask_elsewhere(transactional_id, writers)
+                write(results)
+            finally:
+                done.set()
+                if self._last.get(transactional_id) is done:
+                    del self._last[transactional_id]
+
+        return in_turn()
+
+    def _unverified(self, writers: Writers) -> list[Replica]:
+        """Return the partitions that this broker leads and in which the transaction is not open."""
+        return [
+            replica
+            for key, producer in writers.items()
+            if (replica := self._replicas.get(key)) is not None
+            and replica.state.is_leader
+            and not replica.producers.is_in_transaction(*producer)
+        ]
+
+    def _ask_here(self, transactional_id: str, writers: Writers) -> Results | None:
+        """Return the results, or None if they need a request to another broker."""
+        keys = [replica.key for replica in self._unverified(writers)]
+        if not keys:
+            return {}
+        found = self._coordinator.find(transactional_id)
+        if found is KafkaErrorCode.NOT_COORDINATOR:
+            return None
+        if isinstance(found, KafkaErrorCode):
+            return dict.fromkeys(keys, _RESULTS.get(found, UNVERIFIED))
+        return {key: _RESULTS[found.verify(transactional_id, writers[key], key)] for key in keys}
+
+    async def _ask_elsewhere(self, transactional_id: str, writers: Writers) -> Results:
+        def guard(replica: Replica) -> tuple[int, int]:
+            producer_id, _ = writers[replica.key]
+            return replica.state.leader_epoch, replica.producers.last_marker_offset(producer_id)
+
+        guards = {replica: guard(replica) for replica in self._unverified(writers)}
+        answers = await self._request(
+            transactional_id, {each.key: writers[each.key] for each in guards}
+        )
+        return {
+            each.key: answers.get(each.key, UNVERIFIED)
+            if guards.get(each) == guard(each)
+            else UNVERIFIED
+            for each in self._unverified(writers)
+        }
+
+    async def _request(self, transactional_id: str, writers: Writers) -> Results:
+        """Return the answers of the coordinator; there are none if it is unreachable."""
+        coordinator = self._coordinator
+        found = coordinator.topic.coordinator_of(coordinator.partition_of(transactional_id))
+        broker = None if found is None else self._replicas.image.brokers.get(found[0])
+        if broker is None:
+            return {}
+        by_producer: dict[Producer, list[TopicPartitionName]] = {}
+        for key, producer in writers.items():
+            by_producer.setdefault(producer, []).append(TopicPartitionName(*key))
+        questions = [
+            TransactionPartitions(transactional_id, *producer, True, tuple(partitions))
+            for producer, partitions in by_producer.items()
+        ]
+        try:
+            response = await self._calls.call(
+                broker, ADD_PARTITIONS_TO_TXN, AddPartitionsToTxnRequest(tuple(questions))
+            )
+        except Error:
+            return {}
+        return {
+            (topic, number): _RESULTS.get(code, UNVERIFIED)
+            for each in response.transactions
+            for topic, number, code in each.partitions
+        }

@@ -1,0 +1,120 @@
+"""The aborted transactions of one log, whose records `read_committed` consumers skip.
+
+The index is in memory, with 32 bytes per transaction. Its file becomes durable before each snapshot
+of the producer state, so it has all transactions that were aborted below any snapshot. Later ones
+are restored from the log, together with the producer state. A log that never had an aborted
+transaction has no file.
+
+Source: Kafka `TransactionIndex`, KIP-98.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from struct import Struct
+from typing import Final
+
+from duolog_protocol.broker_messages import AbortedTransaction
+from duolog_protocol.checksums import crc32c
+from duolog_runtime.files import Files
+from kbroker.storage.checkpoints import write_atomically
+
+FILE_NAME: Final = "aborted-transactions"
+_KAFKA_SUFFIX: Final = ".txnindex"
+_VERSION: Final = 1
+_PREFIX: Final = Struct(">hI")
+_ENTRY: Final = Struct(">qqqq")
+"""Producer id, first offset, offset of the marker, last stable offset after the marker."""
+
+
+class AbortedIndex:
+    """See the module. The entries are in the order of their markers."""
+
+    __slots__ = ("_directory", "_entries", "_files", "_is_saved")
+
+    def __init__(self, files: Files, directory: str) -> None:
+        self._files = files
+        self._directory = directory
+        self._entries = bytearray()
+        self._is_saved = True
+
+    def add(
+        self, producer_id: int, first_offset: int, marker_offset: int, stable_offset: int
+    ) -> None:
+        """Add a transaction. All that end later begin at `stable_offset` or after it."""
+        self._entries += _ENTRY.pack(producer_id, first_offset, marker_offset, stable_offset)
+        self._is_saved = False
+
+    def overlapping(self, start_offset: int, end_offset: int) -> tuple[AbortedTransaction, ...]:
+        """Return the transactions that overlap [start_offset, end_offset)."""
+        entries = self._entries
+        if not entries:
+            return ()
+        found: list[AbortedTransaction] = []
+        for position in range(self._position(start_offset), len(entries), _ENTRY.size):
+            producer_id, first_offset, _, stable_offset = _ENTRY.unpack_from(entries, position)
+            if first_offset < end_offset:
+                found.append(AbortedTransaction(producer_id, first_offset))
+            if stable_offset >= end_offset:
+                break
+        return tuple(found)
+
+    def marker_offsets(self) -> frozenset[int]:
+        """Return the offsets of the markers of all transactions."""
+        return frozenset([entry[2] for entry in _ENTRY.iter_unpack(self._entries)])
+
+    def truncate_from_end(self, offset: int) -> None:
+        """Remove the transactions whose marker is at `offset` or after it."""
+        position = self._position(offset)
+        if position < len(self._entries):
+            del self._entries[position:]
+            self._is_saved = False
+
+    def truncate_from_start(self, offset: int, *, durably: bool = False) -> None:
+        """Remove the transactions whose marker is below `offset`.
+
+        With `durably`, it raises OSError, after which the index is as before.
+        """
+        position = self._position(offset)
+        if position:
+            if durably:
+                self._write(self._entries[position:])
+            del self._entries[:position]
+            self._is_saved = durably
+
+    def _position(self, offset: int) -> int:
+        """Return the position of the first entry whose marker is at `offset` or after it."""
+        entries = self._entries
+        positions = range(0, len(entries), _ENTRY.size)
+        index = bisect_left(positions, offset, key=lambda at: _ENTRY.unpack_from(entries, at)[2])
+        return index * _ENTRY.size
+
+    def save(self) -> None:
+        """Make the index durable if it has changed. Raises OSError."""
+        if not self._is_saved:
+            self._write(self._entries)
+            self._is_saved = True
+
+    def _write(self, entries: bytearray) -> None:
+        data = _PREFIX.pack(_VERSION, crc32c(entries)) + entries
+        write_atomically(self._files, f"{self._directory}/{FILE_NAME}", data)
+
+    def load(self) -> bool:
+        """Read the file. Raises OSError.
+
+        Returns false if the index must be rebuilt: the file is damaged, or Kafka wrote the log.
+        """
+        names = self._files.list(self._directory)
+        if FILE_NAME not in names:
+            self._is_saved = not any(name.endswith(_KAFKA_SUFFIX) for name in names)
+            return self._is_saved
+        file = self._files.open(f"{self._directory}/{FILE_NAME}")
+        try:
+            data = file.pread(file.size(), 0)
+        finally:
+            file.close()
+        entries = data[_PREFIX.size :]
+        self._is_saved = data[: _PREFIX.size] == _PREFIX.pack(_VERSION, crc32c(entries))
+        if self._is_saved:
+            self._entries = bytearray(entries)
+        return self._is_saved

@@ -1,0 +1,313 @@
+"""Coordinates the transactional ids that are stored in one partition of `__transaction_state`.
+
+This module does no I/O. `transitions` decides a record; `apply` changes the state when the log has
+acknowledged the record, and when the partition is loaded. The owner writes the markers of a decided
+transaction and then calls `on_markers_written`.
+
+An id has one change at a time. Further requests wait in order until the record and the markers are
+written. Kafka refuses them with CONCURRENT_TRANSACTIONS, so that the next transaction of a producer
+begins only after its back-off time.
+
+Source: Kafka `TransactionCoordinator`, `TransactionStateManager`, KIP-98, KIP-360, KIP-890.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from functools import partial
+from typing import Final
+
+from duolog_protocol.broker_messages import InitProducerIdRequest
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.group_messages import TopicPartitionName
+from duolog_protocol.markers import MAX_PRODUCER_EPOCH
+
+from ..groups.errors import store_error
+from ..groups.record_writer import RecordWriter
+from ..groups.surroundings import EventLog
+from ..groups.timers import Clock, Timer, Timers
+from . import transitions
+from .state_records import Record, State, Transaction, encode_record
+from .transitions import OK, OPEN, PREPARED, Producer
+
+MAX_WAIT_MS: Final = 1_000
+"""Maximum time that a request waits for an earlier change of its transactional id."""
+ABORT_RETRY_MS: Final = 1_000
+
+Reply = Callable[[KafkaErrorCode], None]
+
+
+class _Waiting:
+    """The requests that wait for a change of one transactional id."""
+
+    __slots__ = ("requests", "timer")
+
+    def __init__(self, timer: Timer) -> None:
+        self.timer = timer
+        self.requests: list[tuple[Callable[[], None], Reply]] = []
+        """For each request, a function that repeats it and one that refuses it."""
+
+
+class PartitionTransactions:
+    """See the module."""
+
+    def __init__(
+        self,
+        timers: Timers,
+        clock: Clock,
+        *,
+        log: EventLog,
+        on_decided: Callable[[], None],
+        on_prepared: Callable[[str, Transaction], None],
+    ) -> None:
+        """`on_decided` is called when `writer` has records to append.
+
+        `on_prepared` is called with a transaction whose markers must be written.
+        """
+        self.transactions: dict[str, Transaction] = {}
+        self.writer = RecordWriter(self.apply, on_decided, encode_record)
+        self._timers = timers
+        self._clock = clock
+        self._log = log
+        self._on_prepared = on_prepared
+        self._changing: set[str] = set()
+        """Ids whose record or markers are being written."""
+        self._waiting: dict[str, _Waiting] = {}
+        self._timeouts: dict[str, Timer] = {}
+        self._previous: dict[str, Producer] = {}
+        """The producers that requested the current epoch themselves, to recognize their retries."""
+        self._is_abandoned = False
+
+    # ---- records -------------------------------------------------------------------------------
+
+    def apply(self, record: Record) -> None:
+        """Apply one record of the log to the state."""
+        transactional_id, value = record
+        if value is None:
+            self.transactions.pop(transactional_id, None)
+            self._previous.pop(transactional_id, None)
+        else:
+            self.transactions[transactional_id] = value
+
+    def start(self) -> None:
+        """Continue the open transactions, after the replay."""
+        for transactional_id, current in self.transactions.items():
+            if current.state in OPEN:
+                self._continue(transactional_id)
+
+    def abandon(self) -> None:
+        """Refuse all waiting requests with NOT_COORDINATOR and stop all timers."""
+        self._is_abandoned = True
+        for timer in self._timeouts.values():
+            self._timers.cancel(timer)
+        for transactional_id in list(self._waiting):
+            self._refuse_waiting(transactional_id, KafkaErrorCode.NOT_COORDINATOR)
+        self.writer.refuse(KafkaErrorCode.NOT_COORDINATOR)
+
+    def _write(self, transactional_id: str, value: Transaction | None, reply: Reply) -> None:
+        def on_written(error_code: KafkaErrorCode) -> None:
+            if self._is_abandoned:
+                reply(KafkaErrorCode.NOT_COORDINATOR)
+                return
+            is_late = error_code is KafkaErrorCode.REQUEST_TIMED_OUT
+            reply(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE if is_late else store_error(error_code))
+            self._continue(transactional_id)
+
+        assert transactional_id not in self._changing, transactional_id
+        self.writer.write([(transactional_id, value)], on_written)
+        self._changing.add(transactional_id)
+
+    def _continue(self, transactional_id: str) -> None:
+        """Start what the state of an id needs: its timeout, its markers or the next request."""
+        current = self.transactions.get(transactional_id)
+        if current is not None and current.state in PREPARED:
+            if (timer := self._timeouts.pop(transactional_id, None)) is not None:
+                self._timers.cancel(timer)
+            self._changing.add(transactional_id)
+            self._on_prepared(transactional_id, current)
+            return
+        if current is not None and current.state is State.ONGOING:
+            self._start_timeout(transactional_id, current)
+        self._changing.discard(transactional_id)
+        for repeat, _ in self._take_waiting(transactional_id):
+            repeat()
+
+    def on_markers_written(self, transactional_id: str) -> None:
+        """Complete a transaction of `on_prepared`.
+
+        The next request does not wait for this record, so that both can share a sync. If the record
+        is lost, the next coordinator writes the markers again. That is harmless, because the log
+        then has no later transaction of the id either.
+        """
+        if self._is_abandoned:
+            return
+        value = transitions.complete(self.transactions[transactional_id], self._clock.wall_ms())
+        self.writer.write([(transactional_id, value)], _ignore)
+        self.apply((transactional_id, value))
+        self._continue(transactional_id)
+
+    # ---- waiting requests ----------------------------------------------------------------------
+
+    def _wait(self, transactional_id: str, repeat: Callable[[], None], refuse: Reply) -> None:
+        waiting = self._waiting.get(transactional_id)
+        if waiting is None:
+            code = KafkaErrorCode.CONCURRENT_TRANSACTIONS
+            timer = Timer(partial(self._refuse_waiting, transactional_id, code))
+            waiting = self._waiting[transactional_id] = _Waiting(timer)
+            self._timers.arm(timer, MAX_WAIT_MS)
+        waiting.requests.append((repeat, refuse))
+
+    def _take_waiting(self, transactional_id: str) -> list[tuple[Callable[[], None], Reply]]:
+        waiting = self._waiting.pop(transactional_id, None)
+        if waiting is None:
+            return []
+        self._timers.cancel(waiting.timer)
+        return waiting.requests
+
+    def _refuse_waiting(self, transactional_id: str, error_code: KafkaErrorCode) -> None:
+        for _, refuse in self._take_waiting(transactional_id):
+            refuse(error_code)
+
+    # ---- requests ------------------------------------------------------------------------------
+
+    def init_producer(
+        self,
+        request: InitProducerIdRequest,
+        unused_id: int,
+        reply: Callable[[Transaction | KafkaErrorCode], None],
+    ) -> None:
+        """Give the id to a new epoch, after the abort of its open transaction.
+
+        `unused_id` becomes the producer id if the transactional id is new or has no epochs left.
+        """
+        transactional_id = request.transactional_id
+        assert transactional_id is not None
+        repeat = partial(self.init_producer, request, unused_id, reply)
+        if transactional_id in self._changing:
+            self._wait(transactional_id, repeat, reply)
+            return
+        current = self.transactions.get(transactional_id)
+        producer = (request.producer_id, request.producer_epoch)
+        if current is not None and request.producer_id >= 0:
+            is_retry = producer == self._previous.get(transactional_id)
+            if is_retry and current.producer_epoch < MAX_PRODUCER_EPOCH:
+                reply(current)
+                return
+            if not is_retry and transitions.producer_problem(current, producer):
+                reply(KafkaErrorCode.PRODUCER_FENCED)
+                return
+        wall_ms = self._clock.wall_ms()
+        if current is not None and current.state is State.ONGOING:
+            value = transitions.fence(current, wall_ms)
+        else:
+            value = transitions.next_producer(
+                current, unused_id, request.transaction_timeout_ms, wall_ms
+            )
+
+        def on_written(error_code: KafkaErrorCode) -> None:
+            if error_code:
+                reply(error_code)
+                return
+            self._previous[transactional_id] = producer
+            if value.state is State.EMPTY:
+                reply(value)
+            else:
+                self._wait(transactional_id, repeat, reply)
+                # A later instance of the producer must get its epoch after this one.
+                requests = self._waiting[transactional_id].requests
+                requests.insert(0, requests.pop())
+
+        self._write(transactional_id, value, on_written)
+
+    def add_partitions(
+        self,
+        transactional_id: str,
+        producer: Producer,
+        partitions: Collection[TopicPartitionName],
+        reply: Reply,
+    ) -> None:
+        """Add partitions to the transaction of a producer."""
+        self._change(
+            transactional_id, producer, partial(transitions.add_partitions, partitions), reply
+        )
+
+    def end(
+        self, transactional_id: str, producer: Producer, is_committed: bool, reply: Reply
+    ) -> None:
+        """Commit or abort. The reply follows when the decision is stored, before the markers."""
+        self._change(transactional_id, producer, partial(transitions.end, is_committed), reply)
+
+    def _change(
+        self,
+        transactional_id: str,
+        producer: Producer,
+        decide: Callable[[Transaction, int], Transaction | KafkaErrorCode],
+        reply: Reply,
+    ) -> None:
+        current = self.transactions.get(transactional_id)
+        if current is None:
+            reply(KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING)
+        elif problem := transitions.producer_problem(current, producer):
+            reply(problem)
+        elif transactional_id in self._changing:
+            repeat = partial(self._change, transactional_id, producer, decide, reply)
+            self._wait(transactional_id, repeat, reply)
+        elif isinstance(decided := decide(current, self._clock.wall_ms()), KafkaErrorCode):
+            reply(decided)
+        else:
+            self._write(transactional_id, decided, reply)
+
+    def verify(
+        self, transactional_id: str, producer: Producer, partition: tuple[str, int]
+    ) -> KafkaErrorCode:
+        """Return NONE if the partition belongs to the ongoing transaction of the producer."""
+        current = self.transactions.get(transactional_id)
+        if current is None:
+            return KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING
+        if problem := transitions.producer_problem(current, producer):
+            return problem
+        if current.state is State.ONGOING and partition in current.partitions:
+            return OK
+        return KafkaErrorCode.INVALID_TXN_STATE
+
+    # ---- time ----------------------------------------------------------------------------------
+
+    def _start_timeout(self, transactional_id: str, current: Transaction) -> None:
+        if transactional_id not in self._timeouts:
+            timer = Timer(partial(self._on_timeout, transactional_id))
+            self._timeouts[transactional_id] = timer
+            # The clock of the previous coordinator may have been ahead.
+            age_ms = max(self._clock.wall_ms() - current.start_timestamp_ms, 0)
+            self._timers.arm(timer, max(current.timeout_ms - age_ms, 0))
+
+    def _on_timeout(self, transactional_id: str) -> None:
+        current = self.transactions[transactional_id]
+        self._timers.arm(self._timeouts[transactional_id], ABORT_RETRY_MS)
+
+        def on_written(error_code: KafkaErrorCode) -> None:
+            if not error_code:
+                self._previous.pop(transactional_id, None)
+                self._log.info(
+                    "transaction_timed_out",
+                    transactional_id=transactional_id,
+                    producer_id=current.producer_id,
+                    timeout_ms=current.timeout_ms,
+                )
+
+        if transactional_id not in self._changing:
+            self._write(
+                transactional_id, transitions.fence(current, self._clock.wall_ms()), on_written
+            )
+
+    def clean_up(self, transactional_id: str, expiration_ms: int) -> None:
+        """Delete an id that has had no transaction for `expiration_ms`."""
+        current = self.transactions.get(transactional_id)
+        if current is None or current.state in OPEN or transactional_id in self._changing:
+            return
+        is_expired = self._clock.wall_ms() - current.update_timestamp_ms >= expiration_ms
+        if is_expired and not self._is_abandoned:
+            self._write(transactional_id, None, _ignore)
+
+
+def _ignore(_error_code: KafkaErrorCode) -> None:
+    """Accept the result of a record for which no request waits."""
