@@ -158,7 +158,7 @@ class TransactionApis:
         if isinstance(coordinator, KafkaErrorCode):
             reply([coordinator] * len(partitions))
         elif wanted.verify_only:
-            reply([coordinator.verify(transactional_id, producer, each) for each in partitions])
+            coordinator.verify_all(transactional_id, producer, partitions, reply)
         elif all(image.partition(*each) for each in partitions):
             coordinator.add_partitions(
                 transactional_id, producer, partitions, lambda code: reply([code] * len(partitions))

@@ -105,21 +105,16 @@ class TransactionVerifier:
         transactional id keep their order.
         """
         previous = self._last.get(transactional_id)
-        if previous is None:
-            results = self._ask_here(transactional_id, writers)
-            if results is not None:
-                write(results)
-                return None
+        if previous is None and self._is_verified(transactional_id, writers):
+            write({})
+            return None
         done = self._last[transactional_id] = asyncio.Event()
 
         async def in_turn() -> None:
             try:
                 if previous is not None:
                     await previous.wait()
-                results = self._ask_here(transactional_id, writers)
-                if results is None:
-                    results = await self._ask_elsewhere(transactional_id, writers)
-                write(results)
+                write(await self._ask(transactional_id, writers))
             finally:
                 done.set()
                 if self._last.get(transactional_id) is done:
@@ -137,27 +132,33 @@ class TransactionVerifier:
             and not replica.producers.is_in_transaction(*producer)
         ]
 
-    def _ask_here(self, transactional_id: str, writers: Writers) -> Results | None:
-        """Return the results, or None if they need a request to another broker."""
+    def _is_verified(self, transactional_id: str, writers: Writers) -> bool:
+        """Return whether this broker knows that all partitions belong to the transaction."""
         keys = [replica.key for replica in self._unverified(writers)]
         if not keys:
-            return {}
+            return True
         found = self._coordinator.find(transactional_id)
-        if found is KafkaErrorCode.NOT_COORDINATOR:
-            return None
         if isinstance(found, KafkaErrorCode):
-            return dict.fromkeys(keys, _RESULTS.get(found, UNVERIFIED))
-        return {key: _RESULTS[found.verify(transactional_id, writers[key], key)] for key in keys}
+            return False
+        return not any(found.verify(transactional_id, writers[key], key) for key in keys)
 
-    async def _ask_elsewhere(self, transactional_id: str, writers: Writers) -> Results:
+    async def _ask(self, transactional_id: str, writers: Writers) -> Results:
         def guard(replica: Replica) -> tuple[int, int]:
             producer_id, _ = writers[replica.key]
             return replica.state.leader_epoch, replica.producers.last_marker_offset(producer_id)
 
         guards = {replica: guard(replica) for replica in self._unverified(writers)}
-        answers = await self._request(
-            transactional_id, {each.key: writers[each.key] for each in guards}
-        )
+        by_producer: dict[Producer, list[TopicPartitionName]] = {}
+        for replica in guards:
+            by_producer.setdefault(writers[replica.key], []).append(
+                TopicPartitionName(*replica.key)
+            )
+        answers: dict[tuple[str, int], KafkaErrorCode] = {}
+        for producer, keys in by_producer.items():
+            codes = await self._request(transactional_id, producer, tuple(keys))
+            answers.update(
+                zip(keys, [_RESULTS.get(each, UNVERIFIED) for each in codes], strict=False)
+            )
         return {
             each.key: answers.get(each.key, UNVERIFIED)
             if guards.get(each) == guard(each)
@@ -165,28 +166,27 @@ class TransactionVerifier:
             for each in self._unverified(writers)
         }
 
-    async def _request(self, transactional_id: str, writers: Writers) -> Results:
-        """Return the answers of the coordinator; there are none if it is unreachable."""
-        coordinator = self._coordinator
-        found = coordinator.topic.coordinator_of(coordinator.partition_of(transactional_id))
+    async def _request(
+        self, transactional_id: str, producer: Producer, keys: tuple[TopicPartitionName, ...]
+    ) -> Sequence[int]:
+        """Return the error codes of the coordinator; there are none if it is unreachable."""
+        host = self._coordinator
+        local = host.find(transactional_id)
+        if not isinstance(local, KafkaErrorCode):
+            done: asyncio.Future[Sequence[int]] = asyncio.Future()
+            local.verify_all(transactional_id, producer, keys, done.set_result)
+            return await asyncio.shield(done)
+        if local is not KafkaErrorCode.NOT_COORDINATOR:
+            return [local] * len(keys)
+        found = host.topic.coordinator_of(host.partition_of(transactional_id))
         broker = None if found is None else self._replicas.image.brokers.get(found[0])
-        if broker is None:
-            return {}
-        by_producer: dict[Producer, list[TopicPartitionName]] = {}
-        for key, producer in writers.items():
-            by_producer.setdefault(producer, []).append(TopicPartitionName(*key))
-        questions = [
-            TransactionPartitions(transactional_id, *producer, True, tuple(partitions))
-            for producer, partitions in by_producer.items()
-        ]
+        if broker is None or broker.broker_id == self._replicas.broker_id:
+            return ()
+        request = AddPartitionsToTxnRequest(
+            (TransactionPartitions(transactional_id, *producer, True, keys),)
+        )
         try:
-            response = await self._calls.call(
-                broker, ADD_PARTITIONS_TO_TXN, AddPartitionsToTxnRequest(tuple(questions))
-            )
+            response = await self._calls.call(broker, ADD_PARTITIONS_TO_TXN, request)
         except Error:
-            return {}
-        return {
-            (topic, number): _RESULTS.get(code, UNVERIFIED)
-            for each in response.transactions
-            for topic, number, code in each.partitions
-        }
+            return ()
+        return [each.error_code for each in response.transactions[0].partitions]

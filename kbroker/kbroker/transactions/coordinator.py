@@ -13,7 +13,7 @@ Source: Kafka `TransactionCoordinator`, `TransactionStateManager`, KIP-98, KIP-3
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Final
 
@@ -33,6 +33,8 @@ from .transitions import OK, OPEN, PREPARED, Producer
 MAX_WAIT_MS: Final = 1_000
 """Maximum time that a request waits for an earlier change of its transactional id."""
 ABORT_RETRY_MS: Final = 1_000
+_NO_CHANGE: Final[Record] = ("", None)
+"""Deletes the empty transactional id, which never exists."""
 
 Reply = Callable[[KafkaErrorCode], None]
 
@@ -269,6 +271,28 @@ class PartitionTransactions:
         if current.state is State.ONGOING and partition in current.partitions:
             return OK
         return KafkaErrorCode.INVALID_TXN_STATE
+
+    def verify_all(
+        self,
+        transactional_id: str,
+        producer: Producer,
+        partitions: Sequence[tuple[str, int]],
+        reply: Callable[[Sequence[KafkaErrorCode]], None],
+    ) -> None:
+        """Reply with the results of `verify`. A refusal waits until the log accepts a record.
+
+        A coordinator that was replaced without noticing it would otherwise refuse the transactions
+        of its successor, which is fatal for their producers.
+        """
+        codes = [self.verify(transactional_id, producer, each) for each in partitions]
+
+        def on_written(error_code: KafkaErrorCode) -> None:
+            reply([KafkaErrorCode.NOT_COORDINATOR] * len(codes) if error_code else codes)
+
+        if any(codes):
+            self.writer.write([_NO_CHANGE], on_written)
+        else:
+            reply(codes)
 
     # ---- time ----------------------------------------------------------------------------------
 

@@ -347,3 +347,12 @@ def test_a_damaged_long_list_is_refused(attachment: bytes) -> None:
 def test_an_array_type_may_not_exceed_the_limit_of_the_decoder() -> None:
     with pytest.raises(AssertionError):
         array(INT32, 1025)
+
+
+@pytest.mark.parametrize("count", [1024, 1025])
+def test_a_fetch_response_has_any_number_of_aborted_transactions(count: int) -> None:
+    aborted = tuple(kb.AbortedTransaction(7, (1 << 40) + each) for each in range(count))
+    partition = RESPONSES[kb.FETCH.key][0].partitions[0]._replace(aborted_transactions=aborted)
+    response = kb.FetchResponse(0, (partition,) * 8)
+    frame = frame_of(kb.FETCH.encode_response(1, 0, response, 0))
+    assert kb.FETCH.decode_response(read_response(frame).values, 0, cursor_of(frame)) == response

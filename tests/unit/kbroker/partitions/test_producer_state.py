@@ -154,3 +154,29 @@ def test_the_number_of_producers_is_bounded_and_the_idlest_goes() -> None:
     assert len(states) == 3
     assert 1 not in states
     assert 0 in states
+
+
+def test_the_limit_of_producers_removes_no_open_transaction() -> None:
+    states = ProducerStates(max_producer_ids=1)
+    for pid in range(3):
+        states.replay(header(pid, 0, pid=pid, attributes=TRANSACTIONAL))
+    assert (len(states), states.last_stable_offset(3)) == (3, 0)
+
+
+def test_a_second_batch_does_not_overtake_an_unverified_first_one() -> None:
+    states = ProducerStates()
+    first, second = header(0, 5), header(0, 6)
+    states.expect(first)
+    states.expect(second)
+    assert states.check(second) is KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+    assert states.check(first) is None
+
+
+def test_a_producer_does_not_write_outside_its_open_transaction() -> None:
+    states = after(header(0, 0, attributes=TRANSACTIONAL))
+    assert states.check(header(1, 1)) is KafkaErrorCode.INVALID_TXN_STATE
+
+
+def test_a_batch_that_compaction_has_emptied_opens_no_transaction() -> None:
+    states = after(header(0, 0, attributes=TRANSACTIONAL)._replace(records_count=0))
+    assert states.last_stable_offset(1) == 1

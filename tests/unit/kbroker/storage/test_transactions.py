@@ -1,6 +1,10 @@
-"""Compaction of transactions: aborted records go, markers go when nothing of theirs is left."""
+"""Transactions in a log: last stable offset, index of aborted transactions, compaction."""
 
 from __future__ import annotations
+
+import random
+
+import pytest
 
 from duolog_protocol.record_decoding import control_type
 from duolog_protocol.records import (
@@ -9,6 +13,8 @@ from duolog_protocol.records import (
     BatchBuilder,
     iter_headers,
 )
+from kbroker.storage.aborted_index import FILE_NAME
+from kbroker.storage.checkpoints import write_atomically
 from kbroker.storage.log import Log
 from tests.unit.kbroker.storage.compaction_support import (
     compact,
@@ -16,7 +22,7 @@ from tests.unit.kbroker.storage.compaction_support import (
     keyed,
     pairs_of,
 )
-from tests.unit.kbroker.storage_support import Store, append, content
+from tests.unit.kbroker.storage_support import DIRECTORY, Store, append, content
 
 ABORT, COMMIT = 0, 1
 
@@ -109,3 +115,91 @@ def test_the_marker_may_lie_behind_the_part_that_is_compacted() -> None:
     end(log, 1, ABORT)
     compact(log)
     assert pairs_of(log) == [(0, b"a", b"old")]
+
+
+def test_a_transaction_is_stable_once_its_marker_is_below_the_high_watermark() -> None:
+    log = Store().create()
+    write(log, 1, b"a", 0)
+    write(log, 2, b"a", 0)
+    end(log, 1, COMMIT)
+    end(log, 2, ABORT)
+    assert [log.producers.last_stable_offset(each) for each in range(5)] == [0, 0, 0, 1, 4]
+
+
+def test_a_marker_stays_while_consumers_get_its_transaction_in_the_list() -> None:
+    store = Store(config=compacted_config(segment_bytes=10_000, delete_retention_ms=0))
+    log = store.create()
+    write(log, 1, b"a", 0)
+    end(log, 1, ABORT)
+    write(log, 1, b"b", 1)
+    end(log, 1, COMMIT)
+    log.roll(0)
+    for wall_ms in range(4):
+        compact(log, wall_ms=wall_ms)
+    assert (log.aborted.overlapping(0, 4), markers(log)[0]) == (((1, 0),), (1, ABORT))
+    store.checkpoint(log)
+    for wall_ms in range(4, 6):
+        compact(log, wall_ms=wall_ms)
+    log = store.reopened().open()
+    assert (log.aborted.overlapping(0, 4), markers(log)) == ((), [(3, COMMIT)])
+
+
+@pytest.mark.parametrize("name", [FILE_NAME, f"{0:020d}.txnindex"])
+def test_a_damaged_index_and_that_of_kafka_are_rebuilt(name: str) -> None:
+    store = Store()
+    log = store.create()
+    for number in range(6):
+        write(log, 1, b"a", number)
+        end(log, 1, number % 2)
+    log.close()
+    store.checkpoints.write()
+    store.files.unlink(f"{DIRECTORY}/{FILE_NAME}")
+    write_atomically(store.files, f"{DIRECTORY}/{name}", bytes(6))
+    log = store.reopened().open(clean=True)
+    assert log.aborted.overlapping(0, 12) == ((1, 0), (1, 4), (1, 8))
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_transactions_match_the_log_after_truncations_and_restarts(seed: int) -> None:
+    rng, store = random.Random(seed), Store()
+    log = store.create()
+    history: list[tuple[int, int | None]] = []
+    for _ in range(80):
+        action, producer_id = rng.random(), rng.randrange(3)
+        if action < 0.45:
+            write(log, producer_id, b"a", 0)
+            history.append((producer_id, None))
+        elif action < 0.8:
+            result = rng.choice([ABORT, COMMIT])
+            end(log, producer_id, result)
+            history.append((producer_id, result))
+        elif action < 0.86:
+            log.unlink_deleted(log.truncate_to(max(log.log_end_offset - rng.randrange(8), 0)))
+        elif action < 0.92:
+            log.flush()
+            store.checkpoint(log)
+        elif action < 0.95:
+            log.close()
+            store.checkpoints.write()
+            store = store.reopened()
+            log = store.open(clean=True)
+        else:
+            store = store.reopened(store.files.after_power_loss(rng))
+            log = store.open()
+        del history[log.log_end_offset :]
+        start, stop = sorted(rng.sample(range(len(history) + 2), 2))
+        opened: dict[int, int] = {}
+        aborted = []
+        for offset, (producer_id, marker) in enumerate(history):
+            if marker is None:
+                opened.setdefault(producer_id, offset)
+            elif (
+                (first := opened.pop(producer_id, stop)) < stop
+                and marker == ABORT
+                and offset >= start
+            ):
+                aborted.append((producer_id, first))
+        assert list(log.aborted.overlapping(start, stop)) == aborted
+        assert log.producers.last_stable_offset(len(history)) == min(
+            opened.values(), default=len(history)
+        )

@@ -291,3 +291,14 @@ def test_an_error_response_has_the_code_where_clients_look(key: int, version: in
         assert body["Results"] == [], "these versions have no place for it"
     else:
         assert KafkaErrorCode.POLICY_VIOLATION in codes
+
+
+@pytest.mark.parametrize(("key", "first_version"), [(22, 4), (24, 2), (25, 2), (26, 2)])
+def test_old_producers_are_fenced_with_an_error_that_they_know(
+    key: int, first_version: int
+) -> None:
+    fenced, old = KafkaErrorCode.PRODUCER_FENCED, KafkaErrorCode.INVALID_PRODUCER_EPOCH
+    for version, expected in ((first_version - 1, old), (first_version, fenced)):
+        _, call = sample_call(key, version)
+        _, body = Codec(key, version).response(b"".join(CODEC.error(call, fenced, "")))
+        assert {value for path, value in leaves(body) if path.endswith("ErrorCode")} == {expected}

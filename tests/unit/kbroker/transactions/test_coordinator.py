@@ -1,0 +1,199 @@
+"""The coordinator of transactions, with a log in memory and a manual clock."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from duolog_protocol.broker_messages import InitProducerIdRequest
+from duolog_protocol.error_codes import KafkaErrorCode as Code
+from duolog_protocol.group_messages import TopicPartitionName
+from duolog_runtime.clocks import ManualClock
+from duolog_runtime.logs import RecordingLogger
+from kbroker.groups.record_fields import UnreadableRecordError
+from kbroker.groups.replay import Replay
+from kbroker.groups.timers import Timers
+from kbroker.transactions.coordinator import ABORT_RETRY_MS, MAX_WAIT_MS, PartitionTransactions
+from kbroker.transactions.state_records import State, Transaction, decode_record, encode_record
+
+A, B = TopicPartitionName("a", 0), TopicPartitionName("b", 1)
+TIMEOUT_MS = 60_000
+
+
+class World:
+    """The id `t`, whose producer 7 has an ongoing transaction with partition A in epoch 0."""
+
+    def __init__(self) -> None:
+        self.clock = ManualClock()
+        self.log = b""
+        self.refusal = Code.NONE
+        self.restart()
+        assert self.init(unused_id=7) == [(7, 0)]
+        assert self.add(A) == [Code.NONE]
+
+    def restart(self) -> None:
+        self.timers = Timers(self.clock, lambda: None)
+        self.prepared: list[tuple[State, int]] = []
+        self.coordinator = PartitionTransactions(
+            self.timers,
+            self.clock,
+            log=RecordingLogger(),
+            on_decided=lambda: None,
+            on_prepared=lambda _id, each: self.prepared.append((each.state, each.producer_epoch)),
+        )
+        replay = Replay(self.coordinator.apply, decode_record)
+        replay.add(self.log)
+        assert replay.apply_some(100)
+        self.coordinator.start()
+
+    def store(self) -> None:
+        writer = self.coordinator.writer
+        while (batch := writer.take_batch(0)) is not None:
+            self.log += b"" if self.refusal else batch.encoded
+            writer.on_appended(batch, self.refusal)
+
+    def ask(self, method: Any, *arguments: Any) -> list[Any]:
+        replies: list[Any] = []
+        method(
+            *arguments,
+            lambda each: replies.append(each[:2] if isinstance(each, Transaction) else each),
+        )
+        self.store()
+        return replies
+
+    def init(self, producer: tuple[int, int] = (-1, -1), unused_id: int = 8) -> list[Any]:
+        return self.ask(
+            self.coordinator.init_producer,
+            InitProducerIdRequest("t", TIMEOUT_MS, *producer),
+            unused_id,
+        )
+
+    def add(self, partition: TopicPartitionName) -> list[Any]:
+        return self.ask(self.coordinator.add_partitions, "t", (7, 0), [partition])
+
+    def end(self, is_committed: bool) -> list[Any]:
+        return self.ask(self.coordinator.end, "t", (7, 0), is_committed)
+
+    def write_markers(self) -> None:
+        self.coordinator.on_markers_written("t")
+        self.store()
+
+    def advance(self, duration_ms: int) -> None:
+        self.clock.advance(duration_ms)
+        self.timers.expire()
+        self.store()
+
+
+def test_requests_wait_in_order_for_the_markers() -> None:
+    world = World()
+    assert world.end(True) == [Code.NONE]
+    replies = [world.end(True), world.end(False), world.add(B)]
+    assert replies == [[], [], []]
+    world.write_markers()
+    assert replies == [[Code.NONE], [Code.INVALID_TXN_STATE], [Code.NONE]]
+    assert world.prepared == [(State.PREPARE_COMMIT, 0)]
+    assert world.coordinator.transactions["t"].partitions == {B}
+
+
+def test_a_wait_ends_at_its_limit_and_with_the_leadership() -> None:
+    world = World()
+    world.end(True)
+    first = world.add(B)
+    world.advance(MAX_WAIT_MS)
+    second = world.add(B)
+    world.coordinator.abandon()
+    assert first + second == [Code.CONCURRENT_TRANSACTIONS, Code.NOT_COORDINATOR]
+
+
+def test_a_new_coordinator_writes_the_markers_of_a_decision() -> None:
+    world = World()
+    world.end(True)
+    world.restart()
+    world.advance(TIMEOUT_MS)
+    assert world.prepared == [(State.PREPARE_COMMIT, 0)]
+
+
+def test_a_new_producer_aborts_the_transaction_and_fences_the_old_one() -> None:
+    world = World()
+    replies = world.init()
+    assert (replies, world.prepared) == ([], [(State.PREPARE_ABORT, 1)])
+    world.write_markers()
+    assert replies == [(7, 2)]
+    assert world.end(True) + world.add(B) + world.init((7, 0)) == [Code.PRODUCER_FENCED] * 3
+
+
+def test_a_producer_can_retry_the_request_for_its_next_epoch() -> None:
+    world = World()
+    replies = world.init((7, 0))
+    world.write_markers()
+    assert replies == world.init((7, 0)) == [(7, 1)]
+    assert world.init() == [(7, 2)]
+    assert world.init((7, 0)) == world.init((7, 1)) == [Code.PRODUCER_FENCED]
+
+
+def test_the_last_epoch_is_followed_by_a_new_producer_id() -> None:
+    world = World()
+    world.coordinator.apply(
+        ("t", world.coordinator.transactions["t"]._replace(producer_epoch=32766))
+    )
+    replies = world.init((7, 32766))
+    world.write_markers()
+    assert world.prepared == [(State.PREPARE_ABORT, 32767)]
+    assert replies == world.init((7, 32766), unused_id=9) == [(8, 0)]
+
+
+def test_a_failed_append_changes_nothing() -> None:
+    world = World()
+    before = dict(world.coordinator.transactions)
+    world.refusal = Code.REQUEST_TIMED_OUT
+    assert world.init() + world.add(B) + world.end(True) == [Code.COORDINATOR_NOT_AVAILABLE] * 3
+    assert (world.coordinator.transactions, world.prepared) == (before, [])
+
+
+def test_the_timeout_survives_a_restart_and_a_failed_append() -> None:
+    world = World()
+    world.advance(TIMEOUT_MS - 1)
+    assert world.add(B) == [Code.NONE]
+    world.restart()
+    world.refusal = Code.NOT_ENOUGH_REPLICAS
+    world.advance(1)
+    assert not world.prepared
+    world.refusal = Code.NONE
+    world.advance(ABORT_RETRY_MS)
+    assert world.prepared == [(State.PREPARE_ABORT, 1)]
+    assert world.end(True) == [Code.PRODUCER_FENCED]
+
+
+def test_only_an_idle_id_expires() -> None:
+    world = World()
+    world.coordinator.clean_up("t", 0)
+    world.end(False)
+    world.write_markers()
+    for is_known in (True, False):
+        world.advance(50)
+        world.coordinator.clean_up("t", 100)
+        world.store()
+        world.restart()
+        assert ("t" in world.coordinator.transactions) == is_known
+    assert world.add(A) == [Code.INVALID_PRODUCER_ID_MAPPING]
+
+
+def test_a_replaced_coordinator_does_not_refuse_a_partition() -> None:
+    world = World()
+    question = (world.coordinator.verify_all, "t", (7, 0), [A, B])
+    assert world.ask(*question) == [[Code.NONE, Code.INVALID_TXN_STATE]]
+    world.refusal = Code.REQUEST_TIMED_OUT
+    assert world.ask(*question) == [[Code.NOT_COORDINATOR] * 2]
+
+
+def test_the_bytes_of_a_record() -> None:
+    record = ("t", Transaction(7, 2, 256, State.ONGOING, frozenset({B}), 4, 3))
+    key, start, times = b"\0\0\0\1t", f"{7:016x} 0002 00000100 01", f"{4:016x} {3:016x}"
+    value = bytes.fromhex(f"0000 {start} 00000001 000162 00000001 00000001 {times}")
+    flexible = bytes.fromhex(f"0001 {start} 02 0262 02 00000001 00 {times} 00")
+    assert encode_record(record) == (key, value)
+    assert decode_record(key, value) == decode_record(key, flexible) == record
+    for size in range(len(value)):
+        with pytest.raises(UnreadableRecordError):
+            decode_record(key, value[:size])
