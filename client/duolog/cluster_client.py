@@ -46,6 +46,8 @@ OVERDUE_CHECK_MS: Final = 200
 """Interval at which the client asks while the response is missing."""
 LOOK_UP_MS: Final = 1_000
 """Time after which a look-up continues with the next broker."""
+AVOID_MS: Final = 5_000
+"""How long other brokers are preferred to one that was slow, or whose answer did not help."""
 
 
 class ClusterSettings(NamedTuple):
@@ -112,6 +114,8 @@ class ClusterClient:
         """Why the last request for metadata has failed; None if it succeeded."""
         self._slow_ms: dict[Address, int] = {}
         """Time at which each broker last had an overdue response."""
+        self._asked_ms: dict[Address, int] = {}
+        """Time at which each broker last answered a look-up that takes turns."""
         self._started = False
 
     async def start(self, timeout: float | None = None) -> None:
@@ -246,17 +250,23 @@ class ClusterClient:
         names = tuple(sorted(self.topics))
         needs_all = self._wants_all_topics or len(names) > MAX_TOPICS_PER_REQUEST
         wanted = None if needs_all else names
-        await self.fetch_metadata(wanted, timeout_ms=timeout_ms)
+        await self.fetch_metadata(wanted, timeout_ms=timeout_ms, take_turns=self._started)
 
     async def fetch_metadata(
-        self, topics: tuple[str, ...] | None, *, timeout_ms: int | None = None
+        self,
+        topics: tuple[str, ...] | None,
+        *,
+        timeout_ms: int | None = None,
+        take_turns: bool = False,
     ) -> MetadataResponse:
         """Request metadata from any broker, merge it into `metadata` and return the response.
 
         `topics` None requests all topics. Raises Error.
         """
         request = MetadataRequest(topics, self._allow_auto_topic_creation, False)
-        response: MetadataResponse = await self.look_up(METADATA, request, timeout_ms=timeout_ms)
+        response: MetadataResponse = await self.look_up(
+            METADATA, request, timeout_ms=timeout_ms, take_turns=take_turns
+        )
         self.metadata.update(response, whole=topics is None)
         return response
 
@@ -305,23 +315,29 @@ class ClusterClient:
         if others != [address]:
             self.request_refresh()
 
-    async def look_up(self, api: AnyApi, message: Any, *, timeout_ms: int | None = None) -> Any:
+    async def look_up(
+        self, api: AnyApi, message: Any, *, timeout_ms: int | None = None, take_turns: bool = True
+    ) -> Any:
         """Like `call_any`, for a request that is quick and can be repeated.
 
-        One broker that hangs delays the response by at most LOOK_UP_MS.
+        One broker that hangs delays the response by at most LOOK_UP_MS. With `take_turns`, a
+        repetition asks another broker, because one without zkserver keeps giving its old answer.
         """
         limit_ms = timeout_ms or self.settings.request_timeout_ms
-        addresses = self._any_order()
-        if len(addresses) > 1 and len(self.metadata.brokers) != 1 and limit_ms > 2 * LOOK_UP_MS:
+        if len(self.metadata.brokers or self._bootstrap) > 1:
             began_ms = self.clock.now_ms()
-            for address in addresses[:2]:
+            for address in self._any_order(take_turns=take_turns)[:2]:
                 try:
-                    async with asyncio.timeout(LOOK_UP_MS / 1000):
-                        return await self.connections.call(
+                    async with asyncio.timeout(min(LOOK_UP_MS, limit_ms / 4) / 1000):
+                        response = await self.connections.call(
                             address, api, message, timeout_ms=limit_ms
                         )
                 except (Error, TimeoutError):
                     self._slow_ms[address] = self.clock.now_ms()
+                else:
+                    if take_turns:
+                        self._asked_ms[address] = self.clock.now_ms()
+                    return response
             if timeout_ms is not None:
                 timeout_ms = max(timeout_ms - (self.clock.now_ms() - began_ms), 1)
         return await self.call_any(api, message, timeout_ms=timeout_ms)
@@ -386,14 +402,17 @@ class ClusterClient:
                 f"the controller did not answer {api.name} within {timeout_ms} ms{why}"
             ) from cause
 
-    def _any_order(self) -> list[Address]:
+    def _any_order(self, *, take_turns: bool = False) -> list[Address]:
         known = [(broker.host, broker.port) for broker in self.metadata.brokers.values()]
         self._rng.shuffle(known)
         known.sort(key=lambda address: not self.connections.is_open(address))
         extra = [address for address in self._bootstrap if address not in known]
         self._rng.shuffle(extra)
+        old_ms = self.clock.now_ms() - AVOID_MS
+        if take_turns:
+            known.sort(key=lambda address: max(self._asked_ms.get(address, old_ms), old_ms))
         for part in (known, extra):
-            part.sort(key=lambda address: self._slow_ms.get(address, -1))
+            part.sort(key=lambda address: max(self._slow_ms.get(address, old_ms), old_ms))
         return known + extra
 
     def _task_failed(self, error: BaseException) -> None:

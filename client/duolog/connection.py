@@ -260,13 +260,14 @@ class Connections:
         self._on_change()
 
     async def _open(self, address: Address, endpoint: _Endpoint) -> ClientLink:
-        link: ClientLink
+        link: ClientLink | None = None  # stays None if this task is cancelled
 
         def on_push(push: Push) -> None:
-            link.abort(RemoteProtocolError(f"unexpected event {push.header.error_code}"))
+            if link is not None:
+                link.abort(RemoteProtocolError(f"unexpected event {push.header.error_code}"))
 
         def on_closed(_reason: BaseException | None) -> None:
-            if endpoint.link is link:
+            if link is not None and endpoint.link is link:
                 endpoint.link = None
                 now_ms = self._clock.now_ms()
                 # the broker accepts connections but closes them

@@ -38,10 +38,10 @@ def one_of(name: str, value: object, choices: object) -> None:
         raise ConfigError(name, value, f"must be one of {', '.join(map(repr, choices))}")
 
 
-def short_text(name: str, value: object) -> None:
-    """Raise ConfigError unless `value` is a text of 1 to 255 bytes."""
-    if not isinstance(value, str) or not 0 < len(value.encode()) <= 255:
-        raise ConfigError(name, value, "must be a text of 1 to 255 bytes")
+def short_text(name: str, value: object, max_bytes: int) -> None:
+    """Raise ConfigError unless `value` is a text of 1 to `max_bytes` bytes."""
+    if not isinstance(value, str) or not 0 < len(value.encode()) <= max_bytes:
+        raise ConfigError(name, value, f"must be a text of 1 to {max_bytes} bytes")
 
 
 def addresses(bootstrap_servers: str | list[str]) -> list[Address]:

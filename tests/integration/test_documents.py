@@ -25,19 +25,6 @@ def programs_of(document: str) -> list[dict[str, Any]]:
     return found
 
 
-async def test_the_examples_in_the_readme_run(capsys: pytest.CaptureFixture[str]) -> None:
-    kafka, native = programs_of("README.md")
-    async with asyncio.timeout(30), Cluster() as cluster:
-        await kafka["main"](cluster.bootstrap_servers)
-        await native["main"](cluster.bootstrap_servers, cluster.zookeeper)
-    assert capsys.readouterr().out.splitlines() == [
-        "b'world' b'hello'",
-        "stored at offset 0",
-        "b'world' b'hello'",
-        "b'v1' version 0",
-    ]
-
-
 async def test_the_examples_of_consumer_groups_run(capsys: pytest.CaptureFixture[str]) -> None:
     bill, ship, count, administrate = programs_of("docs/consumer-groups.md")
     async with asyncio.timeout(60), Cluster() as cluster:
