@@ -210,7 +210,10 @@ class Round:
     def _progress(self) -> str:
         lines = [f"{e.name} in {e.topic}: {e.done_count} of {e.number}" for e in self._writers]
         lines += [f"group {each.name}: {dict(each.floors)}" for each in self._groups]
-        lines += [f"broker {each.server_id}: {each.metadata()}" for each in self._cluster.brokers]
+        for broker in self._cluster.brokers:
+            if found := broker.metadata():
+                states = [(each.leader_id, each.isr) for each in found.partitions]
+                lines.append(f"broker {broker.server_id}: leaders and ISRs {states}")
         return "\n  ".join(["", *lines])
 
     # ---- checks --------------------------------------------------------------------------------
