@@ -2,10 +2,8 @@
 
     python -m bench [NAME ...] [common options]
 
-NAME is selftest, zk_throughput, zk_compatible, zk_scale, zk_ensemble, zk_outage, producer, batches,
-kafka_clients, replication, failover, scale or startup; without a name, all of them run. The common
-options are --pairs, --scratch and the paths of the original systems (README.md).
-`python -m bench.NAME --help` lists all options of a script.
+Without a NAME, all benchmarks run. The common options are --pairs, --scratch and the paths of the
+original systems (README.md). `python -m bench.NAME --help` lists all options of a script.
 """
 
 from __future__ import annotations
@@ -17,6 +15,7 @@ from typing import Final
 from . import (
     batches,
     failover,
+    group_assignment,
     kafka_clients,
     producer,
     replication,
@@ -39,6 +38,7 @@ CLAIMS: Final[dict[str, Callable[[list[str]], int]]] = {
     "producer": producer.main,
     "batches": batches.main,
     "kafka_clients": kafka_clients.main,
+    "group_assignment": group_assignment.main,
     "replication": replication.main,
     "failover": failover.main,
     "scale": scale.main,
@@ -50,7 +50,7 @@ NAMES: Final = ["selftest", *CLAIMS]
 def main(words: list[str]) -> int:
     """Run the selected benchmarks, and return their highest exit status."""
     if "-h" in words or "--help" in words:
-        print(__doc__)
+        print(f"{__doc__}\nNames: {', '.join(NAMES)}")
         return 0
     names = [word for word in words if word in NAMES]
     if words and not words[0].startswith("-") and words[0] not in NAMES:

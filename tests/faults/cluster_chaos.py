@@ -13,7 +13,7 @@ faults, which overlap. The round fails unless:
 - every producer gets acknowledgements during the random faults, and in the end for all records;
 - all ISRs become complete, and the groups commit all records;
 - the checks of `broker_history` pass, and find faults that are planted in the history;
-- every record that a consumer has received is still at its offset;
+- every record that a consumer has received is still at its offset, and every commit is stored;
 - the files of all replicas are equal below the high watermark, including `__consumer_offsets`;
 - no server has ended by itself or logged a traceback.
 
@@ -53,8 +53,15 @@ from tests.support import wait
 
 from .broker_clients import read_log, stop_client
 from .broker_faults import RECORD_FAULTS, missed_faults
-from .broker_history import Delivery, History, LogRead, check
-from .cluster_clients import REQUEST_MS, SESSION_MS, ConfluentProducer, NativeGroup, SteadyWriter
+from .broker_history import Commit, Delivery, History, LogRead, check
+from .cluster_clients import (
+    REQUEST_MS,
+    SESSION_MS,
+    ConfluentProducer,
+    NativeGroup,
+    SteadyWriter,
+    read_commits,
+)
 from .cluster_network import ClusterNetwork, listener_flags
 from .cluster_replicas import differences, read_replica
 from .nemesis import Nemesis
@@ -68,6 +75,10 @@ TOPICS: Final = ("fsync", "replicated")
 """Each topic has the name of its durability."""
 PRODUCERS: Final = ("duolog", "confluent")
 PARTITIONS: Final = 3
+OFFSETS: Final = "__consumer_offsets"
+IDLE_GROUP: Final = "idle"
+"""A group that commits only before the faults, so that each new coordinator must load it."""
+IDLE_PARTITION: Final = TopicPartition(TOPICS[0], 0)
 FLAGS: Final = (
     *("--min-insync-replicas", "2"),
     *("--offsets-topic-num-partitions", str(PARTITIONS)),
@@ -105,6 +116,7 @@ class Round:
         self._writers: list[SteadyWriter] = []
         self._groups = [NativeGroup(topic, PARTITIONS, self._address) for topic in TOPICS]
         self._history = History()
+        self._stored_commits: list[Commit] = []
         self._high_watermarks: dict[str, int] = {}
 
     def run(self, seconds: float) -> None:
@@ -136,7 +148,7 @@ class Round:
                 NewTopic(name, PARTITIONS, SIZE, topic_configs={"durability": name})
                 for name in TOPICS
             )
-        admin = Admin(bootstrap_servers=self._address, request_timeout_ms=REQUEST_MS)
+            await admin.alter_consumer_group_offsets(IDLE_GROUP, {IDLE_PARTITION: 1})
         native = Producer(bootstrap_servers=self._address, request_timeout_ms=REQUEST_MS)
         confluent = ConfluentProducer(self._address)
         members = {group.new_member(): group for group in self._groups for _ in range(2)}
@@ -147,12 +159,11 @@ class Round:
         ]
         try:
             async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
-                for client in (admin, native, *members):
+                for client in (native, *members):
                     await client.start(timeout=HEAL_S)
                     stack.push_async_callback(stop_client, client)
                 endless = [group.read_and_commit(member) for member, group in members.items()]
-                endless += [confluent.poll(), *[each.watch(admin) for each in self._groups]]
-                background = [tasks.create_task(each) for each in endless]
+                background = [tasks.create_task(each) for each in (*endless, confluent.poll())]
                 await self._write_during_faults(tasks, seconds)
                 for each in background:
                     each.cancel()
@@ -237,20 +248,30 @@ class Round:
                         Delivery(group.name, name, committed, frozenset(range(end)), delivered)
                     )
                 history.commits += group.commits
+            idle = await admin.list_consumer_group_offsets(IDLE_GROUP)
+            offset = idle[IDLE_PARTITION].offset if idle else -1
+            history.commits.append(Commit(IDLE_GROUP, f"{IDLE_PARTITION.topic}-0", offset, 1))
+            for number in range(PARTITIONS):
+                self._stored_commits += await read_commits(
+                    consumer, TopicPartition(OFFSETS, number)
+                )
+            history.commits += self._stored_commits
             latest = {
                 TopicPartition(topic, number): OffsetSpec.LATEST
-                for topic in (*TOPICS, "__consumer_offsets")
+                for topic in (*TOPICS, OFFSETS)
                 for number in range(PARTITIONS)
             }
             for (topic, number), found in (await admin.list_offsets(latest)).items():
                 self._high_watermarks[f"{topic}-{number}"] = found.offset
-        self.counts["checked commits"] = len(history.commits)
+        self.counts["commits"] = len(self._stored_commits)
 
     def _check_records(self) -> list[str]:
-        """Compare the logs with the records that consumers received, and with each other."""
+        """Compare the logs with the records and commits of consumers, and with each other."""
         found = []
         stored = {log.name: log.stored for log in self._history.logs}
+        commits = {each[:3] for each in self._stored_commits}
         for group in self._groups:
+            found += [f"{each} is not stored" for each in group.commits if each[:3] not in commits]
             for number, received in group.received.items():
                 name = f"{group.topic}-{number}"
                 if gone := received.difference(stored[name]):

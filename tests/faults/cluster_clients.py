@@ -10,13 +10,14 @@ from typing import Any, Final
 
 import confluent_kafka
 
-from duolog import Admin, Consumer
+from duolog import Consumer, TopicPartition
 from duolog.errors import CommitFailedError
 from duolog_protocol.errors import Error
+from kbroker.groups.offsets_topic_records import OffsetKey, decode_key, decode_offset_value
 from tests.support import wait
 
-from .broker_clients import Group, RecordWriter, stored_record
-from .broker_history import Stored
+from .broker_clients import Group, RecordWriter, read_to_end, stored_record
+from .broker_history import Commit, Stored
 
 PAUSE_S: Final = 0.05
 REQUEST_MS: Final = 2_000
@@ -99,16 +100,6 @@ class NativeGroup(Group):
         }
         return len(found) == self.partitions * producers_count
 
-    async def watch(self, admin: Admin) -> None:
-        """Look up the committed offsets until cancelled: the next commit would hide a lost one."""
-        while True:
-            try:
-                await self.look_up(admin)
-            except Error as error:
-                if not error.retriable:
-                    raise
-            await wait(2 * PAUSE_S)
-
     def new_member(self) -> Consumer:
         """Return a consumer that is not started."""
         return Consumer(
@@ -142,3 +133,19 @@ class NativeGroup(Group):
                 for (_, number), offset in offsets.items():
                     self._note(number, offset, floors.get(number, 0))
             await wait(4 * PAUSE_S)
+
+
+async def read_commits(consumer: Consumer, partition: TopicPartition) -> list[Commit]:
+    """Return the commits in a partition of `__consumer_offsets`; each is the floor of the next.
+
+    Look-ups during faults could not replace this. The next commit hides a lost one, and as in
+    Kafka, an isolated coordinator answers with old offsets until its session expires.
+    """
+    commits, floors = [], defaultdict(int)
+    for record in await read_to_end(consumer, partition, 0):
+        if isinstance(key := decode_key(record.key), OffsetKey):
+            offset = decode_offset_value(record.value).offset
+            name = f"{key.topic}-{key.partition}"
+            commits.append(Commit(key.group_id, name, offset, floors[key]))
+            floors[key] = offset
+    return commits
