@@ -235,5 +235,5 @@ def _member(reader: FieldReader, version: int) -> StoredMember:
         reader.blob(),
         reader.blob(),
     )
-    reader.skip_tagged_fields()
+    reader.tagged_fields()
     return member

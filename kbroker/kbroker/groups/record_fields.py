@@ -86,12 +86,10 @@ class FieldReader:
             )
         return length
 
-    def skip_tagged_fields(self) -> None:
-        """Skip the end of a structure in a flexible version."""
-        if self._is_flexible:
-            for _ in range(self._unsigned_varint()):
-                self._unsigned_varint()
-                self._take(self._unsigned_varint())
+    def tagged_fields(self) -> dict[int, bytes]:
+        """Read the end of a structure in a flexible version. Returns the values by tag."""
+        count = self._unsigned_varint() if self._is_flexible else 0
+        return {self._unsigned_varint(): self._take(self._unsigned_varint()) for _ in range(count)}
 
     def _take(self, size: int) -> bytes:
         start = self._position

@@ -76,8 +76,6 @@ class PartitionTransactions:
         """Ids whose record or markers are being written."""
         self._waiting: dict[str, _Waiting] = {}
         self._timeouts: dict[str, Timer] = {}
-        self._previous: dict[str, Producer] = {}
-        """The producers that requested the current epoch themselves, to recognize their retries."""
         self._is_abandoned = False
 
     # ---- records -------------------------------------------------------------------------------
@@ -87,7 +85,6 @@ class PartitionTransactions:
         transactional_id, value = record
         if value is None:
             self.transactions.pop(transactional_id, None)
-            self._previous.pop(transactional_id, None)
         else:
             self.transactions[transactional_id] = value
 
@@ -191,7 +188,7 @@ class PartitionTransactions:
         current = self.transactions.get(transactional_id)
         producer = (request.producer_id, request.producer_epoch)
         if current is not None and request.producer_id >= 0:
-            is_retry = producer == self._previous.get(transactional_id)
+            is_retry = producer == current.previous
             if is_retry and current.producer_epoch < MAX_PRODUCER_EPOCH:
                 reply(current)
                 return
@@ -209,9 +206,7 @@ class PartitionTransactions:
         def on_written(error_code: KafkaErrorCode) -> None:
             if error_code:
                 reply(error_code)
-                return
-            self._previous[transactional_id] = producer
-            if value.state is State.EMPTY:
+            elif value.state is State.EMPTY:
                 reply(value)
             else:
                 self._wait(transactional_id, repeat, reply)
@@ -219,7 +214,8 @@ class PartitionTransactions:
                 requests = self._waiting[transactional_id].requests
                 requests.insert(0, requests.pop())
 
-        self._write(transactional_id, value, on_written)
+        previous = producer if request.producer_id >= 0 else None
+        self._write(transactional_id, value._replace(previous=previous), on_written)
 
     def add_partitions(
         self,
@@ -310,7 +306,6 @@ class PartitionTransactions:
 
         def on_written(error_code: KafkaErrorCode) -> None:
             if not error_code:
-                self._previous.pop(transactional_id, None)
                 self._log.info(
                     "transaction_timed_out",
                     transactional_id=transactional_id,

@@ -1,4 +1,4 @@
-"""Keys and values of the records in `__transaction_state`, byte for byte as Kafka writes them.
+"""Keys and values of the records in `__transaction_state`, in Kafka's format.
 
     key   = version i16 = 0 | transactional_id string
     value = version i16 = 0 | producer_id i64 | producer_epoch i16 | timeout i32 | state i8
@@ -6,7 +6,8 @@
     topic = name string | partitions array of i32
 
 A record has the whole state of its transactional id; a record without a value deletes the id.
-Version 1 of the value, with compact lengths, can be read too.
+Version 1 of the value has compact lengths and tagged fields. It is written only with the tag 100,
+which Kafka does not define: `producer_id i64 | producer_epoch i16` of `Transaction.previous`.
 
 Source: Kafka `TransactionLogKey.json`, `TransactionLogValue.json`.
 """
@@ -18,12 +19,15 @@ from struct import Struct, pack
 from typing import Final, NamedTuple
 
 from duolog_protocol.group_messages import TopicPartitionName
+from duolog_protocol.kafka.wire import LENGTHS, pack_integers, tagged
 
 from ..groups.record_fields import FieldReader, UnreadableRecordError, encode_string
 
-_START: Final = Struct(">hqhibi")
+_START: Final = Struct(">hqhib")
 _END: Final = Struct(">qq")
 _FLEXIBLE_VERSION: Final = 1
+_PREVIOUS_TAG: Final = 100
+_PREVIOUS: Final = Struct(">qh")
 
 
 class State(IntEnum):
@@ -53,6 +57,9 @@ class Transaction(NamedTuple):
     update_timestamp_ms: int
     start_timestamp_ms: int
     """-1 if the producer has not begun a transaction."""
+    previous: tuple[int, int] | None = None
+    """Producer id and epoch with which the producer has requested this epoch (KIP-360). They
+    identify a retry of that request, until the next transaction begins."""
 
 
 Record = tuple[str, Transaction | None]
@@ -69,14 +76,19 @@ def encode_record(record: Record) -> tuple[bytes, bytes | None]:
     for topic, number in sorted(value.partitions):
         topics.setdefault(topic, []).append(number)
     count = -1 if value.state is State.EMPTY else len(topics)
-    pieces = [
-        _START.pack(
-            0, value.producer_id, value.producer_epoch, value.timeout_ms, value.state, count
-        )
-    ]
-    for topic, numbers in topics.items():
-        pieces += (encode_string(topic), pack(f">i{len(numbers)}i", len(numbers), *numbers))
-    pieces.append(_END.pack(value.update_timestamp_ms, value.start_timestamp_ms))
+    times = _END.pack(value.update_timestamp_ms, value.start_timestamp_ms)
+    if value.previous is None:
+        pieces = [_START.pack(0, *value[:4]), pack(">i", count)]
+        for topic, numbers in topics.items():
+            pieces += (encode_string(topic), pack_integers("i", [len(numbers), *numbers]))
+        pieces.append(times)
+    else:
+        pieces = [_START.pack(_FLEXIBLE_VERSION, *value[:4]), LENGTHS[count + 1]]
+        for topic, numbers in topics.items():
+            name = topic.encode()
+            pieces += (LENGTHS[len(name) + 1], name, LENGTHS[len(numbers) + 1])
+            pieces += (pack_integers("i", numbers), tagged())
+        pieces += (times, tagged((_PREVIOUS_TAG, _PREVIOUS.pack(*value.previous))))
     return key, b"".join(pieces)
 
 
@@ -97,13 +109,10 @@ def decode_record(key: bytes, value: bytes) -> Record | None:
         partitions += [
             TopicPartitionName(topic, reader.i32()) for _ in range(reader.array_length())
         ]
-        reader.skip_tagged_fields()
+        reader.tagged_fields()
+    times = (reader.i64(), reader.i64())
+    tag = reader.tagged_fields().get(_PREVIOUS_TAG, b"")
+    previous = _PREVIOUS.unpack(tag) if len(tag) == _PREVIOUS.size else None
     return transactional_id, Transaction(
-        producer_id,
-        epoch,
-        timeout_ms,
-        State(state),
-        frozenset(partitions),
-        reader.i64(),
-        reader.i64(),
+        producer_id, epoch, timeout_ms, State(state), frozenset(partitions), *times, previous
     )

@@ -63,6 +63,7 @@ def add_partitions(
         partitions=current.partitions.union(partitions),
         update_timestamp_ms=wall_ms,
         start_timestamp_ms=current.start_timestamp_ms if is_ongoing else wall_ms,
+        previous=None,
     )
 
 

@@ -127,6 +127,7 @@ def test_a_producer_can_retry_the_request_for_its_next_epoch() -> None:
     world = World()
     replies = world.init((7, 0))
     world.write_markers()
+    world.restart()
     assert replies == world.init((7, 0)) == [(7, 1)]
     assert world.init() == [(7, 2)]
     assert world.init((7, 0)) == world.init((7, 1)) == [Code.PRODUCER_FENCED]
@@ -194,6 +195,10 @@ def test_the_bytes_of_a_record() -> None:
     flexible = bytes.fromhex(f"0001 {start} 02 0262 02 00000001 00 {times} 00")
     assert encode_record(record) == (key, value)
     assert decode_record(key, value) == decode_record(key, flexible) == record
+    requested = ("t", record[1]._replace(previous=(7, 1)))
+    with_tag = flexible[:-1] + bytes.fromhex(f"01 64 0a {7:016x} 0001")
+    assert encode_record(requested) == (key, with_tag)
+    assert decode_record(key, with_tag) == requested
     for size in range(len(value)):
         with pytest.raises(UnreadableRecordError):
             decode_record(key, value[:size])
