@@ -209,7 +209,7 @@ class BrokerConfig:
     offsets_topic_num_partitions: int = 50
     """Partitions of `__consumer_offsets` (Kafka: `offsets.topic.num.partitions`)."""
     offsets_topic_replication_factor: int = 3
-    """Replicas of `__consumer_offsets`, or one on each broker if there are fewer brokers
+    """Replicas of `__consumer_offsets`, or one on each broker while there are fewer brokers
     (Kafka: `offsets.topic.replication.factor`)."""
     offsets_topic_segment_bytes: int = 100 * 1024 * 1024
     """Segment size of `__consumer_offsets` (Kafka: `offsets.topic.segment.bytes`)."""
@@ -225,7 +225,7 @@ class BrokerConfig:
     transaction_state_log_num_partitions: int = 50
     """Partitions of `__transaction_state` (Kafka: `transaction.state.log.num.partitions`)."""
     transaction_state_log_replication_factor: int = 3
-    """Replicas of `__transaction_state`, or one on each broker if there are fewer brokers
+    """Replicas of `__transaction_state`, or one on each broker while there are fewer brokers
     (Kafka: `transaction.state.log.replication.factor`)."""
     transaction_state_log_segment_bytes: int = 100 * 1024 * 1024
     """Segment size of `__transaction_state` (Kafka: `transaction.state.log.segment.bytes`)."""
@@ -240,6 +240,9 @@ class BrokerConfig:
     `replica.fetch.response.max.bytes`)."""
     replica_fetch_wait_max_ms: int = 500
     """Maximum time that a follower waits for new records (Kafka: `replica.fetch.wait.max.ms`)."""
+    replica_selector_class: str = ""
+    """RackAwareReplicaSelector lets consumers with `client.rack` read from a follower in their
+    rack; empty means that they read from the leader (Kafka: `replica.selector.class`)."""
     leader_replication_throttled_rate: int = INT64_MAX
     """Maximum bytes per second that throttled leaders send to replicas that are not in sync
     (Kafka: same name)."""
@@ -261,6 +264,11 @@ class BrokerConfig:
             rule = "must be at least 0, or -1 for a generated id"
             raise ConfigError("broker_id", self.broker_id, rule)
         self._check_listeners()
+        selector = self.replica_selector_class
+        if selector and selector.rpartition(".")[2] != "RackAwareReplicaSelector":
+            raise ConfigError(
+                "replica_selector_class", selector, "must be RackAwareReplicaSelector, or empty"
+            )
         for name in (
             "zookeeper_session_timeout_ms",
             "zookeeper_connection_timeout_ms",

@@ -12,12 +12,13 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
-from . import guide, transcripts, workload
+from . import guide, killed_import, transcripts, workload
 
 PARTS: Final[dict[str, Callable[[list[str]], int]]] = {
     "transcripts": transcripts.main,
     "workload": workload.main,
     "guide": guide.main,
+    "import": killed_import.main,
 }
 
 

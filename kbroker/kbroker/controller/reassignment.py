@@ -13,14 +13,15 @@ Source: KIP-455; Kafka `KafkaController.onPartitionReassignment`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from duolog_protocol.error_codes import KafkaErrorCode
 
 from . import znodes
 from .leader_election import Election, steady_members
 from .metadata_image import NO_LEADER, Assignment, MetadataImage
-from .planning import NO_STATE, ElectionRules, Refusal, StateChange, state_change
+from .planning import NO_STATE, ElectionRules, Refusal, StateChange, racks_of, state_change
+from .replica_placement import place_replicas
 
 
 def requested_reassignment(
@@ -66,6 +67,27 @@ def requested_reassignment(
     )
 
 
+def missing_replicas(
+    image: MetadataImage, factors: Mapping[str, int], controller_epoch: int, defaults: ElectionRules
+) -> list[StateChange]:
+    """Return the changes that add replicas to topics that were created with too few brokers.
+
+    `factors` has the wanted numbers by topic. Partitions that were ever reassigned are skipped.
+    """
+    changes: list[StateChange | Refusal | None] = []
+    for name, factor in factors.items():
+        if name not in image.topics or factor > len(image.brokers):
+            continue
+        for number, partition in image.topics[name].partitions.items():
+            if len(partition.replicas) < factor and not partition.was_reassigned:
+                placed = place_replicas(racks_of(image), range(number, number + 1), factor, 0, 0)
+                target = tuple(dict.fromkeys(partition.replicas + placed[number]))[:factor]
+                changes.append(
+                    requested_reassignment(image, name, number, target, controller_epoch, defaults)
+                )
+    return [each for each in changes if isinstance(each, StateChange)]
+
+
 def completions(
     image: MetadataImage,
     controller_epoch: int,
@@ -74,7 +96,7 @@ def completions(
 ) -> list[StateChange]:
     """Return the changes that complete the reassignments whose new replicas are all in sync.
 
-    Topics that are the same object in `settled` are skipped.
+    `settled` is the image after the previous call; topics without changes since are skipped.
     """
     changes: list[StateChange | None] = []
     for name, topic in image.topics.items():
@@ -96,7 +118,10 @@ def _step(
     controller_epoch: int,
     defaults: ElectionRules,
 ) -> StateChange | None:
-    """Return the change to an assignment; None if it would remove the last replicas in sync."""
+    """Return the change to an assignment; None if it would remove the last replicas in sync.
+
+    The leader is a live member of the ISR that has not registered again since it joined.
+    """
     partition = image.topics[topic].partitions[number].with_assignment(assignment)
     steady = steady_members(partition, image.brokers)
     isr = tuple([each for each in assignment.replicas if each in steady])

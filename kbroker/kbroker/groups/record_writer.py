@@ -136,7 +136,7 @@ class RecordWriter(Generic[R]):
         return batch
 
     def refuse(self, error_code: KafkaErrorCode) -> None:
-        """Fail the decisions that are not part of a batch yet."""
+        """Fail the decisions that are not in a batch yet: this broker is no coordinator now."""
         while self._decided:
             self._decided.popleft().on_written(error_code)
 

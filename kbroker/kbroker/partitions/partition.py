@@ -16,7 +16,7 @@ progress below `min.insync.replicas`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
@@ -47,12 +47,14 @@ class FollowerState:
         "fetched_ms",
         "is_caught_up",
         "leader_end_offset",
+        "log_start_offset",
         "stored_end_offset",
     )
 
     def __init__(self, now_ms: int) -> None:
         self.stored_end_offset = NO_OFFSET
         """End offset (exclusive) of the stored records; -1 before the first fetch."""
+        self.log_start_offset = NO_OFFSET
         self.broker_epoch = NO_EPOCH
         """Broker epoch of the last fetch."""
         self.caught_up_ms = now_ms
@@ -225,6 +227,25 @@ class Partition:
         if current_leader_epoch < self.leader_epoch:
             return KafkaErrorCode.FENCED_LEADER_EPOCH
         return KafkaErrorCode.UNKNOWN_LEADER_EPOCH
+
+    def nearest_follower(self, near: Container[int], offset: int) -> int:
+        """Return the follower in sync from which a consumer should read; -1 means the leader.
+
+        `near` has the brokers in the consumer's rack (KIP-392).
+        """
+        if self.leader.leader_id in near:
+            return -1
+        candidates = [
+            (follower.stored_end_offset, each)
+            for each, follower in self.followers.items()
+            if each in near and each in self.isr
+            if follower.log_start_offset <= offset <= follower.stored_end_offset
+        ]
+        return max(candidates)[1] if candidates else -1
+
+    def has_deleted_below(self, offset: int) -> bool:
+        """Return whether no follower in sync has records below `offset`."""
+        return all([each.log_start_offset >= offset for each in self._required])
 
     def on_appended(self, now_ms: int) -> None:
         """Record that the leader has new records. Followers that had all records lag from now on.

@@ -66,6 +66,12 @@ class Logs(Protocol):
         """
         ...
 
+    async def until_replicated(
+        self, deleted: tuple[DeletedRecords, ...], timeout_ms: int
+    ) -> tuple[DeletedRecords, ...]:
+        """Wait until the followers in sync have deleted the records too; return the results."""
+        ...
+
     def epoch_ends(self, queries: tuple[EpochQuery, ...]) -> tuple[EpochEnd, ...]:
         """Return the end offsets of leader epochs (KIP-101)."""
         ...
@@ -164,9 +170,13 @@ class AdminApis:
         """Describe the log directory and the sizes of partitions."""
         context.answer(DescribeLogDirsResponse(0, (self._logs.log_dir(request.partitions),)))
 
-    def on_delete_records(self, context: RequestContext, request: DeleteRecordsRequest) -> None:
+    async def on_delete_records(
+        self, context: RequestContext, request: DeleteRecordsRequest
+    ) -> None:
         """Delete the oldest records of partitions."""
-        context.answer(DeleteRecordsResponse(self._logs.delete_records(request.partitions)))
+        deleted = self._logs.delete_records(request.partitions)
+        deleted = await self._logs.until_replicated(deleted, request.timeout_ms)
+        context.answer(DeleteRecordsResponse(deleted))
 
     def on_offset_for_leader_epoch(
         self, context: RequestContext, request: OffsetForLeaderEpochRequest

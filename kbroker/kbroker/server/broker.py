@@ -138,6 +138,7 @@ class Broker:
             defer=self._defer,
             max_lag_ms=config.replica_lag_time_max_ms,
         )
+        self.replicas.is_rack_aware = bool(config.replica_selector_class)
         self.cleaner = LogCleaner(
             self.logs,
             compaction or disk,
@@ -322,6 +323,8 @@ class Broker:
         )
         connections = Connections(self._loop, tasks, limits, self._log)
         connections.hold_kafka_clients()
+        replicas = self.replicas
+        connections.is_outdated = lambda: bool(replicas.fenced) and len(replicas.image.brokers) > 1
         return connections
 
     async def _listen(self, connections: Connections) -> None:

@@ -23,7 +23,7 @@ from time import perf_counter_ns
 from typing import Any, Final
 
 from duolog_protocol.apis import AnyApi
-from duolog_protocol.broker_messages import FETCH, PRODUCE
+from duolog_protocol.broker_messages import FETCH, METADATA, PRODUCE
 from duolog_protocol.codec import Piece
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import (
@@ -143,6 +143,8 @@ class Connections:
         self._loop = loop
         self._tasks = tasks
         self.handlers: dict[int, Handler] = {}
+        self.is_outdated: Callable[[], bool] = lambda: False
+        """Whether other brokers may have newer metadata, which this one cannot learn now."""
         self._apis: dict[int, AnyApi] = {}
         self._kafka_codec: KafkaCodec | None = None
         """None until `serve` is called."""
@@ -477,6 +479,9 @@ class Connections:
             self._on_first_request(link, client)
         if client.replies is not None:
             client.is_overlapping = codec.may_overlap(frame)
+            if call.key == METADATA.key and self.is_outdated():
+                link.close()  # only then do Kafka's clients ask another broker
+                return
         client.in_flight += 1
         request = Request(self, link, codec, client.replies, call)
         message = call.message

@@ -133,7 +133,8 @@ class DataPlane(Protocol):
     def fence(self, reason: str) -> None:
         """Refuse produce requests with a retriable error until `unfence`.
 
-        Called when the broker loses its registration.
+        Called when the broker loses its registration. It stops leading the partitions that have
+        other replicas, because their consumers and groups must find the new leaders.
         """
         ...
 

@@ -26,7 +26,8 @@ from duolog_protocol.kafka.conversions import RejectedRecords
 from duolog_runtime.disk import DiskExecutor
 
 from .replica import READ_COMMITTED, Appended, Read
-from .replica_manager import ReplicaManager, appended_key
+from .replica_manager import ReplicaManager
+from .replica_roles import appended_key
 from .response_memory import ResponseMemory
 
 Answer = Callable[[Any], None]
@@ -188,6 +189,9 @@ class DelayedFetch:
             self._read_partition = partial(replicas.read_as_follower, request.replica_id)
         elif request.isolation_level == READ_COMMITTED:
             self._read_partition = partial(replicas.read, only_stable=True)
+        if request.rack_id and request.replica_id < 0:
+            near = replicas.brokers_in(request.rack_id)
+            self._read_partition = partial(self._read_partition, near=near)
         self._cold_reads = cold_reads
         self._answer = answer
         self._errors = replicas.read_errors
@@ -226,7 +230,8 @@ class DelayedFetch:
                 size_bytes += found.slice.size_bytes
                 left -= found.slice.size_bytes
                 must_answer = must_answer or found.slice.has_next_segment
-            must_answer = must_answer or found.error_code != 0 or found.diverging is not None
+            elif found.error_code or found.diverging is not None or found.preferred_replica >= 0:
+                must_answer = True
             reads.append(found)
         return reads, size_bytes, must_answer
 
@@ -286,7 +291,7 @@ def fetch_response(
                     else read.last_stable_offset,
                     read.log_start_offset,
                     read.aborted,
-                    -1,
+                    read.preferred_replica,
                     read.diverging,
                     *(read.leader if read.error_code else (-1, -1)),
                     found[0] if len(found) == 1 else b"".join(found),

@@ -130,7 +130,7 @@ class _SessionFetch(DelayedFetch):
 
 
 def _fenced(position: FetchPartition) -> FetchPartition:
-    """Return a position that gets an error in every leader epoch."""
+    """Return a position that gets FENCED_LEADER_EPOCH; only consumers may omit the epoch."""
     return position._replace(current_leader_epoch=-1)
 
 
@@ -209,6 +209,7 @@ class FollowerFetches:
         return request._replace(partitions=tuple(partitions))
 
     def _on_dropped(self, key: TopicPartition) -> None:
+        """Fence the positions in a deleted log, so that a new log cannot use them."""
         for session in self._sessions.values():
             if key in session.positions:
                 session.positions[key] = _fenced(session.positions[key])

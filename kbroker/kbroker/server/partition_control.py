@@ -41,7 +41,8 @@ from ..controller.partition_changes import (
     with_partitions,
 )
 from ..controller.planning import Refusal, StateChange
-from ..controller.reassignment import requested_reassignment
+from ..controller.reassignment import missing_replicas, requested_reassignment
+from ..controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from ..partitions.topic_config import Durability
 from .broker_settings import BrokerSettings
 from .control_plane import DataPlane
@@ -50,6 +51,10 @@ from .registration import Registration
 from .topic_defaults import DynamicTopicDefaults
 from .znode_writer import ControllerLost
 
+_FACTORS = {
+    CONSUMER_OFFSETS: "offsets.topic.replication.factor",
+    TRANSACTION_STATE: "transaction.state.log.replication.factor",
+}
 _LATE = "the request timed out before the partitions of this topic were created"
 
 
@@ -230,10 +235,17 @@ class PartitionControl(ControllerLink):
 
     async def _settle_as_controller(self, image: MetadataImage) -> MetadataImage:
         image = await super()._settle_as_controller(image)
+        writer = self._writer
+        factors = {topic: int(self._settings.value(name)) for topic, name in _FACTORS.items()}
+        image = await writer.write_decided(
+            image,
+            lambda newest: missing_replicas(
+                newest, factors, writer.controller_epoch, writer.defaults
+            ),
+        )
         if not self._is_rebalance_due:
             return image
         self._is_rebalance_due = False
-        writer = self._writer
         return await writer.write_decided(
             image,
             lambda newest: preferred_elections(newest, writer.controller_epoch, writer.defaults),

@@ -6,6 +6,7 @@ Source: Kafka `ReplicaManager.deleteRecordsOnLocalLog`, `Partition.lastOffsetFor
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable
 from typing import Final
@@ -27,12 +28,15 @@ from ..controller.metadata_image import MetadataImage
 from ..controller.topic_names import INTERNAL_TOPICS
 from ..storage.log import Log
 from .broker_settings import BrokerSettings
+from .data_apis import MAX_WAIT_MS
 from .log_manager import LogManager
 from .replica_manager import ReplicaManager
 
 VISIBLE_RECORDS: Final = -1
 """Offset in a DeleteRecords request that means the high watermark."""
 _UNKNOWN: Final = -1
+_LATE: Final = int(KafkaErrorCode.REQUEST_TIMED_OUT)
+_POLL_MS: Final = 20
 
 
 class PartitionLogs:
@@ -68,6 +72,24 @@ class PartitionLogs:
         # Without a checkpoint, the records would be visible again after a crash.
         self._logs.checkpoint(high_watermarks)
         return tuple(results)
+
+    async def until_replicated(
+        self, deleted: tuple[DeletedRecords, ...], timeout_ms: int
+    ) -> tuple[DeletedRecords, ...]:
+        """See `admin_apis.Logs`."""
+        waiting = deleted
+        for _ in range(min(timeout_ms, MAX_WAIT_MS) // _POLL_MS):
+            waiting = tuple([each for each in waiting if self._code_of(each) == _LATE])
+            if not waiting:
+                break
+            await asyncio.sleep(_POLL_MS / 1000)
+        return tuple([each._replace(error_code=self._code_of(each)) for each in deleted])
+
+    def _code_of(self, deleted: DeletedRecords) -> int:
+        replica = self._replicas.get((deleted.topic, deleted.partition))
+        if deleted.error_code or replica is None or not replica.state.is_leader:
+            return deleted.error_code or int(KafkaErrorCode.NOT_LEADER_OR_FOLLOWER)
+        return 0 if replica.state.has_deleted_below(deleted.low_watermark) else _LATE
 
     def _deletion_problem(
         self, topic: str, number: int, high_watermark: int | None

@@ -11,7 +11,7 @@ Source: Kafka `Partition.appendRecordsToLeader`, `Partition.fetchRecords`, `Unif
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from enum import Enum
 from typing import Final, NamedTuple
 
@@ -89,6 +89,8 @@ class Read(NamedTuple):
     last_stable_offset: int | None = None
     """None if it was not determined; the response then has the high watermark."""
     aborted: tuple[AbortedTransaction, ...] = ()
+    preferred_replica: int = -1
+    """The follower from which the consumer should read instead."""
 
 
 def refused(code: int, message: str, leader: LeaderAndEpoch = NO_LEADER) -> Appended:
@@ -316,23 +318,31 @@ class Replica:
         *,
         min_one_batch: bool,
         only_stable: bool = False,
+        near: Container[int] = (),
     ) -> Read:
         """Read complete batches up to the high watermark, or up to the last stable offset.
 
+        `near` has the brokers in the rack of a consumer that may read from followers (KIP-392).
         Raises StorageError, OSError.
         """
         state, log = self.state, self.log
         leader = state.leader
-        if not state.is_leader:
+        if not state.is_leader and not (near and self._serves_as_follower(request.fetch_offset)):
             return unread(KafkaErrorCode.NOT_LEADER_OR_FOLLOWER, leader)
         problem = state.epoch_problem(request.current_leader_epoch)
         if problem is not None:
             return unread(problem, leader)
         start, end = log.log_start_offset, state.high_watermark
         offset = request.fetch_offset
+        if 0 <= request.last_fetched_epoch <= leader.leader_epoch and offset >= start:
+            diverging = self._divergence(request) if state.is_leader else None
+            if diverging is not None:
+                return Read(0, end, start, None, leader, diverging)
         if not start <= offset <= log.log_end_offset:
             return Read(KafkaErrorCode.OFFSET_OUT_OF_RANGE, end, start, None, leader)
         stable = self.last_stable_offset
+        if near and (nearest := state.nearest_follower(near, offset)) >= 0:
+            return Read(0, end, start, None, leader, None, self, stable, preferred_replica=nearest)
         limit = stable if only_stable else end
         try:
             found = log.read(
@@ -344,6 +354,14 @@ class Replica:
             return Read(0, end, start, None, leader, None, self, stable)
         aborted = log.aborted.overlapping(offset, found.end_offset) if only_stable else ()
         return Read(0, end, start, found, leader, None, self, stable, aborted)
+
+    def _serves_as_follower(self, offset: int) -> bool:
+        """Only the leader can tell a consumer that its offset is out of range."""
+        log = self.log
+        return (
+            self.state.leader.leader_id >= 0
+            and log.log_start_offset <= offset <= log.log_end_offset
+        )
 
     def list_offset(
         self, request: ListOffsetsPartition, *, only_stable: bool = False
@@ -385,6 +403,7 @@ class Replica:
         offset = request.fetch_offset
         if offset < log.log_start_offset or self._divergence(request) is not None:
             return False
+        state.followers[replica_id].log_start_offset = request.log_start_offset
         if state.on_fetch(replica_id, broker_epoch, offset, log.log_end_offset, now_ms):
             self._on_changed()
         return True
@@ -463,6 +482,7 @@ class Replica:
         self.producers.on_high_watermark(state.high_watermark)
         if log_start_offset > log.log_start_offset:
             log.advance_log_start_offset(min(log_start_offset, state.high_watermark))
+        self._on_changed()
         return needs_sync
 
     def truncate_as_follower(self, leader: EpochEndOffset) -> Sequence[DeletedSegment]:

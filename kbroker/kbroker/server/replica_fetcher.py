@@ -25,7 +25,7 @@ from duolog_protocol.broker_messages import (
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DiskFullError, StorageError
-from duolog_protocol.records import CorruptBatchError
+from duolog_protocol.records import HEADER_BYTES, CorruptBatchError, read_header
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
@@ -231,7 +231,8 @@ class ReplicaFetcher:
             copy = self._copies.get(TopicPartition(found.topic, found.partition))
             if copy is None or copy.sent_in > request.session_epoch:
                 continue
-            if is_answer(found):
+            # A deletion of records waits until the followers report the new log start offset.
+            if is_answer(found) or found.log_start_offset > copy.replica.log.log_start_offset:
                 copy.sent_in = _NEVER
                 self._unsent[copy.replica.key] = None
             try:
@@ -247,6 +248,10 @@ class ReplicaFetcher:
     def _apply(self, copy: _Copy, found: FetchPartitionResponse) -> None:
         replica = copy.replica
         key, log = replica.key, replica.log
+        if log.log_start_offset == log.log_end_offset and len(found.records) >= HEADER_BYTES:
+            base_offset = read_header(found.records, 0).base_offset
+            if base_offset < log.log_end_offset:  # the leader's log begins in a batch (KAFKA-6975)
+                self._logs.retire(log, replica.restart_as_follower(base_offset))
         if copy.reserved_bytes and is_answer(found):
             self._throttle.count(len(found.records) - copy.reserved_bytes)
             copy.reserved_bytes = 0

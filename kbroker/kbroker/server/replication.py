@@ -97,7 +97,7 @@ class _Source:
 
 
 class ReplicationLinks:
-    """See the module; `replica_manager.Replication` describes the first methods."""
+    """See the module; `replica_roles.Replication` describes the first methods."""
 
     def __init__(
         self,

@@ -29,6 +29,7 @@ from duolog_protocol.errors import (
     BrokerRequestTimedOutError,
     Error,
     NotControllerError,
+    TransportError,
     broker_error,
 )
 from duolog_runtime.connection import connect
@@ -95,6 +96,8 @@ class TopicCreation:
         except TimeoutError:
             text = f"topic {name} was not available within {CREATION_SECONDS:g} s"
             raise BrokerRequestTimedOutError(text) from None
+        except TransportError as error:
+            raise BrokerNotAvailableError(f"topic {name} is not created yet: {error}") from error
         if made.error_code not in _EXISTS:
             text = f"topic {name} cannot be created: {made.error_message}"
             raise broker_error(made.error_code, text)

@@ -14,10 +14,11 @@ from typing import Final
 
 from duolog_runtime.files import Files
 
-from ..controller.metadata_image import THIS_EPOCH
 from .checkpoints import CheckpointFormatError, read_table, write_table
 
 CONTINUITY_FILE: Final = "log-continuity"
+THIS_EPOCH: Final = 0
+"""Stands for the next broker epoch, in the file and in the registration."""
 
 
 class Continuity:

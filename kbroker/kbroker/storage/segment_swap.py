@@ -50,12 +50,12 @@ class SegmentSwap:
         self.is_committed = False
         """Whether a restart would use the new segment."""
         self.is_installed = False
-        """Whether the log uses the new segment."""
+        """Whether the log uses the new segment. The log sets it between commit and completion."""
         self.deleted: list[DeletedSegment] = []
         """The old segments, after `complete`: their files can be removed after the usual delay."""
 
     def commit(self) -> None:
-        """Make the replacement final, also after a crash. Raises OSError."""
+        """Make a restart use the new segment, unless `discard` follows. Raises OSError."""
         self.is_committed = True
         self.new.rename_log(SWAP_SUFFIX)
         self._files.sync_dir(self._directory)
@@ -84,7 +84,7 @@ class SegmentSwap:
         self._files.sync_dir(self._directory)
 
     def discard(self) -> None:
-        """Delete the new files, durably if a restart would use them. Raises OSError."""
+        """Delete the new files before they are installed; undoes a commit. Raises OSError."""
         assert not self.is_installed, self.new.base_offset
         self.new.release()
         for path in (self.new.path, *self.new.index_paths()):

@@ -6,7 +6,7 @@
     username, ..., response         ------->  CHALLENGED -> DONE
                                     <-------  rspauth
 
-An invalid token ends the exchange in FAILED. DONE and FAILED are final, so the identity of a
+An invalid token ends the exchange in FAILED. FAILED is final, so the identity of a
 connection never changes. A recorded response is useless, because each exchange has its own nonce.
 
 Owns the grammar, the computation and the comparison. It stores no passwords, only the hash that the
@@ -104,7 +104,10 @@ class DigestExchange:
         """The authenticated user; valid in the state DONE only."""
 
     def step(self, token: bytes) -> bytes:
-        """Process a client token and return the reply. Raises SaslFailed; so do all later calls."""
+        """Return the reply to a token. Raises SaslFailed if it is invalid or the exchange is over.
+
+        Any failure sets FAILED, even after DONE. The caller decides whether to disconnect.
+        """
         state, self.state = self.state, ExchangeState.FAILED
         if len(token) > MAX_TOKEN_BYTES:
             raise SaslFailed(f"token of {len(token)} bytes exceeds the limit of {MAX_TOKEN_BYTES}")

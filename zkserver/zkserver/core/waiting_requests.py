@@ -32,6 +32,7 @@ class WaitingRequests:
     """Stores waiting requests, and processes them when it is their turn."""
 
     def __init__(self, reads: Reads, flow: Flow, take: Take, take_rare: Take) -> None:
+        """`take` processes any request; `take_rare` sends a prepared reply or refusal."""
         self._reads = reads
         self._flow = flow
         self._take = take
@@ -117,6 +118,7 @@ class WaitingRequests:
 
 
 def _is_reply(request: Request) -> bool:
+    """Return whether this is an encoded reply, or a refusal that keeps the connection open."""
     api_key, _, message = request
     if api_key == REFUSED:
         return not message.closes

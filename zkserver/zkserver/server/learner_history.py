@@ -78,6 +78,7 @@ class LearnerHistory:
         self.is_reading = False
         """Whether the disk thread is reading the next part."""
         self.is_wanted = True
+        """False once the transfer has ended; pending reads are then discarded."""
         self._data = data
         self._part_bytes = part_bytes
         self._written_bytes = written_bytes
@@ -99,7 +100,7 @@ class LearnerHistory:
 
     @property
     def zxid(self) -> int:
-        """The last zxid that was sent."""
+        """The zxid up to which the history was read; 0 during the snapshot."""
         return 0 if self._cursor is None else self._cursor.zxid
 
     @property
@@ -108,7 +109,7 @@ class LearnerHistory:
         return not self._awaits_chunk and len(self._unstored) < MAX_PARTS_AHEAD
 
     def is_too_slow(self, written_bytes: int) -> bool:
-        """Return whether the learner has fallen so far behind that the log is not kept for it."""
+        """Return whether the learner lags too far to delay log purging. The transfer goes on."""
         if self._cursor is None:
             return False  # a snapshot has a fixed size
         return self._lost_bytes + written_bytes - self._written_bytes > MAX_LOST_BYTES

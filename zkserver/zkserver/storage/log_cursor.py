@@ -65,7 +65,7 @@ class LogCursor:
             file.close()
 
     def _next_group(self, groups: Iterator[Group] | None) -> Iterator[Group]:
-        """Read the next group into `_left`, or open the next file.
+        """Read the next group (the records of one append) into `_left`, or open the next file.
 
         Return the iterator over the groups that follow.
         """

@@ -65,6 +65,7 @@ def take_snapshot(
 
 
 def _write(data: DataDirectory, state: ReplicatedState) -> None:
+    """Write a snapshot. Fails during a change of the members, which a snapshot cannot store."""
     if state.members_are_joint:
         raise DataDirectoryError(
             "a change of the ensemble's members is not complete. Start the servers to complete it"

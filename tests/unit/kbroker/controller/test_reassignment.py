@@ -7,7 +7,12 @@ import pytest
 from kbroker.controller.metadata_image import BrokerInfo, MetadataImage, PartitionImage, TopicImage
 from kbroker.controller.partition_changes import preferred_elections
 from kbroker.controller.planning import DEFAULT_RULES
-from kbroker.controller.reassignment import changed_topics, completions, requested_reassignment
+from kbroker.controller.reassignment import (
+    changed_topics,
+    completions,
+    missing_replicas,
+    requested_reassignment,
+)
 
 START = PartitionImage((1, 2), 1, 0, (1, 2), 0, 1, 50)
 
@@ -62,3 +67,10 @@ def test_another_order_changes_only_the_preferred_leader():
 )
 def test_invalid_targets_are_refused(target, text):
     assert text in request(START, target).message
+
+
+def test_an_internal_topic_gets_its_replicas_once_there_are_enough_brokers():
+    assert missing_replicas(image(START), {"t": 5, "other": 3}, 1, DEFAULT_RULES) == []
+    (change,) = missing_replicas(image(START), {"t": 3}, 1, DEFAULT_RULES)
+    assert change.assignment == ((1, 2, 3), (3,), ())
+    assert missing_replicas(image(after(START, (2, 1))), {"t": 3}, 1, DEFAULT_RULES) == []

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from duolog_protocol.broker_messages import LATEST_TIMESTAMP, MAX_TIMESTAMP
+from duolog_protocol.broker_messages import LATEST_TIMESTAMP, MAX_TIMESTAMP, FetchPartition
 from duolog_protocol.error_codes import KafkaErrorCode
 
 from .replication_support import KEY, Cluster, Node
@@ -438,3 +438,40 @@ async def test_an_epoch_without_records_does_not_move_the_start_of_an_older_one(
     await cluster.elect(1)
     two.fetch(2)
     assert (two.values, two.replica.log.epochs.entries) == ([b"a", b"b"], [(1, 0)])
+
+
+async def test_a_consumer_reads_from_a_follower_in_its_rack(cluster: Cluster) -> None:
+    """KIP-392."""
+    one, two, _ = cluster.nodes.values()
+    one.produce(b"a")
+    fetch_all(cluster)
+    one.produce(b"not committed")
+    two.fetch()
+
+    def read(node, near, offset=0):
+        position = FetchPartition(*KEY, -1, offset, -1, -1, 1000)
+        return node.replicas.read(position, 1000, min_one_batch=True, near=near)
+
+    assert (read(one, {2}).preferred_replica, read(one, {2}).slice) == (2, None)
+    assert read(one, {1, 2}).slice.end_offset == read(two, {2}).slice.end_offset == 1
+    assert read(two, ()).error_code == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert read(two, {2}, offset=9).error_code == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+
+
+async def test_a_broker_without_a_session_sends_clients_to_the_next_leader(
+    cluster: Cluster,
+) -> None:
+    one = cluster.nodes[1]
+    waiting = one.produce(b"a")
+    one.replicas.fence("the session expired")
+    assert waiting.code == one.list_offset(-1)[0] == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+
+
+async def test_a_follower_copies_a_log_that_begins_inside_a_batch(cluster: Cluster) -> None:
+    """KAFKA-6975."""
+    one = await cluster.elect(1, 1)
+    one.produce(b"a", b"b")
+    one.replica.log.advance_log_start_offset(1)
+    cluster.nodes[2].fetch(3)
+    log = cluster.nodes[2].replica.log
+    assert (log.log_start_offset, log.log_end_offset) == (1, 2)
