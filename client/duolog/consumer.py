@@ -254,7 +254,7 @@ class Consumer(ConsumerRecords):
                 self._replace_assignment(partitions)
             elif self._is_subscribed:
                 self._apply_subscription()
-        except BaseException:
+        except (Exception, asyncio.CancelledError, KeyboardInterrupt, SystemExit):
             await self._cluster.stop()
             raise
 

@@ -237,7 +237,7 @@ class Producer(ProducerTransactions):
             await self._cluster.start(timeout)
             if transactional_id is not None:
                 await self._start_transactions(transactional_id, timeout)
-        except BaseException:
+        except (Exception, asyncio.CancelledError, KeyboardInterrupt, SystemExit):
             await self._cluster.stop()
             raise
         self._cluster.tasks.spawn("sender", self._sender.run())

@@ -51,7 +51,6 @@ from .errors import (
     ConcurrentTransactionsError,
     IllegalOperationError,
     InvalidProducerIdMappingError,
-    InvalidTransactionTimeoutError,
     InvalidTxnStateError,
     ProducerFencedError,
     TransactionAbortedError,
@@ -146,14 +145,8 @@ class Transactions:
 
     async def start(self, timeout_ms: int) -> None:
         """Fence earlier producers with this id, and end the transaction that they left open."""
-        try:
-            async with self._limit(timeout_ms, "the producer got no id"):
-                await self._get_epoch()
-        except InvalidTransactionTimeoutError as cause:
-            raise InvalidTransactionTimeoutError(
-                f"transaction_timeout_ms = {self._timeout_ms} is over the limit of the broker: "
-                "lower it, or raise transaction.max.timeout.ms"
-            ) from cause
+        async with self._limit(timeout_ms, "the producer got no id"):
+            await self._get_epoch()
 
     async def close(self) -> None:
         """Abort an open transaction, so that readers need not wait for its timeout."""

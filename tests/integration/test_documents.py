@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from duolog import ZkClient
+from duolog import Admin, Consumer, ZkClient
 from duolog_cluster.cluster import Cluster
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -26,18 +26,53 @@ def programs_of(document: str) -> list[dict[str, Any]]:
 
 
 async def test_the_examples_of_consumer_groups_run(capsys: pytest.CaptureFixture[str]) -> None:
-    bill, ship, count, administrate = programs_of("docs/consumer-groups.md")
+    bill, ship, count, show_last = programs_of("docs/consumer-groups.md")
     async with asyncio.timeout(60), Cluster() as cluster:
         await bill["bill"](cluster.bootstrap_servers)
         await ship["ship"](cluster.bootstrap_servers)
         await count["count"](cluster.bootstrap_servers)
-        await administrate["administrate"](cluster.bootstrap_servers)
+        await show_last["show_last"](cluster.bootstrap_servers)
     assert capsys.readouterr().out.splitlines() == [
         "b'anna' b'2 chairs'",
         "shipped b'2 chairs'",
         "1 record",
-        "0 lag 0",
+        "last b'2 chairs'",
     ]
+
+
+async def test_the_examples_of_producer_and_admin_run(capsys: pytest.CaptureFixture[str]) -> None:
+    order, upload = programs_of("docs/producer.md")
+    prepare, replay = programs_of("docs/admin.md")
+    async with asyncio.timeout(60), Cluster() as cluster:
+        for example in (order["order"], upload["upload"], prepare["prepare"], replay["replay"]):
+            await example(cluster.bootstrap_servers)
+    assert capsys.readouterr().out.splitlines() == [
+        "offsets 0 to 100",
+        "MessageTooLargeError not stored",
+        "orders exists",
+        "3 partitions",
+        "0 lag 101",
+    ]
+
+
+def test_the_guide_of_admin_names_all_its_methods() -> None:
+    named = set(re.findall(r"`(\w+)`", (ROOT / "docs" / "admin.md").read_text()))
+    assert {each for each in dir(Admin) if each[0] != "_"} - named == {"start", "stop"}
+
+
+async def test_the_examples_of_transactions_run() -> None:
+    transfer, notify = programs_of("docs/transactions.md")
+    async with asyncio.timeout(60), Cluster() as cluster, asyncio.TaskGroup() as tasks:
+        await transfer["transfer"](cluster.bootstrap_servers)
+        pipeline = tasks.create_task(notify["notify"](cluster.bootstrap_servers))
+        async with Consumer(
+            "messages",
+            bootstrap_servers=cluster.bootstrap_servers,
+            auto_offset_reset="earliest",
+            isolation_level="read_committed",
+        ) as consumer:
+            assert (await consumer.getone()).value == b"received: ben 30"
+        pipeline.cancel()
 
 
 def test_the_example_for_kafka_programs_runs(capsys: pytest.CaptureFixture[str]) -> None:

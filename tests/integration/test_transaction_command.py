@@ -1,0 +1,46 @@
+"""`duolog transaction` and `duolog consume --isolation-level`, against a real broker."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from duolog import Producer, ProducerFencedError
+
+from .test_command import Shell, duolog
+
+__all__ = ["duolog"]
+
+
+async def test_a_transaction_that_blocks_readers_is_found_and_aborted(duolog: Shell) -> None:
+    servers = duolog.cluster.bootstrap_servers
+    consume = ("consume", "t", "-e", "--isolation-level", "read_committed")
+    assert await duolog("transaction", "list", "--json") == "[]\n"
+    async with Producer(bootstrap_servers=servers, transactional_id="p") as producer:
+        await duolog("produce", "t", "-q", given=b"before\n")
+        await producer.begin_transaction()
+        await producer.send_and_wait("t", b"open")
+        await duolog("produce", "t", "-q", given=b"after\n")
+        assert await duolog(*consume) == "before\n"
+        assert "Ongoing" in await duolog("transaction", "list", "--state", "Ongoing")
+        assert (await duolog("transaction", "describe", "p")).startswith("id p  state Ongoing")
+        found = json.loads(await duolog("transaction", "describe", "p", "--json"))
+        assert found["partitions"] == [{"topic": "t", "partition": 0}]
+        _, row = (await duolog("transaction", "describe", "-t", "t")).splitlines()
+        assert row.split() == ["0", "1", str(found["producer_id"]), "0", "p"]
+        for words, problem in {
+            "describe q": "'q' does not exist",
+            "describe": "give either",
+            "list --state Open": "no state 'Open'",
+            "abort -t t": "--start-offset",
+            "abort -t t -p 0 --start-offset 1": "abort it by this id",
+        }.items():
+            wrong = await duolog.try_("transaction", *words.split())
+            assert wrong.code and problem in wrong.errors
+        assert "fenced" in await duolog("transaction", "abort", "p")
+        assert "no transaction to abort" in await duolog("transaction", "abort", "p")
+        with pytest.raises(ProducerFencedError):
+            await producer.commit_transaction()
+    assert await duolog(*consume, "-c", "2") == "before\nafter\n"
+    assert await duolog("consume", "t", "-e", "-c", "3") == "before\nopen\nafter\n"
