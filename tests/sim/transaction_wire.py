@@ -1,4 +1,4 @@
-"""Observes the requests of simulated clients, and loses or delays single ones."""
+"""Observes the requests of simulated clients and the markers, and loses or delays single ones."""
 
 from __future__ import annotations
 
@@ -53,7 +53,10 @@ class Wire:
         ) -> None:
             process = PROCESS.get()
             assert process is not None
-            if link.closed or reply is None or process.machine.name.startswith("broker"):
+            is_internal = (
+                process.machine.name.startswith("broker") and api.name != "WriteTxnMarkers"
+            )
+            if link.closed or reply is None or is_internal:
                 _SEND(link, api, message, reply, *rest, **named)
                 return
             request = Request(process.machine, link.peer, api, message)

@@ -134,7 +134,7 @@ class TransactionWorld:
                 "transaction_state_log_segment_bytes": 3 * self._segment_bytes,
             },
         )
-        self._inputs = [(each, offset) for each in (0, 1) for offset in range(rng.randint(3, 5))]
+        self._inputs = [(each, offset) for each in (0, 1) for offset in range(rng.randint(2, 4))]
         self._strategy = rng.choice(["range", "cooperative-sticky"])
         self._workers: dict[SimMachine, str] = {}
         """The machines of all pipelines, with their transactional ids."""
@@ -383,12 +383,19 @@ class TransactionWorld:
 
     def _decide(self, request: Request) -> Fate:
         rng, weight = self.rng, STEPS.get(request.api.name)
+        if request.api.name == "WriteTxnMarkers" and self._faults and rng.random() < 0.3:
+            # The marker is still on its way when the next coordinator has written its own.
+            self._faults.pop()
+            self.note("marker delayed")
+            (sender,) = [each for each in self.cluster.brokers if each.machine is request.source]
+            self._running_faults.append(self._spawn(self._kill_broker(request.source, sender)))
+            return Fate.DELAYED
         if weight is None or request.source not in self._workers:
             return Fate.DELIVERED
         self.note("request", request.source.name, request.peer, request.message, is_marked=False)
         if self.wire.delayed and rng.random() < 0.25:
             self._begin(partial(self._deliver, self.wire.delayed.pop(0)))
-        if not self._faults or rng.random() > 0.12 * weight:
+        if not self._faults or rng.random() > 0.15 * weight:
             return Fate.DELIVERED
         fault = self._faults.pop()
         if isinstance(fault, Fate):

@@ -228,7 +228,7 @@ async def test_an_operator_aborts_a_transaction_that_its_coordinator_has_lost(sc
         await scene.admin.abort_transaction(T0, 1)
     with pytest.raises(duolog.InvalidTxnStateError, match="belongs to transactional id 'p'"):
         await scene.admin.abort_transaction(T0, 0)
-    scene.cluster.brokers[0].server.transactions.find("p").transactions.clear()
+    scene.cluster.brokers[0].server.transactions.coordinator.find("p").transactions.clear()
     assert await scene.read() == ""
     await scene.admin.abort_transaction(T0, 0)
     assert await scene.read() == "b"
