@@ -15,7 +15,7 @@ faults, which overlap. The round fails unless:
 - the checks of `broker_history` pass, and find faults that are planted in the history;
 - every record that a consumer has received is still at its offset, and every commit is stored;
 - the files of all replicas are equal below the high watermark, including `__consumer_offsets`;
-- no server has ended by itself or logged a traceback.
+- no server has ended by itself or logged an unhandled error.
 
 A killed process loses nothing that is in the page cache. The simulator tests power failures.
 """
@@ -33,6 +33,7 @@ import signal
 import sys
 import tempfile
 import time
+import traceback
 from collections import Counter
 from collections.abc import Callable
 from contextlib import AsyncExitStack
@@ -43,9 +44,11 @@ from typing import Final
 from bench.clusters import SIZE, BrokerCluster
 from bench.ensembles import free_places
 from bench.processes import StartError
+from confluent_kafka import KafkaException
 
 from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition
 from duolog.values import OffsetSpec
+from duolog_protocol.errors import Error
 from duolog_runtime.tasks import first_of
 from kbroker.storage.checkpoints import RECOVERY_POINT_FILE
 from tests.sim.violation import Violation
@@ -130,6 +133,8 @@ class Round:
                 asyncio.run(asyncio.wait_for(self._read_logs(), HEAL_S))
         except (StartError, Violation) as error:
             found = [str(error)]
+        except (Error, KafkaException, TimeoutError):
+            found = [f"a client has failed: {traceback.format_exc()}"]
         else:
             if self._plant == "divergence":
                 self._change_a_replica()
@@ -289,7 +294,7 @@ class Round:
         for log in [each.process.log for each in self._cluster.servers if each.process]:
             text = log.read_text(errors="replace")
             self.counts.update(EVENTS.findall(text))
-            if error := re.search("Traceback|AssertionError", text):
+            if error := re.search("(?m)^.*(Traceback|AssertionError|request_failed)", text):
                 found.append(f"{log}: {text[error.start() :][:3000]}")
         return found
 
