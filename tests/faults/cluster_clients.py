@@ -33,6 +33,7 @@ class ConfluentProducer:
             {
                 "bootstrap.servers": address,
                 "enable.idempotence": True,
+                "batch.size": 16_384,  # a batch must fit into the small segments
                 "request.timeout.ms": REQUEST_MS,
                 "socket.timeout.ms": REQUEST_MS + 500,
                 "reconnect.backoff.max.ms": 500,
