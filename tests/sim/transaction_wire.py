@@ -23,9 +23,11 @@ Answered = Callable[[Any], None]
 
 
 class Fate(Enum):
-    """What happens to a request. Both faults break its connection."""
+    """What happens to a request. The last two break its connection."""
 
     DELIVERED = "delivered"
+    REFUSED = "request refused"
+    """A produce request is damaged on its way; those behind it arrive."""
     RESPONSE_LOST = "response lost"
     DELAYED = "request delayed"
 
@@ -66,6 +68,12 @@ class Wire:
                 process.post(link.abort)
                 process.post(reply, None)
                 return
+            if fate is Fate.REFUSED:
+                # The broker refuses a damaged batch, and the producer retries it.
+                parts = [
+                    each._replace(records=each.records[:-1] + b"?") for each in message.partitions
+                ]
+                message = message._replace(partitions=tuple(parts))
             answered = self.observe(request)
 
             def on_response(response: Response | None) -> None:

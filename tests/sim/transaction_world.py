@@ -393,8 +393,12 @@ class TransactionWorld:
         if weight is None or request.source not in self._workers:
             return Fate.DELIVERED
         self.note("request", request.source.name, request.peer, request.message, is_marked=False)
-        if self.wire.delayed and rng.random() < 0.25:
+        is_writing = request.api.name in ("Produce", "AddOffsetsToTxn")
+        if self.wire.delayed and rng.random() < (0.4 if is_writing else 0.05):
             self._begin(partial(self._deliver, self.wire.delayed.pop(0)))
+        if request.api.name == "Produce" and rng.random() < 0.05:
+            self.note(Fate.REFUSED.value)
+            return Fate.REFUSED
         if not self._faults or rng.random() > 0.15 * weight:
             return Fate.DELIVERED
         fault = self._faults.pop()
@@ -436,7 +440,7 @@ class TransactionWorld:
     async def _lose_power(self, worker: SimMachine, broker: SimMember) -> None:
         self.note("power loss", broker.name)
         self.cluster.lose_power(broker, lose_unsynced=self.rng.random() < 0.5)
-        if self.rng.random() < 0.3:
+        if self.rng.random() < 0.5:
             self.note("clock set back", broker.name)
             broker.machine.clock.wall_offset_ms -= 600_000
         if self.rng.random() < 0.3:

@@ -1,0 +1,216 @@
+"""Plant known bugs in transactions, producer state and groups, one at a time.
+
+python -m tests.sim.transaction_mutants      a seed of `transaction_world` that finds each of them
+
+The search begins at the seed in KNOWN_SEEDS. A change of the broker or the client can change the
+history of that seed; the search then takes longer.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from collections.abc import Iterable
+from typing import Final
+
+from duolog.group_member import GroupMember
+from duolog.transactions import Transactions
+from kbroker.groups.committed_offsets import CommittedOffsets
+from kbroker.groups.coordinator import PartitionCoordinator
+from kbroker.groups.pending_values import PendingValues
+from kbroker.groups.replay import Replay
+from kbroker.partitions.producer_state import ProducerStates
+from kbroker.server.replica import Replica
+from kbroker.server.transaction_verifier import TransactionVerifier
+from kbroker.storage import producer_restore
+from kbroker.storage.transactions import TransactionScan
+from kbroker.transactions import transitions
+from kbroker.transactions.coordinator import PartitionTransactions
+
+from .core_mutants import CoreMutant, Edit
+from .kbroker_group_mutants import GROUP_MUTANTS
+from .transaction_world import TransactionWorld
+
+
+def _mutant(name: str, bug: str, *edits: Edit) -> CoreMutant:
+    return CoreMutant(name, bug, edits)
+
+
+_OF_GROUPS: Final = (
+    "leader_never_syncs",
+    "ended_member_blocks_rebalance",
+    "acknowledged_before_durable",
+)
+MUTANTS: Final = (
+    _mutant(
+        "producers_not_restored",
+        "A restarted leader does not read the producers from its log.",
+        Edit(producer_restore, "restore_producers", "if header.producer_id < 0:", "if True:"),
+    ),
+    _mutant(
+        "retry_stored_twice",
+        "A batch whose acknowledgement was lost is stored again.",
+        Edit(
+            Replica,
+            "append",
+            "seen = self.producers.check(header)",
+            "seen = self.producers.check(header); seen = None if isinstance(seen, Duplicate) "
+            "else seen",
+        ),
+    ),
+    _mutant(
+        "sequence_gap_accepted",
+        "A batch overtakes an earlier one that has failed.",
+        Edit(ProducerStates, "check", "if sequence == expected:", "if sequence >= expected:"),
+    ),
+    _mutant(
+        "epoch_before_append",
+        "A new epoch is given out before its record is stored (KAFKA-9666).",
+        Edit(
+            PartitionTransactions,
+            "init_producer",
+            "self._write(transactional_id, value, on_written)",
+            "is_early = value.state is State.EMPTY; self._write(transactional_id, value, "
+            "_ignore if is_early else on_written); is_early and reply(value)",
+        ),
+    ),
+    _mutant(
+        "clock_decides_timeout",
+        "A transaction stays open after the wall clock was set back (as in KAFKA-8803).",
+        Edit(
+            PartitionTransactions,
+            "_start_timeout",
+            "max(self._clock.wall_ms() - current.start_timestamp_ms, 0)",
+            "self._clock.wall_ms() - current.start_timestamp_ms",
+        ),
+    ),
+    _mutant(
+        "late_end_hits_next",
+        "A delayed commit or abort ends the next transaction (KAFKA-17754).",
+        Edit(Transactions, "_on_unanswered", "self._needs_epoch = True", "pass"),
+    ),
+    _mutant(
+        "batch_not_verified",
+        "A delayed batch opens a transaction that no coordinator knows (KIP-890).",
+        Edit(TransactionVerifier, "_ask_here", "if not keys:", "if True:"),
+    ),
+    _mutant(
+        "old_coordinator_writes",
+        "A marker of a former coordinator ends the next transaction.",
+        Edit(
+            ProducerStates,
+            "check_epochs",
+            "marker.coordinator_epoch < producer.coordinator_epoch",
+            "False",
+        ),
+    ),
+    _mutant(
+        "zombie_member_commits",
+        "A member commits after others took over its partitions (KIP-447).",
+        Edit(PartitionCoordinator, "commit_offsets", 'member == (-1, "", None)', "True"),
+    ),
+    _mutant(
+        "unknown_offset_is_zero",
+        "An offset that is not known yet is reported as 0.",
+        Edit(
+            CommittedOffsets,
+            "_fetch",
+            "no_offset(topic, number, KafkaErrorCode.UNSTABLE_OFFSET_COMMIT)",
+            "no_offset(topic, number)._replace(offset=0)",
+        ),
+    ),
+    _mutant(
+        "zombie_producer_continues",
+        "The coordinator accepts an older epoch.",
+        Edit(transitions, "producer_problem", "producer_epoch != current.producer_epoch", "False"),
+    ),
+    _mutant(
+        "decision_not_continued",
+        "A new coordinator does not write the markers of a stored decision.",
+        Edit(
+            PartitionTransactions,
+            "start",
+            "current.state in OPEN",
+            "current.state is State.ONGOING",
+        ),
+    ),
+    _mutant(
+        "fence_commits",
+        "The transaction of a fenced producer is committed.",
+        Edit(transitions, "fence", "State.PREPARE_ABORT", "State.PREPARE_COMMIT"),
+    ),
+    _mutant(
+        "open_records_readable",
+        "read_committed reads up to the high watermark.",
+        Edit(
+            ProducerStates,
+            "last_stable_offset",
+            "if not self._open and not self._ended:",
+            "if True:",
+        ),
+    ),
+    _mutant(
+        "aborted_offsets_count",
+        "The offsets of an aborted transaction take effect.",
+        Edit(PendingValues, "end", "if is_committed:", "if True:"),
+    ),
+    _mutant(
+        "pending_offsets_not_loaded",
+        "A new coordinator forgets the offsets of open transactions.",
+        Edit(Replay, "apply_some", "chain(committed, self._pending)", "committed"),
+    ),
+    _mutant(
+        "compaction_keeps_aborted",
+        "Compaction takes aborted records for committed ones.",
+        Edit(TransactionScan, "on_marker", "marker == ABORT and", "False and"),
+    ),
+    _mutant(
+        "consumer_not_rewound",
+        "A consumer continues after the records of an aborted transaction.",
+        Edit(GroupMember, "rewind", "if start is not None:", "if False:"),
+    ),
+    _mutant(
+        "rebalance_unnoticed",
+        "Records from before a rebalance are committed in the next generation.",
+        Edit(GroupMember, "transaction_offsets", "if gone:", "if False:"),
+    ),
+    *[each.mutant for each in GROUP_MUTANTS if each.mutant.name in _OF_GROUPS],
+)
+KNOWN_SEEDS: Final[dict[str, int]] = {}
+
+
+def first_seed(mutant: CoreMutant, seeds: Iterable[int]) -> tuple[int, str] | None:
+    """Return the first seed that fails with the mutant and passes without it, and the violation."""
+    for seed in seeds:
+        with mutant():
+            try:
+                TransactionWorld(seed).simulate()
+                continue
+            except (AttributeError, NameError, TypeError):
+                raise  # the mutant is outdated
+            except Exception as violation:
+                found = repr(violation)
+        TransactionWorld(seed).simulate()
+        return seed, found
+    return None
+
+
+def main() -> int:
+    """Run the mutants. The exit status is 1 if one of them was not found."""
+    options = argparse.ArgumentParser(description=__doc__)
+    options.add_argument("--seeds", type=int, default=1000, help="maximum number of seeds")
+    options.add_argument("--only", nargs="+", choices=[each.name for each in MUTANTS])
+    given = options.parse_args()
+    survivors = 0
+    for mutant in MUTANTS:
+        if given.only is None or mutant.name in given.only:
+            start = KNOWN_SEEDS.get(mutant.name, 0)
+            found = first_seed(mutant, range(start, start + given.seeds))
+            survivors += found is None
+            result = f"seed {found[0]}, {found[1]}" if found else "not found"
+            print(f"{mutant.name}: {result}"[:160], flush=True)
+    return 1 if survivors else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
