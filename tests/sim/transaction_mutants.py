@@ -22,7 +22,7 @@ from kbroker.groups.replay import Replay
 from kbroker.partitions.producer_state import ProducerStates
 from kbroker.server.replica import Replica
 from kbroker.server.transaction_verifier import TransactionVerifier
-from kbroker.storage import producer_restore
+from kbroker.storage import recovery
 from kbroker.storage.transactions import TransactionScan
 from kbroker.transactions import transitions
 from kbroker.transactions.coordinator import PartitionTransactions
@@ -45,7 +45,7 @@ MUTANTS: Final = (
     _mutant(
         "producers_not_restored",
         "A restarted leader does not read the producers from its log.",
-        Edit(producer_restore, "restore_producers", "if header.producer_id < 0:", "if True:"),
+        Edit(recovery, "restore_producers", "if header.producer_id < 0:", "if True:"),
     ),
     _mutant(
         "retry_stored_twice",
@@ -69,9 +69,8 @@ MUTANTS: Final = (
         Edit(
             PartitionTransactions,
             "init_producer",
-            "self._write(transactional_id, value, on_written)",
-            "is_early = value.state is State.EMPTY; self._write(transactional_id, value, "
-            "_ignore if is_early else on_written); is_early and reply(value)",
+            "previous), on_written)",
+            "previous), on_written if value.state in OPEN else reply(value) or _ignore)",
         ),
     ),
     _mutant(
@@ -92,7 +91,7 @@ MUTANTS: Final = (
     _mutant(
         "batch_not_verified",
         "A delayed batch opens a transaction that no coordinator knows (KIP-890).",
-        Edit(TransactionVerifier, "_ask_here", "if not keys:", "if True:"),
+        Edit(TransactionVerifier, "_is_verified", "if not keys:", "if True:"),
     ),
     _mutant(
         "old_coordinator_writes",

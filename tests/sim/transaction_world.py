@@ -4,10 +4,11 @@ python -m tests.sim.transaction_world 17      print the journal of seed 17
 
 Whole brokers and the client library run on simulated machines. Faults begin at requests of the
 pipelines, so that short histories hit transactions in each of their steps. `transaction_ledger`
-lists the invariants of the records. When the faults have ended, these are checked as well:
+lists the invariants of the records. These are checked as well:
 
     ServersSurvive    no broker ends by itself, or logs an error
-    Progress          all inputs are processed, and no transaction blocks the readers
+    SequencesKept     no transaction fails because a broker has lost the order of its batches
+    Progress          after the faults, all inputs are processed and no transaction blocks the readers
     Coverage          each input partition has exactly one owner
 """
 
@@ -27,6 +28,7 @@ from duolog import (
     ConsumerRebalanceListener,
     ConsumerRecord,
     NewTopic,
+    OutOfOrderSequenceNumberError,
     Producer,
     ProducerFencedError,
     TopicPartition,
@@ -371,6 +373,8 @@ class TransactionWorld:
                 attempt.result = "requested"
         except (_Refusal, TransactionAbortedError) as error:
             attempt.result = "aborted"
+            has_gap = isinstance(error.__cause__, OutOfOrderSequenceNumberError)
+            require(not has_gap, "SequencesKept", error)
             self.note(f"aborted: {type(error.__cause__ or error).__name__}", attempt, error)
         else:
             attempt.result = "committed"
