@@ -96,6 +96,43 @@ async def records(duolog: Shell, topic: str, count: int) -> list[ConsumerRecord]
         return [await consumer.getone() for _ in range(count)]
 
 
+@pytest.mark.one_loop
+async def test_a_refused_alter_changes_nothing(duolog: Shell) -> None:
+    await duolog("topic", "create", "a", "-p", "2")
+    await duolog.fails("topic", "alter", "a", "-p", "1", "-c", "retention.ms=1")
+    await duolog.fails("topic", "alter", "a", "missing", "-c", "retention.ms=1")
+    assert "settings: all default" in await duolog("topic", "describe", "a")
+
+
+@pytest.mark.one_loop
+async def test_binary_arguments_and_a_very_long_duration(duolog: Shell) -> None:
+    await duolog("topic", "create", "a")
+    await duolog("produce", "a", "-K", r"\xfe", given=b"k\xfev\nno key\n")
+    assert [each.key for each in await records(duolog, "a", 2)] == [b"k", None]
+    reset = await duolog("group", "reset-offsets", "g", "a", "--by-duration", "P999999D", "--json")
+    assert json.loads(reset)[0]["new"] == 0
+    await duolog("zk", "create", "/latin", "\udce9")
+    assert json.loads(await duolog("zk", "get", "/latin", "--json"))["data_base64"] == "6Q=="
+
+
+@pytest.mark.one_loop
+async def test_a_failed_record_is_reported_before_the_input_ends(duolog: Shell) -> None:
+    await duolog("topic", "create", "a", "-c", "max.message.bytes=100")
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", "duolog_cluster", "produce", "a", stdin=pipe, stderr=pipe
+    )
+    assert process.stdin is not None and process.stderr is not None
+    try:
+        process.stdin.write(b"x" * 200 + b"\n")
+        async with asyncio.timeout(20):
+            await process.stderr.readuntil(b"1 of 1 records were not acknowledged: stdin:1")
+    finally:
+        process.stdin.close()
+        await process.communicate()
+    assert process.returncode == 1
+
+
 async def test_topics_are_created_listed_described_and_deleted(duolog: Shell) -> None:
     made = await duolog("topic", "create", "a", "b", "-p", "2", "-c", "retention.ms=5000")
     assert made == "created a\ncreated b\n"

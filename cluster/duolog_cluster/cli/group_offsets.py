@@ -164,7 +164,8 @@ def _timestamp_ms(options: argparse.Namespace, now: datetime) -> int | None:
             rule = "must be a duration such as P1DT2H3M4S or PT30M"
             raise ConfigError("--by-duration", options.by_duration, rule)
         days, hours, minutes, seconds = [float(each or 0) for each in found.groups()]
-        time = now - timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds)
+        seconds += ((days * 24 + hours) * 60 + minutes) * 60
+        time = now - timedelta(seconds=min(seconds, now.timestamp()))
     else:
         return None
     return max(round(time.timestamp() * 1000), 0)

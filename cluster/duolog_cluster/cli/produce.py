@@ -105,12 +105,16 @@ class _Results:
         self.failed += 1
         self.first_error = self.first_error or f"{line.place}: {error}"
 
+    def failure(self) -> str:
+        """Return the message about the failed records."""
+        return f"{self.failed} of {self.sent} records were not acknowledged: {self.first_error}"
+
     def notes(self, separator: bytes) -> Iterator[str]:
         """Yield what the user may not expect in the stored records."""
         if self.without_key:
             yield (
                 f"{self.without_key} of {self.sent} lines do not contain the key separator "
-                f"{separator.decode()!r}: their records have no key"
+                f"{separator.decode(errors='backslashreplace')!r}: their records have no key"
             )
         if self.first_binary is not None:
             yield f"{self.first_binary.place} is not UTF-8: such lines are sent unchanged"
@@ -132,7 +136,7 @@ async def _produce(options: argparse.Namespace) -> int:
         delivery_timeout_ms=_DELIVERY_MS + options.linger_ms,
     )
     async with connected(producer, servers):
-        reporting = asyncio.create_task(_report_stalls(results, servers))
+        reporting = asyncio.create_task(_report_problems(results, servers))
         try:
             await _send_lines(producer, options, results)
             await producer.flush()
@@ -143,10 +147,7 @@ async def _produce(options: argparse.Namespace) -> int:
         finally:
             reporting.cancel()
     if results.failed:
-        raise Error(
-            f"{results.failed} of {results.sent} records were not acknowledged: "
-            f"{results.first_error}"
-        )
+        raise Error(results.failure())
     if not options.quiet:
         for note in results.notes(unescaped(options.key_separator or "")):
             say(note)
@@ -177,12 +178,17 @@ async def _send_lines(producer: Producer, options: argparse.Namespace, results: 
                 results.sent += 1
 
 
-async def _report_stalls(results: _Results, servers: str) -> None:
-    """Say so when the brokers have acknowledged no record for a second."""
+async def _report_problems(results: _Results, servers: str) -> None:
+    """Report a second without acknowledgements, and failed records: the input may never end."""
     is_reported = False
+    reported_failures = 0
     while True:
-        before = results.acknowledged + results.failed
+        failed = results.failed
+        before = results.acknowledged + failed
         await asyncio.sleep(NOTICE_S)
+        if failed > reported_failures:
+            say(results.failure())
+            reported_failures = results.failed
         is_stalled = before == results.acknowledged + results.failed < results.sent
         if is_stalled and not is_reported:
             waiting = results.sent - before

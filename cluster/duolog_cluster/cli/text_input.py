@@ -105,8 +105,10 @@ class LineReader:
                     return data[len(mark) :]
                 self._decoder = codecs.getincrementaldecoder(encoding)()
                 return data
-        for line_end, zeros in ((b"\n\0", data[1::2]), (b"\0\n", data[::2])):
-            if line_end in data and zeros.count(0) == len(zeros):
+        for encoding in ("utf-16-le", "utf-16-be"):
+            text = data.decode(encoding, errors="ignore")
+            has_wide_line_ends = 2 * text.count("\n") > data.count(b"\n")
+            if has_wide_line_ends and "".join(text.split()).isprintable():
                 raise Error(
                     f"{self._file} seems to be UTF-16 without a byte-order mark: convert it to "
                     "UTF-8, for example with iconv"

@@ -123,10 +123,13 @@ async def _alter(options: argparse.Namespace) -> None:
     if not changes and options.partitions is None:
         raise ConfigError("TOPIC", options.names[0], "needs a change: use -p, -c or -d")
     async with admin_of(options.bootstrap_servers) as admin:
-        if changes:
-            await admin.alter_configs(dict.fromkeys(options.names, changes))
-        if options.partitions is not None:
-            await admin.create_partitions(dict.fromkeys(options.names, options.partitions))
+        settings = dict.fromkeys(options.names, changes)
+        counts = dict.fromkeys(options.names, options.partitions)
+        for validate_only in (True, False):  # a refused command changes nothing
+            if changes:
+                await admin.alter_configs(settings, validate_only=validate_only)
+            if options.partitions is not None:
+                await admin.create_partitions(counts, validate_only=validate_only)
     for name in options.names:
         print(f"altered {name}")
 

@@ -64,7 +64,7 @@ async def _data(options: argparse.Namespace) -> bytes:
     if options.data == "-":
         return await read_stdin()
     text: str = options.data
-    return text.encode()
+    return text.encode(errors="surrogateescape")  # an argument need not be UTF-8
 
 
 # ---- reads -------------------------------------------------------------------------------------

@@ -54,9 +54,10 @@ def test_other_bytes_stay_as_they_are() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
-def test_utf_16_without_a_mark_is_refused_by_name(encoding: str) -> None:
+@pytest.mark.parametrize("text", ["a\tb\n", "price\t5 €\r\n", "你好\n"])
+def test_utf_16_without_a_mark_is_refused_by_name(text: str, encoding: str) -> None:
     with pytest.raises(Error, match=r"in\.txt seems to be UTF-16 without a byte-order mark"):
-        LineReader("in.txt").feed("a\tb\n".encode(encoding))
+        LineReader("in.txt").feed(text.encode(encoding))
 
 
 def test_invalid_utf_16_is_reported_with_its_line() -> None:
