@@ -15,6 +15,7 @@ ends in `_bytes` can have a unit, as in "64MiB"; for `_ms` as in "30s". `field(m
 from __future__ import annotations
 
 import dataclasses
+import io
 import ipaddress
 import re
 import types
@@ -34,6 +35,7 @@ from typing import (
 
 from duolog_protocol.errors import ConfigError
 
+from .text_files import encoding_of
 from .version import VERSION
 
 A = TypeVar("A")
@@ -441,7 +443,7 @@ def _from_file(
 
 
 def _read_text(path: str) -> str:
-    with open(path, encoding="utf-8") as file:
+    with open(path, "rb") as raw, io.TextIOWrapper(raw, encoding_of(raw.peek())) as file:
         return file.read()
 
 

@@ -230,6 +230,8 @@ class ServerConfig:
             bool(self.enforce_auth_schemes) and {*self.enforce_auth_schemes} <= {"x509", "sasl"}
         )
 
+    knows_everybody = requires_authentication  # its name in the first release
+
     def visible_settings(self) -> dict[str, object]:
         """Return all settings. Secrets are masked."""
         values = {each.name: getattr(self, each.name) for each in fields(self)}

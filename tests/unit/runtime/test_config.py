@@ -267,7 +267,7 @@ def test_a_configuration_error_ends_the_program_with_one_line(
 
 def test_a_file_that_is_not_utf_8(tmp_path: Path) -> None:
     path = tmp_path / "x.toml"
-    path.write_bytes(b"\xff\xfe")
+    path.write_bytes(b"\xff\xfd")
     with pytest.raises(ConfigError, match="is not a TOML file"):
         load_config(CLASSES, ["--config", str(path)], {}, "ZKSERVER_")
 
@@ -302,3 +302,11 @@ def test_flags_alone_do_not_import_the_parsers() -> None:
 )
 def test_is_loopback(host: str, expected: bool) -> None:
     assert is_loopback(host) is expected
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_with_a_byte_order_mark(encoding: str, tmp_path: Path) -> None:
+    path = tmp_path / "x.toml"
+    path.write_bytes('rack = "Zoë"\r\n'.encode(encoding))
+    (settings,) = load_config((ServerSettings,), ["--config", str(path)], {}, "ZKSERVER_")
+    assert settings.rack == "Zoë"

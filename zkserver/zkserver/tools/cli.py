@@ -20,6 +20,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, TextIO
 
 from duolog_protocol.errors import DataDirectoryError, StorageError
+from duolog_runtime.text_files import encoding_of
 
 if TYPE_CHECKING:
     import argparse
@@ -353,7 +354,7 @@ def _read_json(path: str) -> Imported:
         if path == "-":
             state = parse_state(_lines(sys.stdin))
         else:
-            with open(path, encoding="utf-8") as file:
+            with open(path, "rb") as raw, io.TextIOWrapper(raw, encoding_of(raw.peek())) as file:
                 state = parse_state(_lines(file))
     except UnicodeDecodeError as error:
         raise StorageError(f"{path} is not UTF-8: {error}") from error

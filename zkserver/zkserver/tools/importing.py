@@ -25,6 +25,7 @@ from zkserver.tools.zookeeper_files import (
     ACCEPTED_EPOCH,
     CURRENT_EPOCH,
     VERSION_FOLDER,
+    LogFile,
     SnapshotFile,
     data_folder,
     log_files,
@@ -108,6 +109,11 @@ def read_zookeeper(
             "directory with --from-logs, or this one if dataLogDir is not set; or use --from "
             "zoo.cfg"
         )
+    _require_no_later_files(files, folder, log_folder, replay.last_zxid)
+    if not log_files(files, log_folder):
+        is_unused = not snapshot.zxid and log_folder.endswith(VERSION_FOLDER)
+        if not is_unused:
+            _report_missing_log(folder, log_folder, note)
     if digest == (0, 0):  # a new ZooKeeper server records no digest of its empty tree
         digest = None
     if check_digest and digest is not None and digest[0] == replay.last_zxid:
@@ -126,6 +132,31 @@ def read_zookeeper(
     if snapshot is _NO_SNAPSHOT:
         source = f"{count} transactions in {log_folder}, which has no snapshot"
     return Imported(state, max(epochs), source)
+
+
+def _require_no_later_files(files: Files, folder: str, log_folder: str, last_zxid: int) -> None:
+    """Raise DataDirectoryError if the name of a file that was not read shows later transactions."""
+    unread: list[SnapshotFile | LogFile] = [*snapshot_files(files, folder)]
+    if log_folder != folder:
+        read = log_files(files, log_folder)
+        unread += [each for each in log_files(files, folder) if each not in read]
+    for each in unread:
+        if each.zxid > last_zxid and counter_of(each.zxid):  # counter 0 is not a transaction
+            raise DataDirectoryError(
+                f"the transactions in {log_folder} end at zxid {last_zxid:#x}, but "
+                f"{folder}/{each.name} has later ones. Name the directory of the whole log with "
+                "--from-logs, or move that file away to accept their loss"
+            )
+
+
+def _report_missing_log(folder: str, log_folder: str, note: Callable[[str], None]) -> None:
+    """Refuse a separate log directory without logs; only warn about the snapshots' directory."""
+    if log_folder != folder:
+        raise DataDirectoryError(
+            f"{log_folder} has no transaction log (log.<zxid>). Name the dataLogDir with "
+            f"--from-logs; to import only the files in the dataDir, use --from-logs {folder}"
+        )
+    note(f"{folder} has no transaction log: changes after the snapshot are not imported")
 
 
 def _require_whole_log(files: Files, folder: str, log_folder: str) -> None:

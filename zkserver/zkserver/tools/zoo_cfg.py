@@ -6,18 +6,14 @@ line ends. Source: `QuorumPeerConfig.parse`, `java.util.Properties`.
 
 from __future__ import annotations
 
-import codecs
 import re
 from typing import Final, NamedTuple
 
 from duolog_protocol.errors import DataDirectoryError
+from duolog_runtime.text_files import encoding_of
 
 MAX_CONFIG_BYTES: Final = 1024 * 1024
-_MARKS: Final = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
+_COMMENT: Final = re.compile(r"^[ \t\f]*[#!].*", re.MULTILINE)
 _CONTINUED: Final = re.compile(r"(?<!\\)((?:\\\\)*)\\\n[ \t\f]*")
 _SETTING: Final = re.compile(r"((?:\\.|[^\\=:\s])+)[ \t\f]*[=: \t\f]?[ \t\f]*(.*)")
 _ESCAPE: Final = re.compile(r"\\(u[0-9A-Fa-f]{4}|.)")
@@ -36,9 +32,10 @@ def parse_zoo_cfg(raw: bytes, path: str) -> DataFolders:
     """Return the directories in the content of a `zoo.cfg`. Raises DataDirectoryError."""
     settings = {}
     text = re.sub(r"\r\n?", "\n", _decoded(raw, path))
+    text = _COMMENT.sub("", text)  # a backslash does not continue a comment
     for line in _CONTINUED.sub(r"\1", text).split("\n"):
         found = _SETTING.fullmatch(line.strip())
-        if found is not None and line.lstrip()[0] not in "#!":
+        if found is not None:
             settings[_unescaped(found[1]).lower()] = _unescaped(found[2]).strip()
     data = settings.get("datadir", "")
     if not data:
@@ -47,13 +44,13 @@ def parse_zoo_cfg(raw: bytes, path: str) -> DataFolders:
 
 
 def _decoded(raw: bytes, path: str) -> str:
-    encoding = next((name for mark, name in _MARKS if raw.startswith(mark)), "utf-8")
+    encoding = encoding_of(raw)
     if b"\0" in raw and encoding != "utf-16":
         raise DataDirectoryError(f"{path} is not a text file in UTF-8: save it as UTF-8")
     try:
         return raw.decode(encoding)
     except UnicodeDecodeError as error:
-        if encoding == "utf-8":
+        if encoding != "utf-16":
             return raw.decode("latin-1")  # as Java reads the file
         raise DataDirectoryError(f"{path} is not valid {encoding}: {error.reason}") from error
 

@@ -275,6 +275,7 @@ def test_an_import_without_the_separate_logs_is_refused(tmp_path: Path) -> None:
         "dataDir={}\ndataLogDir={}\n",
         "# The directories\r\ndataDir = {}\r\n  dataLogDir : {}  \r\n",
         "\ufeffdataDir={}\n\n!dataLogDir=/none\ndataLogDir\t{}",
+        "dataDir={}\n# was D:\\logs\\\ndataLogDir={}\n",
         "dataDir=/old\rDataDir={}\rdatalogdir={}\r",
         "dataDir=\\\n  {}\nclientPort=2181\ndataLogDir={}\n",
     ],
@@ -289,6 +290,28 @@ def test_zoo_cfg_names_both_directories(saved: str, encoding: str, tmp_path: Pat
     code, printed, problem = run_import(tmp_path, "--from", str(file))
     assert (code, problem) == (0, "")
     assert f"zxid {zk.expected_of('plain')['zxid']:#x}" in printed
+
+
+def test_a_wrong_log_directory_is_refused(tmp_path: Path) -> None:
+    data, _ = separate_logs(tmp_path)
+    for each in (data / "version-2").glob("snapshot.[!0]*"):
+        each.unlink()
+    code, _, problem = run_import(tmp_path, "--from", str(data), "--from-logs", str(tmp_path))
+    assert code == 2 and f"{tmp_path} has no transaction log" in problem
+
+
+def test_a_log_that_ends_before_a_damaged_snapshot_is_refused(tmp_path: Path) -> None:
+    data, logs = separate_logs(tmp_path)
+    (data / "version-2" / "snapshot.99").write_bytes(b"ZKSN")
+    code, _, problem = run_import(tmp_path, "--from", str(data), "--from-logs", str(logs))
+    assert code == 2 and "end at zxid 0x20" in problem and "snapshot.99 has later ones" in problem
+
+
+def test_a_log_directory_that_is_no_longer_used_is_refused(tmp_path: Path) -> None:
+    data, logs = separate_logs(tmp_path)
+    (logs / "version-2" / "log.1f").rename(data / "version-2" / "log.1f")
+    code, _, problem = run_import(tmp_path, "--from", str(data), "--from-logs", str(logs))
+    assert code == 2 and "log.1f has later ones" in problem
 
 
 def test_unusable_zoo_cfg(tmp_path: Path) -> None:
