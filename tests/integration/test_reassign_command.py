@@ -56,9 +56,9 @@ async def test_a_throttled_move_survives_the_controller_and_is_cancelled_or_comp
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_plan_is_read_as_editors_save_it(tmp_path, encoding):
+async def test_a_plan_is_read_as_editors_save_it(tmp_path, encoding):
     (tmp_path / "plan").write_text(plan_text({KEY: (2, 1)}), encoding, newline="\r\n")
-    assert read_plan(str(tmp_path / "plan")) == {KEY: (2, 1)}
+    assert await read_plan(str(tmp_path / "plan")) == {KEY: (2, 1)}
 
 
 @pytest.mark.parametrize(
@@ -66,14 +66,14 @@ def test_a_plan_is_read_as_editors_save_it(tmp_path, encoding):
     [
         ("{", "is not JSON"),
         ("[]", "has no list"),
-        ('{"partitions": [{"topic": "t", "partition": "0", "replicas": [1]}]}', "a number"),
+        ('{"partitions": [{"topic": "t", "partition": "0", "replicas": [1]}]}', "integers"),
         ('{"partitions": [{"topic": "t", "partition": 0, "replicas": [1, 1]}]}', "different"),
     ],
 )
-def test_an_invalid_plan_is_refused(tmp_path, text, problem):
+async def test_an_invalid_plan_is_refused(tmp_path, text, problem):
     (tmp_path / "plan").write_text(text)
     with pytest.raises(Error, match=problem):
-        read_plan(str(tmp_path / "plan"))
+        await read_plan(str(tmp_path / "plan"))
 
 
 def test_a_generated_plan_moves_few_replicas_and_uses_different_racks():

@@ -91,7 +91,7 @@ async def _generate(options: argparse.Namespace) -> None:
 
 
 async def _execute(options: argparse.Namespace) -> None:
-    plan = read_plan(options.file)
+    plan = await read_plan(options.file)
     if options.throttle is not None and options.throttle < 1:
         raise Error(f"--throttle is {options.throttle}: give at least 1 byte per second")
     async with admin_of(options.bootstrap_servers) as admin:
@@ -121,7 +121,7 @@ async def _execute(options: argparse.Namespace) -> None:
 
 
 async def _verify(options: argparse.Namespace, plan: Plan | None = None) -> None:
-    plan = plan or read_plan(options.file)
+    plan = plan or await read_plan(options.file)
     servers = options.bootstrap_servers
     async with connected(Admin(bootstrap_servers=servers), servers) as admin:
         with notice("waiting until the new replicas are in sync; Ctrl-C does not cancel the move"):
@@ -156,7 +156,7 @@ async def _list(options: argparse.Namespace) -> None:
 
 
 async def _cancel(options: argparse.Namespace) -> None:
-    plan = read_plan(options.file)
+    plan = await read_plan(options.file)
     async with admin_of(options.bootstrap_servers) as admin:
         moving = await admin.list_partition_reassignments(list(plan))
         await admin.alter_partition_reassignments(dict.fromkeys(moving))

@@ -6,7 +6,6 @@ Source: Kafka `ReassignPartitionsCommand`.
 from __future__ import annotations
 
 import json
-import sys
 from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
@@ -14,14 +13,16 @@ from pathlib import Path
 from duolog import TopicPartition
 from duolog_protocol.errors import Error
 
+from .text_input import read_stdin
+
 Plan = dict[TopicPartition, tuple[int, ...]]
 """The replicas of each partition, the preferred leader first."""
 
 
-def read_plan(file: str) -> Plan:
+async def read_plan(file: str) -> Plan:
     """Read a plan in UTF-8 or UTF-16; `-` means standard input. Raises Error."""
     try:
-        value = json.loads(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
+        value = json.loads(await read_stdin() if file == "-" else Path(file).read_bytes())
     except OSError as error:
         raise Error(f"cannot read {file}: {error.strerror}") from error
     except (ValueError, RecursionError) as error:
@@ -38,7 +39,7 @@ def read_plan(file: str) -> Plan:
             ):
                 key = TopicPartition(topic, number)
             case _:
-                raise Error(f'{place} needs "topic", a number "partition" and numbers "replicas"')
+                raise Error(f'{place} needs "topic", and integers as "partition" and "replicas"')
         if not ids or len(set(ids)) < len(ids):
             raise Error(f"{place} must have one or more different replicas")
         if key in plan:
