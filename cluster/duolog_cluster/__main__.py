@@ -24,6 +24,7 @@ VERBS: Final = {
     "consume": ("cli.consume", "print the records of a topic"),
     "group": ("cli.group", "list, describe, reset and delete consumer groups"),
     "reassign": ("cli.reassign", "move partitions to other brokers"),
+    "transaction": ("cli.transaction", "list, describe and abort transactions"),
     "top": ("cli.top", "show traffic, lag and disk use, and refresh the numbers"),
     "zk": ("cli.zk", "read and change znodes, show the state of an ensemble"),
     "completion": ("cli.completion", "print a script for tab completion in bash or zsh"),

@@ -6,6 +6,7 @@ The wheel is built from the source distribution, so this tests both.
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import tarfile
@@ -25,6 +26,13 @@ def test_the_installed_plugin_starts_the_installed_broker(duolog_cluster):
     producer.produce("orders", b"x")
     assert producer.flush(20) == 0
 """
+
+
+def readme_test() -> str:
+    """Return the test file that the README shows."""
+    text = (ROOT / "README.md").read_text()
+    (found,) = re.findall(r"```python\n(# test_shop.py.*?)```", text, re.DOTALL)
+    return found
 
 
 def run(*words: str | Path, directory: Path, environment: dict[str, str] | None = None) -> str:
@@ -69,8 +77,9 @@ def test_each_command_runs(installed: Path, command: str) -> None:
 
 def test_the_fixtures_work(installed: Path, tmp_path: Path) -> None:
     (tmp_path / "test_orders.py").write_text(TEST)
+    (tmp_path / "test_shop.py").write_text(readme_test())
     environment = {**os.environ, "PYTHONPATH": str(installed)}
     command = (sys.executable, "-m", "pytest", "-q", "-s", "-p", "no:cacheprovider", "--rootdir")
     found = run(*command, tmp_path, tmp_path, directory=tmp_path, environment=environment)
-    assert "1 passed" in found
+    assert "3 passed" in found
     assert str(installed / "kbroker") in found

@@ -44,6 +44,7 @@ def test_a_module_shares_a_cluster(duolog_module_cluster, duolog_session_cluster
     assert len(addresses) == 1
 
 
+@pytest.mark.duolog(brokers=3, topics={"orders": 1})
 def test_a_failure_shows_the_cluster(duolog_cluster):
     duolog_cluster.kill(duolog_cluster.brokers[0])
     assert False, "on purpose"
@@ -69,11 +70,13 @@ def test_the_fixtures_start_clusters_and_report_their_state(tmp_path: Path) -> N
     assert "5 passed" in done.stdout and "1 failed" in done.stdout, done.stdout + done.stderr
     assert "1 error" in done.stdout
     assert "broker-1 127.0.0.1:" in done.stdout and "stopped" in done.stdout
+    assert re.search(r"partition orders-0: leader \d+, replicas \[\d+, \d+, \d+\]", done.stdout)
     assert "only named arguments, not {'orders': 3}" in done.stdout
 
 
-def test_the_examples_of_the_guide_run(tmp_path: Path) -> None:
-    text = (ROOT / "docs" / "test-your-program.md").read_text()
+def test_the_examples_of_the_guides_run(tmp_path: Path) -> None:
+    guides = ("test-your-program.md", "replace-your-kafka-container.md")
+    text = "".join((ROOT / "docs" / each).read_text() for each in guides)
     programs = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     for number, program in enumerate(programs):
         (tmp_path / f"test_example_{number}.py").write_text(program)
