@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import ctypes
 import gc
 import json
 import os
@@ -70,6 +71,7 @@ def leaks(directory: Path) -> bool:
             with BlockingCluster(topics={"orders": 1}) as cluster:
                 asyncio.run(use(cluster))
         gc.collect()
+        ctypes.CDLL(None).malloc_trim(0)  # glibc keeps a varying amount of freed memory
         return [
             threading.active_count(),
             len(os.listdir("/proc/self/fd")),

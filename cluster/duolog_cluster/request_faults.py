@@ -17,9 +17,10 @@ from duolog_protocol.broker_messages import BROKER_APIS
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError, broker_error
 from duolog_protocol.group_messages import GROUP_APIS
+from duolog_protocol.transaction_messages import TRANSACTION_APIS
 from kbroker.server.requests import Handler, RequestContext
 
-_APIS: Final = BROKER_APIS | GROUP_APIS | ADMIN_APIS
+_APIS: Final = BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS
 _KEYS: Final = {api.name.lower(): key for key, api in _APIS.items()}
 
 
