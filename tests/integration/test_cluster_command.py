@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import pytest
 
 from duolog_cluster.cluster import Cluster
 from duolog_protocol.errors import Error
+from tests.support import until
 
 from .test_command import Shell
 
@@ -79,6 +81,21 @@ async def test_health_names_servers_that_do_not_answer(duolog: Shell) -> None:
         await cluster.kill(each)
     _, brokers = await problems(duolog, "--timeout", "0.1")
     assert brokers.startswith("the state of the brokers is unknown: ")
+
+
+async def test_health_names_the_unclean_election_after_all_data_is_lost(duolog: Shell) -> None:
+    cluster = duolog.cluster
+    for each in cluster.brokers:
+        await cluster.stop(each)
+        shutil.rmtree(each.server.config.data)
+    for each in cluster.brokers:
+        cluster._broker_settings["broker_id"] = each.broker_id
+        await cluster.restart(each)
+    await until(lambda: all(len(each.brokers) == 3 for each in cluster.images()))
+    offline, advice = await problems(duolog)
+    assert offline == "1 partition without a leader: t-0"
+    assert await duolog(*advice.split("`")[1].split()[1:]) == "elected 1 new leader\n"
+    await duolog("cluster", "health", "--wait", "30")
 
 
 async def test_a_restarted_leader_is_elected_again_on_request(duolog: Shell) -> None:

@@ -64,6 +64,11 @@ class ClusterState(NamedTuple):
                 more = ", ..." if len(names) > _NAMED_PARTITIONS else ""
                 listed = ", ".join(names[:_NAMED_PARTITIONS])
                 yield f"{counted(len(names), 'partition')} {problem}: {listed}{more}"
+        if offline and not self.missing_ids:
+            yield (
+                "if a partition stays without a leader, no replica is known to have all records: "
+                "`duolog cluster elect-leaders --unclean` accepts the loss"
+            )
 
 
 def counted(count: int, noun: str) -> str:
