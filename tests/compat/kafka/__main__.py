@@ -3,6 +3,7 @@
     python -m tests.compat.kafka                  # all clients and tools; writes the page
     python -m tests.compat.kafka --only aiokafka  # some clients; prints the table
     python -m tests.compat.kafka --quick          # a part of the scenarios; prints the table
+    python -m tests.compat.kafka -k transaction   # scenarios with this word; prints the table
 
 `known-failures.txt` gives the reason for each scenario that is known to fail. The exit status is 1
 if another one fails. Clients are fetched into `.kafka-clients` on first use. A client that cannot
@@ -24,13 +25,12 @@ from duolog_cluster.processes import Pair
 from .clients import CLIENTS, ROOT, Client, NotRunError
 from .runs import Outcome, Run, run_client
 from .scenarios import NAMES, QUICK
-from .table import render
+from .streams import run_streams
+from .table import STREAMS, TOOLS, render
 from .tools import run_tools
 
 PAGE: Final = ROOT / "docs" / "kafka-clients.md"
 KNOWN_FAILURES: Final = Path(__file__).parent / "known-failures.txt"
-TOOLS: Final = "tools"
-"""Name of Kafka's command-line tools beside the clients."""
 SETTINGS: Final = ("--log-level", "error")
 
 
@@ -45,17 +45,17 @@ def known_failures() -> dict[tuple[str, str], str]:
 
 
 async def run_all(
-    clients: Sequence[Client], names: Sequence[str], *, has_tools: bool
-) -> tuple[dict[Client, Run | str], dict[str, Outcome] | str | None]:
-    """Run clients one after the other with one broker, then the tools.
+    chosen: Sequence[str], names: Sequence[str]
+) -> tuple[dict[Client, Run | str], dict[str, dict[str, Outcome] | str]]:
+    """Run clients one after the other with one broker, then Kafka Streams and the tools.
 
     Those that cannot be fetched have a text that tells why instead of outcomes.
     """
     runs: dict[Client, Run | str] = {}
-    tools: dict[str, Outcome] | str | None = None
+    programs: dict[str, dict[str, Outcome] | str] = {}
     with tempfile.TemporaryDirectory(prefix="kafka-clients-") as data:
         async with Pair(data, kbroker_arguments=SETTINGS) as pair:
-            for client in clients:
+            for client in (each for each in CLIENTS if each.name in chosen):
                 try:
                     command = await asyncio.to_thread(client.prepare)
                 except NotRunError as error:
@@ -64,14 +64,15 @@ async def run_all(
                     continue
                 run = runs[client] = await run_client(pair, command, names)
                 report(f"{client.name} {run.version}", run.outcomes)
-            if has_tools:
+            runners = {STREAMS: lambda: run_streams(pair), TOOLS: lambda: run_tools(pair, data)}
+            for name in (each for each in runners if each in chosen):
                 try:
-                    tools = await run_tools(pair, f"{data}/kbroker")
-                    report("tools", tools)
+                    outcomes = programs[name] = await runners[name]()
+                    report(name, outcomes)
                 except NotRunError as error:
-                    tools = str(error)
-                    print(f"tools: not run: {error}", flush=True)
-    return runs, tools
+                    programs[name] = str(error)
+                    print(f"{name}: not run: {error}", flush=True)
+    return runs, programs
 
 
 def report(name: str, outcomes: Mapping[str, Outcome]) -> None:
@@ -85,23 +86,25 @@ def report(name: str, outcomes: Mapping[str, Outcome]) -> None:
 def main(arguments: Sequence[str]) -> int:
     """Run the clients. The exit status is 0 if only known failures occurred."""
     parser = argparse.ArgumentParser(prog="python -m tests.compat.kafka")
-    choices = [*(client.name for client in CLIENTS), TOOLS]
+    clients = [client.name for client in CLIENTS]
+    choices = [*clients, STREAMS, TOOLS]
     parser.add_argument("--only", action="append", choices=choices, help="run only this client")
     parser.add_argument("--quick", action="store_true", help="run only a part of the scenarios")
+    parser.add_argument("-k", default="", metavar="WORD", help="run only scenarios with this word")
     options = parser.parse_args(arguments)
-    chosen = options.only or [name for name in choices if name != TOOLS or not options.quick]
-    clients = [each for each in CLIENTS if each.name in chosen]
+    is_part = options.quick or options.k
+    names = [name for name in (QUICK if options.quick else NAMES) if options.k in name]
+    if not names:
+        parser.error(f"no scenario contains {options.k!r}; scenarios.py has the names")
     reasons = known_failures()
-    names = QUICK if options.quick else NAMES
-    runs, tools = asyncio.run(run_all(clients, names, has_tools=TOOLS in chosen))
-    page = render(runs, tools, reasons)
-    if options.only or options.quick:
+    runs, programs = asyncio.run(run_all(options.only or (clients if is_part else choices), names))
+    page = render(runs, programs, reasons)
+    if options.only or is_part:
         print(page)
     else:
         PAGE.write_text(page)
     outcomes = {client.name: run.outcomes for client, run in runs.items() if isinstance(run, Run)}
-    if isinstance(tools, dict):
-        outcomes[TOOLS] = tools
+    outcomes |= {name: found for name, found in programs.items() if isinstance(found, dict)}
     failed = {
         (client, name)
         for client, found in outcomes.items()

@@ -82,33 +82,41 @@ def from_pypi(name: str, program: str, *requirements: str) -> Callable[[], list[
 POM: Final = """\
 <project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
 <groupId>local</groupId><artifactId>clients</artifactId><version>1</version><dependencies>
-<dependency><groupId>org.apache.kafka</groupId><artifactId>kafka-clients</artifactId>
+<dependency><groupId>org.apache.kafka</groupId><artifactId>{artifact}</artifactId>
 <version>{version}</version></dependency></dependencies></project>
 """
+JAVA_3: Final = "3.9.1"
+JAVA_4: Final = "4.4.0"
 JVM: Final = ("java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
+
+
+def java_program(name: str, artifact: str, version: str, *sources: Path) -> list[str]:
+    """Compile sources with an artifact of Kafka, and return the command that runs the first one.
+
+    Raises NotRunError.
+    """
+
+    def fetch(folder: Path) -> None:
+        (folder / "pom.xml").write_text(POM.format(artifact=artifact, version=version))
+        run(["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=lib"], folder)
+
+    def build(folder: Path) -> None:
+        run(["javac", "-encoding", "UTF-8", "-cp", jars, "-d", ".", *sources], folder)
+
+    jars = f"{prepared(f'{artifact}-{version}', [POM], fetch)}/lib/*"
+    classes = prepared(f"{name}-{version}", [each.read_text() for each in sources], build)
+    return [*JVM, f"-Dclient.version={version}", "-cp", f"{jars}:{classes}", sources[0].stem]
 
 
 def java(version: str) -> Callable[[], list[str]]:
     """Run the program for Java with this version of kafka-clients."""
-    source = PROGRAMS / "java" / "Scenarios.java"
-
-    def build(folder: Path) -> None:
-        (folder / "pom.xml").write_text(POM.format(version=version))
-        copy = ["dependency:copy-dependencies", "-DoutputDirectory=lib"]
-        run(["mvn", "-q", "-B", *copy], folder)
-        run(["javac", "-cp", "lib/*", "-d", "classes", source], folder)
-
-    def prepare() -> list[str]:
-        folder = prepared(f"java-{version}", [version, source.read_text()], build)
-        path = f"{folder}/lib/*:{folder}/classes"
-        return [*JVM, f"-Dclient.version={version}", "-cp", path, "Scenarios"]
-
-    return prepare
+    sources = [PROGRAMS / "java" / name for name in ("Scenarios.java", "Transactions.java")]
+    return lambda: java_program("java", "kafka-clients", version, *sources)
 
 
 def franz_go() -> list[str]:
     """Run the program for Go."""
-    sources = [PROGRAMS / "go" / name for name in ("go.mod", "go.sum", "main.go")]
+    sources = sorted((PROGRAMS / "go").iterdir())
 
     def build(folder: Path) -> None:
         for source in sources:
@@ -151,8 +159,8 @@ def kcat() -> list[str]:
 
 
 CLIENTS: Final = (
-    Client("java-3", "Java 3.9", java("3.9.1")),
-    Client("java-4", "Java 4", java("4.4.0")),
+    Client("java-3", "Java 3.9", java(JAVA_3)),
+    Client("java-4", "Java 4", java(JAVA_4)),
     Client("confluent-kafka", "confluent-kafka", installed("confluent.py")),
     Client("aiokafka", "aiokafka", installed("aio.py")),
     Client(

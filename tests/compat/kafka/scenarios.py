@@ -38,6 +38,14 @@ SECTIONS: Final = {
         Scenario("manual-commit", "Committed offsets survive a restart of the broker"),
         Scenario("auto-commit", "The same with automatic commits"),
     ),
+    "Transactions": (
+        Scenario("transaction-abort", "Commit and abort; `read_committed` skips aborted records"),
+        Scenario("transaction-restart", "An open transaction survives a restart of the broker"),
+        Scenario("transaction-offsets", "Commit and abort the offsets of a group in a transaction"),
+        Scenario("transaction-fencing", "A producer with the same id fences the previous one"),
+        Scenario("transaction-timeout", "The broker aborts a transaction after its timeout"),
+        Scenario("transaction-admin", "List and describe transactions and producers"),
+    ),
     "Administer": (
         Scenario("create-topic", "Create a topic with partitions and settings"),
         Scenario("describe-topic", "List and describe topics"),
@@ -75,5 +83,6 @@ QUICK: Final = (
     *("offsets-for-times", "group-rebalance", "cooperative-rebalance", "manual-commit"),
     *("create-topic", "create-partitions", "alter-configs", "delete-records", "describe-group"),
     *("alter-group-offsets", "delete-group", "message-too-large", "unknown-member"),
+    *("transaction-abort", "transaction-offsets"),
 )
 """A part that takes a few seconds for each client."""

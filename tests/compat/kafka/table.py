@@ -10,6 +10,17 @@ from .runs import Outcome, Run
 from .scenarios import SECTIONS
 from .tools import VERSION as TOOLS_VERSION
 
+STREAMS: Final = "streams"
+TOOLS: Final = "tools"
+_HEADINGS: Final = {
+    STREAMS: """\
+## Kafka Streams
+
+A word count with `exactly_once_v2` is killed during a transaction, and so is the broker. The
+program starts again without its local state. The output must have each count exactly once.
+""",
+    TOOLS: f"## Command-line tools of Apache Kafka {TOOLS_VERSION}\n",
+}
 _SIGNS: Final = {"ok": "✓", "absent": "–", "failed": "✗"}
 
 INTRODUCTION: Final = """\
@@ -30,14 +41,14 @@ writes this page.
 
 def render(
     runs: Mapping[Client, Run | str],
-    tools: Mapping[str, Outcome] | str | None,
+    programs: Mapping[str, Mapping[str, Outcome] | str],
     reasons: Mapping[tuple[str, str], str],
 ) -> str:
     """Return the page.
 
-    A text instead of a run or of the outcomes of tools says why they could not be run; `tools` None
-    leaves them out. `reasons` explains failures by client (or `tools`) and scenario (or tool);
-    without one, the error itself is printed.
+    `programs` has the outcomes of STREAMS and TOOLS. A text instead of a run or of outcomes says
+    why they could not be run. `reasons` explains failures by client (or key of `programs`) and
+    scenario (or program); without one, the error itself is printed.
     """
     parts = [INTRODUCTION]
     if runs:
@@ -58,14 +69,14 @@ def render(
         for scenario in scenarios
         if _sign(run, scenario.name) == "✗"
     ]
-    if tools is not None:
-        parts.append(_tools(tools))
-    if tools is not None and not isinstance(tools, str):
-        failures += [
-            f"- {name}: {reasons.get(('tools', name)) or outcome.reason}"
-            for name, outcome in tools.items()
-            if outcome.status != "ok"
-        ]
+    for kind, outcomes in programs.items():
+        parts += [_HEADINGS[kind], _programs(outcomes)]
+        if not isinstance(outcomes, str):
+            failures += [
+                f"- {name}: {reasons.get((kind, name)) or outcome.reason}"
+                for name, outcome in outcomes.items()
+                if outcome.status != "ok"
+            ]
     text = "\n".join(failures) if failures else "Everything that was run works."
     parts.append(f"## What does not work\n\n{text}\n")
     return "\n".join(parts)
@@ -79,12 +90,11 @@ def _versions(runs: Mapping[Client, Run | str]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _tools(tools: Mapping[str, Outcome] | str) -> str:
-    heading = f"## Command-line tools of Apache Kafka {TOOLS_VERSION}\n"
-    if isinstance(tools, str):
-        return f"{heading}\nNot run: {tools}\n"
-    lines = [heading, "| Tool | |", "| --- | :-: |"]
-    lines += [f"| `{name}` | {_SIGNS[outcome.status]} |" for name, outcome in tools.items()]
+def _programs(outcomes: Mapping[str, Outcome] | str) -> str:
+    if isinstance(outcomes, str):
+        return f"Not run: {outcomes}\n"
+    lines = ["| Program | |", "| --- | :-: |"]
+    lines += [f"| `{name}` | {_SIGNS[outcome.status]} |" for name, outcome in outcomes.items()]
     return "\n".join(lines) + "\n"
 
 

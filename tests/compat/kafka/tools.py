@@ -6,12 +6,16 @@ The Java classes are those that the scripts in Kafka's `bin` start.
 from __future__ import annotations
 
 import asyncio
+import json
 import re
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from duolog_cluster.processes import Pair
+from confluent_kafka import Producer
+
+from duolog_cluster.processes import Pair, kbroker
 
 from .clients import JVM, prepared, run
 from .runs import Outcome
@@ -29,6 +33,9 @@ POM: Final = f"""\
 TOPIC: Final = "tools"
 GROUP: Final = "tools-group"
 PERFORMANCE_TOPIC: Final = "tools-performance"
+OPEN: Final = "tools-open"
+"""Topic and transactional id of an open transaction."""
+SECOND_BROKER: Final = 77
 RECORDS: Final = 2000
 
 
@@ -36,11 +43,13 @@ class Step(NamedTuple):
     """One call of a tool."""
 
     arguments: str
-    """`SERVER` is the broker, `DATA` its data directory."""
+    """`SERVER` is the broker, `DATA` its data directory, `FILES` a directory for input files."""
     expected: str
     """Regular expression that the output contains."""
     text: str = ""
     """Input of the tool."""
+    attempts: int = 1
+    """Maximum number of calls until the output is as expected."""
 
 
 class Tool(NamedTuple):
@@ -140,6 +149,39 @@ ONLINE: Final = (
     ),
 )
 """Tools that need the broker, in this order."""
+_OPEN_PARTITION: Final = f"--topic {OPEN} --partition 0"
+TRANSACTIONS: Final = Tool(
+    "kafka-transactions",
+    f"{_TOOLS}.TransactionsCommand",
+    (
+        Step(f"{_BROKER} list", rf"{OPEN}\s+\d+\s+\d+\s+Ongoing"),
+        Step(f"{_BROKER} describe --transactional-id {OPEN}", rf"Ongoing\s+900000\s.*{OPEN}-0"),
+        Step(f"{_BROKER} describe-producers {_OPEN_PARTITION}", r"\s\d{13}\s+2\s*$"),
+        Step(
+            f"{_BROKER} find-hanging {_OPEN_PARTITION} --max-transaction-timeout 0",
+            r"Duration\(min\)\s*$",
+        ),
+        Step(f"{_BROKER} abort {_OPEN_PARTITION} --start-offset 2", ""),
+        Step(f"{_BROKER} describe-producers {_OPEN_PARTITION}", r"\sNone\s*$"),
+    ),
+)
+"""Needs the transaction of `_leave_transaction_open`."""
+_PLAN: Final = f"{_BROKER} --reassignment-json-file FILES/plan.json"
+REASSIGNMENT: Final = Tool(
+    "kafka-reassign-partitions",
+    f"{_TOOLS}.reassign.ReassignPartitionsCommand",
+    (
+        Step(
+            f"{_BROKER} --generate --topics-to-move-json-file FILES/topics.json "
+            f"--broker-list {SECOND_BROKER}",
+            rf'Proposed.*\n.*"replicas":\[{SECOND_BROKER}\]',
+        ),
+        Step(f"{_PLAN} --execute --throttle 10000000", "Successfully started"),
+        Step(f"{_BROKER} --list", "No partition reassignments found", attempts=10),
+        Step(f"{_PLAN} --verify", r"(is completed(.|\n)*){3}Clearing topic-level throttles"),
+    ),
+)
+"""Moves TOPIC to the broker of `_second_broker`."""
 _SEGMENT: Final = f"DATA/{PERFORMANCE_TOPIC}-0/00000000000000000000"
 OFFLINE: Final = (
     Tool(
@@ -149,6 +191,10 @@ OFFLINE: Final = (
             Step(
                 f"--deep-iteration --print-data-log --files {_SEGMENT}.log",
                 rf"\| offset: {RECORDS - 1} ",
+            ),
+            Step(
+                f"--deep-iteration --files DATA/{OPEN}-0/{0:020}.log",
+                r"endTxnMarker: COMMIT(.|\n)*endTxnMarker: ABORT",
             ),
             Step(f"--index-sanity-check --files {_SEGMENT}.index", "passed sanity check"),
             Step(f"--files {_SEGMENT}.timeindex", r"timestamp: \d+ offset: \d+"),
@@ -170,15 +216,45 @@ def class_path() -> str:
 
 
 async def run_tools(pair: Pair, data: str) -> dict[str, Outcome]:
-    """Run all tools; `data` is the data directory of the broker, which this function stops.
+    """Run all tools; `data` is the directory of the pair, whose broker this function stops.
 
     Raises NotRunError.
     """
     path = await asyncio.to_thread(class_path)
-    values = {"SERVER": pair.bootstrap_servers, "DATA": data}
+    values = {"SERVER": pair.bootstrap_servers, "DATA": f"{data}/kbroker", "FILES": data}
     outcomes = {tool.name: await _outcome(tool, path, values) for tool in ONLINE}
+    await asyncio.to_thread(_leave_transaction_open, pair.bootstrap_servers)
+    outcomes[TRANSACTIONS.name] = await _outcome(TRANSACTIONS, path, values)
+    async with _second_broker(pair, data):
+        outcomes[REASSIGNMENT.name] = await _outcome(REASSIGNMENT, path, values)
     await pair.kbroker.stop()
     return outcomes | {tool.name: await _outcome(tool, path, values) for tool in OFFLINE}
+
+
+def _leave_transaction_open(servers: str) -> None:
+    """Commit a record at offset 0, and leave a transaction open at offset 2."""
+    producer = Producer(
+        {"bootstrap.servers": servers, "transactional.id": OPEN, "transaction.timeout.ms": 900_000}
+    )
+    producer.init_transactions(RUN_SECONDS)
+    for end in (producer.commit_transaction, producer.flush):
+        producer.begin_transaction()
+        producer.produce(OPEN, b"value", partition=0)
+        end(RUN_SECONDS)
+
+
+@asynccontextmanager
+async def _second_broker(pair: Pair, data: str) -> AsyncIterator[None]:
+    """Run another broker, and write the input files that move TOPIC to it."""
+    moves = [{"topic": TOPIC, "partition": each, "replicas": [SECOND_BROKER]} for each in range(3)]
+    Path(data, "plan.json").write_text(json.dumps({"version": 1, "partitions": moves}))
+    Path(data, "topics.json").write_text(json.dumps({"version": 1, "topics": [{"topic": TOPIC}]}))
+    broker = kbroker(f"{data}/second", 0, pair.zookeeper, ["--broker-id", str(SECOND_BROKER)])
+    try:
+        await broker.start()
+        yield
+    finally:
+        await broker.stop()
 
 
 async def _outcome(tool: Tool, path: str, values: dict[str, str]) -> Outcome:
@@ -187,11 +263,14 @@ async def _outcome(tool: Tool, path: str, values: dict[str, str]) -> Outcome:
         for name, value in values.items():
             arguments = arguments.replace(name, value)
         command = [*JVM, "-cp", path, tool.java_class, *arguments.split()]
-        try:
-            status, output = await _run(command, step.text)
-        except TimeoutError:
-            return Outcome("failed", f"`{arguments}` took more than {RUN_SECONDS} s")
-        if status or not re.search(step.expected, output):
+        for _ in range(step.attempts):
+            try:
+                status, output = await _run(command, step.text)
+            except TimeoutError:
+                return Outcome("failed", f"`{arguments}` took more than {RUN_SECONDS} s")
+            if not status and re.search(step.expected, output):
+                break
+        else:
             lines = output.strip().splitlines() or ["no output"]
             problem = next((line for line in lines if "Error" in line), lines[-1])
             return Outcome("failed", f"`{arguments}` printed: {problem[:200]}")

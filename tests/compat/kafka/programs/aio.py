@@ -477,11 +477,97 @@ async def unknown_member(broker: Broker) -> None:
     raise AssertionError("the commit was accepted")
 
 
+async def begin(sender: AIOKafkaProducer, topic: str, value: int) -> None:
+    """Begin a transaction, and store a record in partitions 0 and 1."""
+    await sender.begin_transaction()
+    for partition in (0, 1):
+        await sender.send_and_wait(topic, b"%d" % value, partition=partition)
+
+
+async def expect(
+    broker: Broker, topic: str, expected: list[int], level: str = "read_committed"
+) -> None:
+    """Check the first values of partitions 0 and 1."""
+    async with consumer(broker, isolation_level=level) as reader:
+        reader.assign([TopicPartition(topic, each) for each in (0, 1)])
+        found = sorted(await receive(reader, 2 * len(expected)), key=lambda each: each.partition)
+    same(values(found), expected * 2, f"records with {level}")
+
+
+@scenario
+async def transaction_abort(broker: Broker) -> None:
+    topic = await new_topic(broker, 2)
+    async with producer(broker, transactional_id=topic) as sender:
+        for value in range(3):
+            await begin(sender, topic, value)
+            await (sender.abort_transaction() if value == 1 else sender.commit_transaction())
+    await expect(broker, topic, [0, 2])
+    await expect(broker, topic, [0, 1, 2], "read_uncommitted")
+
+
+@scenario
+async def transaction_restart(broker: Broker) -> None:
+    topic = await new_topic(broker, 2)
+    async with producer(broker, transactional_id=topic) as sender:
+        await begin(sender, topic, 0)
+        await sender.abort_transaction()
+        await begin(sender, topic, 1)
+        await asyncio.to_thread(broker.restart)
+        await sender.commit_transaction()
+    await expect(broker, topic, [1])
+
+
+@scenario
+async def transaction_offsets(broker: Broker) -> None:
+    topic, group = await new_topic(broker), unique("group")
+    partition = TopicPartition(topic, 0)
+    await send(broker, topic)
+    async with (
+        producer(broker, transactional_id=topic) as sender,
+        consumer(broker, topic, group=group) as reader,
+    ):
+        await receive(reader, 20)
+        for offset, end in ((10, sender.commit_transaction), (20, sender.abort_transaction)):
+            await sender.begin_transaction()
+            await sender.send_offsets_to_transaction({partition: offset}, group)
+            await end()
+        # aiokafka does not wait for stable offsets; the next transaction waits for the markers.
+        async with sender.transaction():
+            await send_with(sender, topic, 1)
+        same(await reader.committed(partition), 10, "committed offset")
+
+
+@scenario
+async def transaction_fencing(broker: Broker) -> None:
+    topic = await new_topic(broker, 2)
+    async with producer(broker, transactional_id=topic) as old:
+        await begin(old, topic, 0)
+        async with producer(broker, transactional_id=topic) as new:
+            await begin(new, topic, 1)
+            (error,) = await asyncio.gather(old.commit_transaction(), return_exceptions=True)
+            same(type(error).__name__, "ProducerFenced", "error")
+            await new.commit_transaction()
+    await expect(broker, topic, [1])
+
+
+@scenario
+async def transaction_timeout(broker: Broker) -> None:
+    topic = await new_topic(broker, 2)
+    async with (
+        producer(broker, transactional_id=unique("slow"), transaction_timeout_ms=2000) as slow,
+        producer(broker, transactional_id=topic) as other,
+    ):
+        await begin(slow, topic, 0)
+        await begin(other, topic, 1)
+        await other.commit_transaction()
+        await expect(broker, topic, [1])
+
+
 scenario.absent("no cooperative assignor", "cooperative-rebalance")
 scenario.absent(
     "no such call",
     *("alter-group-offsets", "delete-group-offsets", "delete-group"),
-    *("elect-leaders", "describe-log-dirs"),
+    *("elect-leaders", "describe-log-dirs", "transaction-admin"),
 )
 
 if __name__ == "__main__":

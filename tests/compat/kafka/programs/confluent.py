@@ -526,7 +526,93 @@ def unknown_member(broker: Broker) -> None:
     member.leave()
 
 
-scenario.absent("no such call", "delete-group-offsets", "describe-log-dirs")
+def transactional(broker: Broker, name: str, **settings: Any) -> Producer:
+    sender = producer(broker, **{"transactional.id": name}, **settings)
+    sender.init_transactions(20)
+    return sender
+
+
+def begin(sender: Producer, topic: str, value: int) -> None:
+    """Begin a transaction, and store a record in partitions 0 and 1."""
+    sender.list_topics(topic, 20)  # otherwise librdkafka looks the topic up a second later
+    sender.begin_transaction()
+    for partition in (0, 1):
+        sender.produce(topic, b"%d" % value, partition=partition)
+    same(sender.flush(20), 0, "number of unsent records")
+
+
+def expect(broker: Broker, topic: str, expected: list[int], level: str = "read_committed") -> None:
+    """Check the first values of partitions 0 and 1."""
+    reader = consumer(broker, **{"isolation.level": level, "fetch.wait.max.ms": 50})
+    reader.assign([TopicPartition(topic, each, OFFSET_BEGINNING) for each in (0, 1)])
+    found = sorted(receive(reader, 2 * len(expected)), key=lambda each: each.partition())
+    same(values(found), expected * 2, f"records with {level}")
+    reader.close()
+
+
+@scenario
+def transaction_abort(broker: Broker) -> None:
+    topic = new_topic(broker, 2)
+    sender = transactional(broker, topic)
+    for value in range(3):
+        begin(sender, topic, value)
+        (sender.abort_transaction if value == 1 else sender.commit_transaction)(20)
+    expect(broker, topic, [0, 2])
+    expect(broker, topic, [0, 1, 2], "read_uncommitted")
+
+
+@scenario
+def transaction_restart(broker: Broker) -> None:
+    topic = new_topic(broker, 2)
+    sender = transactional(broker, topic)
+    begin(sender, topic, 0)
+    sender.abort_transaction(20)
+    begin(sender, topic, 1)
+    broker.restart()
+    sender.commit_transaction(20)
+    expect(broker, topic, [1])
+
+
+@scenario
+def transaction_offsets(broker: Broker) -> None:
+    topic = new_topic(broker)
+    send(broker, topic)
+    sender, reader = transactional(broker, topic), consumer(broker)
+    reader.subscribe([topic])
+    receive(reader, 20)
+    for offset, end in ((10, sender.commit_transaction), (20, sender.abort_transaction)):
+        sender.begin_transaction()
+        offsets = [TopicPartition(topic, 0, offset)]
+        sender.send_offsets_to_transaction(offsets, reader.consumer_group_metadata(), 20)
+        end(20)
+        same(reader.committed([TopicPartition(topic, 0)], 20)[0].offset, 10, "committed offset")
+    reader.close()
+
+
+@scenario
+def transaction_fencing(broker: Broker) -> None:
+    topic = new_topic(broker, 2)
+    old = transactional(broker, topic)
+    begin(old, topic, 0)
+    new = transactional(broker, topic)
+    begin(new, topic, 1)
+    same(code_of(lambda: old.commit_transaction(20)), "_FENCED", "error")
+    new.commit_transaction(20)
+    expect(broker, topic, [1])
+
+
+@scenario
+def transaction_timeout(broker: Broker) -> None:
+    topic = new_topic(broker, 2)
+    slow = transactional(broker, unique("slow"), **{"transaction.timeout.ms": 2000})
+    other = transactional(broker, topic)
+    begin(slow, topic, 0)
+    begin(other, topic, 1)
+    other.commit_transaction(20)
+    expect(broker, topic, [1])
+
+
+scenario.absent("no such call", "delete-group-offsets", "describe-log-dirs", "transaction-admin")
 
 if __name__ == "__main__":
     library = confluent_kafka.libversion()[0]

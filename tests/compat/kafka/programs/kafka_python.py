@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import time
 from collections.abc import Callable
+from contextlib import closing
 from typing import Any
 
 import kafka
@@ -491,6 +492,123 @@ def unknown_member(broker: Broker) -> None:
     same(error in (CommitFailedError.__name__, UnknownMemberIdError.__name__), True, error)
     stranger.close()
     member.leave()
+
+
+def transactional(broker: Broker, name: str, **settings: Any) -> KafkaProducer:
+    sender = producer(broker, transactional_id=name, **settings)
+    sender.init_transactions()
+    return sender
+
+
+def begin(sender: KafkaProducer, topic: str, value: int) -> None:
+    """Begin a transaction, and store a record in partitions 0 and 1."""
+    sender.begin_transaction()
+    for partition in (0, 1):
+        sender.send(topic, b"%d" % value, partition=partition).get(timeout=20)
+
+
+def expect(broker: Broker, topic: str, expected: list[int], level: str = "read_committed") -> None:
+    """Check the first values of partitions 0 and 1."""
+    reader = consumer(broker, isolation_level=level)
+    reader.assign([TopicPartition(topic, each) for each in (0, 1)])
+    found = sorted(receive(reader, 2 * len(expected)), key=lambda each: each.partition)
+    same(values(found), expected * 2, f"records with {level}")
+    reader.close()
+
+
+@scenario
+def transaction_abort(broker: Broker) -> None:
+    topic = new_topic(broker, 2)
+    with closing(transactional(broker, topic)) as sender:
+        for value in range(3):
+            begin(sender, topic, value)
+            (sender.abort_transaction if value == 1 else sender.commit_transaction)()
+    expect(broker, topic, [0, 2])
+    expect(broker, topic, [0, 1, 2], "read_uncommitted")
+
+
+@scenario
+def transaction_restart(broker: Broker) -> None:
+    topic = new_topic(broker, 2)
+    with closing(transactional(broker, topic)) as sender:
+        begin(sender, topic, 0)
+        sender.abort_transaction()
+        begin(sender, topic, 1)
+        broker.restart()
+        admin.cache_clear()
+        sender.commit_transaction()
+    expect(broker, topic, [1])
+
+
+@scenario
+def transaction_offsets(broker: Broker) -> None:
+    topic, group = new_topic(broker), unique("group")
+    partition = TopicPartition(topic, 0)
+    send(broker, topic)
+    with (
+        closing(transactional(broker, topic)) as sender,
+        closing(consumer(broker, topic, group_id=group)) as reader,
+    ):
+        receive(reader, 20)
+        for offset, end in ((10, sender.commit_transaction), (20, sender.abort_transaction)):
+            sender.begin_transaction()
+            sender.send_offsets_to_transaction(
+                {partition: OffsetAndMetadata(offset, "", -1)},
+                reader.group_metadata() if IS_VERSION_3 else group,
+            )
+            end()
+        # Version 2 does not wait for stable offsets; the next transaction waits for the markers.
+        sender.begin_transaction()
+        send_with(sender, topic, 1)
+        sender.commit_transaction()
+    same(admin(broker).offsets(group), {partition: 10}, "committed offsets")
+
+
+@scenario
+def transaction_fencing(broker: Broker) -> None:
+    topic = new_topic(broker, 2)
+    with closing(transactional(broker, topic)) as old:
+        begin(old, topic, 0)
+        with closing(transactional(broker, topic)) as new:
+            begin(new, topic, 1)
+            error = error_of(old.commit_transaction)
+            same(error in ("ProducerFencedError", "InvalidProducerEpochError"), True, error)
+            new.commit_transaction()
+    expect(broker, topic, [1])
+
+
+@scenario
+def transaction_timeout(broker: Broker) -> None:
+    topic = new_topic(broker, 2)
+    with (
+        closing(transactional(broker, unique("slow"), transaction_timeout_ms=2000)) as slow,
+        closing(transactional(broker, topic)) as other,
+    ):
+        begin(slow, topic, 0)
+        begin(other, topic, 1)
+        other.commit_transaction()
+        expect(broker, topic, [1])
+
+
+@scenario
+def transaction_admin(broker: Broker) -> None:
+    if not IS_VERSION_3:
+        raise Absent("no such call")
+    topic = new_topic(broker, 2)
+    first, second = TopicPartition(topic, 0), TopicPartition(topic, 1)
+    with (
+        closing(kafka.KafkaAdminClient(bootstrap_servers=broker.bootstrap_servers)) as client,
+        closing(transactional(broker, topic)) as sender,
+    ):
+        begin(sender, topic, 0)
+        found = client.describe_transactions([topic])[topic]
+        same((found.state, found.topic_partitions), ("Ongoing", {first, second}), "transaction")
+        (listed,) = client.list_transactions(producer_id_filters=[found.producer_id]).values()
+        same([each.transactional_id for each in listed], [topic], "listed ids")
+        (state,) = client.describe_producers([first])[first].active_producers
+        same(state.producer_id, found.producer_id, "producer id")
+        same(state.current_transaction_start_offset, 0, "start of the transaction")
+        sender.commit_transaction()
 
 
 if __name__ == "__main__":

@@ -10,6 +10,8 @@ import re
 import subprocess
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from confluent_kafka.admin import AdminClient, NewTopic
@@ -252,13 +254,78 @@ def message_too_large(broker: Broker) -> None:
         raise AssertionError("the record was accepted")
 
 
-scenario.absent("kcat commits only automatically", "manual-commit", "unknown-member")
+def read(broker: Broker, topic: str, count: int, level: str = "read_committed") -> list[int]:
+    """Return the first `count` values."""
+    found = kcat(broker, "-C", "-t", topic, "-q", f"-c{count}", "-X", f"isolation.level={level}")
+    return [int(each) for each in found.split()]
+
+
+def commit(broker: Broker, topic: str, value: int) -> None:
+    kcat(broker, "-P", "-t", topic, "-X", f"transactional.id={topic}", text=f"{value}\n")
+
+
+@contextmanager
+def begun(broker: Broker, topic: str, *arguments: str) -> Iterator[subprocess.Popen[str]]:
+    """Store the value 0 in an empty topic. kcat commits it at the end of its input."""
+    command = ["kcat", "-b", broker.bootstrap_servers, "-P", "-E", "-t", topic]
+    command += ["-X", f"transactional.id={topic}", *arguments]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as one:
+        try:
+            # kcat reads its input in blocks, and skips empty lines.
+            print("0" + "\n" * 8192, file=one.stdin, flush=True)
+            same(read(broker, topic, 1, "read_uncommitted"), [0], "uncommitted records")
+            yield one
+        finally:
+            one.kill()
+
+
+@scenario
+def transaction_abort(broker: Broker) -> None:
+    topic = new_topic(broker)
+    with begun(broker, topic) as sender:
+        sender.terminate()
+        _, errors = sender.communicate(timeout=RUN_SECONDS)
+    same("Aborting transaction" in errors, True, f"whether {errors} reports the abort")
+    commit(broker, topic, 1)
+    same(read(broker, topic, 1), [1], "records")
+
+
+@scenario
+def transaction_restart(broker: Broker) -> None:
+    topic = new_topic(broker)
+    with begun(broker, topic) as sender:
+        broker.restart()
+        sender.communicate("1\n", RUN_SECONDS)
+    same(read(broker, topic, 2), [0, 1], "records")
+
+
+@scenario
+def transaction_fencing(broker: Broker) -> None:
+    topic = new_topic(broker)
+    with begun(broker, topic) as old:
+        commit(broker, topic, 1)
+        _, errors = old.communicate(timeout=RUN_SECONDS)
+    same("fenced" in errors, True, f"whether {errors} names the problem")
+    same(read(broker, topic, 1), [1], "records")
+
+
+@scenario
+def transaction_timeout(broker: Broker) -> None:
+    topic = new_topic(broker)
+    with begun(broker, topic, "-X", "transaction.timeout.ms=3000"):
+        kcat(broker, "-P", "-t", topic, text="1\n")
+        same(read(broker, topic, 1), [1], "records")
+
+
+scenario.absent(
+    "kcat commits only automatically", "manual-commit", "unknown-member", "transaction-offsets"
+)
 scenario.absent(
     "kcat does not administer",
     *("create-topic", "create-partitions", "delete-topic", "describe-configs", "alter-configs"),
     *("delete-records", "list-groups", "describe-group", "list-group-offsets"),
     *("alter-group-offsets", "delete-group-offsets", "delete-group", "elect-leaders"),
-    *("describe-log-dirs", "unknown-topic", "topic-exists", "invalid-config"),
+    *("describe-log-dirs", "unknown-topic", "topic-exists", "invalid-config", "transaction-admin"),
 )
 
 if __name__ == "__main__":

@@ -61,9 +61,9 @@ public final class Scenarios {
       new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
 
   private static String bootstrapServers;
-  private static Admin admin;
+  static Admin admin;
 
-  private interface Scenario {
+  interface Scenario {
     void run() throws Exception;
   }
 
@@ -117,6 +117,7 @@ public final class Scenarios {
         () -> create(unique("topic"), 1, Map.of("retention.ms", "soon"))));
     all.put("message-too-large", Scenarios::messageTooLarge);
     all.put("unknown-member", Scenarios::unknownMember);
+    all.putAll(Transactions.SCENARIOS);
     return all;
   }
 
@@ -161,11 +162,16 @@ public final class Scenarios {
 
   // ---- helpers ----------------------------------------------------------------------------------
 
-  private static String unique(String kind) {
+  static void restartBroker() throws Exception {
+    System.out.println("restart");
+    INPUT.readLine();
+  }
+
+  static String unique(String kind) {
     return kind + "-" + UUID.randomUUID().toString().substring(0, 13);
   }
 
-  private static void same(Object found, Object expected, String what) {
+  static void same(Object found, Object expected, String what) {
     if (!Objects.equals(found, expected)) {
       throw new AssertionError(what + " is " + found + ", not " + expected);
     }
@@ -197,7 +203,7 @@ public final class Scenarios {
     admin.createTopics(List.of(wanted)).all().get();
   }
 
-  private static String newTopic(int partitions, String... configs) throws Exception {
+  static String newTopic(int partitions, String... configs) throws Exception {
     String topic = unique("topic");
     Map<String, String> settings = new HashMap<>();
     for (int index = 0; index < configs.length; index += 2) {
@@ -207,14 +213,14 @@ public final class Scenarios {
     return topic;
   }
 
-  private static KafkaProducer<String, String> producer(Map<String, Object> settings) {
+  static KafkaProducer<String, String> producer(Map<String, Object> settings) {
     Properties all = new Properties();
     all.put("bootstrap.servers", bootstrapServers);
     all.putAll(settings);
     return new KafkaProducer<>(all, new StringSerializer(), new StringSerializer());
   }
 
-  private static KafkaConsumer<String, String> consumer(Map<String, Object> settings) {
+  static KafkaConsumer<String, String> consumer(Map<String, Object> settings) {
     Properties all = new Properties();
     all.put("bootstrap.servers", bootstrapServers);
     all.put("auto.offset.reset", "earliest");
@@ -231,7 +237,7 @@ public final class Scenarios {
     return reader;
   }
 
-  private static void send(KafkaProducer<String, String> sender, String topic, int count)
+  static void send(KafkaProducer<String, String> sender, String topic, int count)
       throws Exception {
     List<Future<RecordMetadata>> sent = new ArrayList<>();
     for (int number = 0; number < count; number++) {
@@ -242,14 +248,14 @@ public final class Scenarios {
     }
   }
 
-  private static void send(String topic) throws Exception {
+  static void send(String topic) throws Exception {
     try (KafkaProducer<String, String> sender = producer(Map.of())) {
       send(sender, topic, RECORDS);
     }
   }
 
   /** Return at least {@code count} records; a poll returns ten at most. */
-  private static List<ConsumerRecord<String, String>> receive(
+  static List<ConsumerRecord<String, String>> receive(
       KafkaConsumer<String, String> reader, int count) throws Exception {
     List<ConsumerRecord<String, String>> found = new ArrayList<>();
     until(
@@ -261,7 +267,7 @@ public final class Scenarios {
     return found;
   }
 
-  private static List<Integer> values(List<ConsumerRecord<String, String>> records) {
+  static List<Integer> values(List<ConsumerRecord<String, String>> records) {
     return records.stream().map(each -> Integer.valueOf(each.value())).toList();
   }
 
@@ -491,8 +497,7 @@ public final class Scenarios {
             },
             "the committed offset");
       }
-      System.out.println("restart");
-      INPUT.readLine();
+      restartBroker();
       send(sender, topic, 1);
     }
     all.put("enable.auto.commit", false);

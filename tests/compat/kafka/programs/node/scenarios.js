@@ -75,8 +75,8 @@ const send = (sender, topic, count = RECORDS, settings = {}) =>
   sender.send({ topic, messages: numbers(0, count).map(each => ({ value: `${each}`, partition: 0 })), ...settings })
 
 // A consumer that keeps what it receives, up to `limit` records.
-const reading = async (topic, { groupId = unique('group'), limit = Infinity, run = {}, clientId } = {}) => {
-  const consumer = client(clientId).consumer({ groupId, heartbeatInterval: 200, maxWaitTimeInMs: 100 })
+const reading = async (topic, { groupId = unique('group'), limit = Infinity, run = {}, clientId, ...settings } = {}) => {
+  const consumer = client(clientId).consumer({ ...settings, groupId, heartbeatInterval: 200, maxWaitTimeInMs: 100 })
   const found = { consumer, groupId, messages: [], partitions: [], joins: 0 }
   consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => {
     found.partitions = payload.memberAssignment[topic] || []
@@ -157,6 +157,22 @@ const setting = async (type, name, key) => {
 }
 
 const isListed = async groupId => (await admin.listGroups()).groups.some(each => each.groupId === groupId)
+
+const transactional = (transactionalId, settings) =>
+  producer({ transactionalId, idempotent: true, maxInFlightRequests: 1, ...settings })
+
+// Begins a transaction, and stores a record in partitions 0 and 1.
+const begin = async (sender, topic, value) => {
+  const transaction = await sender.transaction()
+  await transaction.send({ topic, messages: [0, 1].map(partition => ({ value: `${value}`, partition })) })
+  return transaction
+}
+
+// Checks the first values of partitions 0 and 1.
+const expect = async (topic, expected, readUncommitted = false) => {
+  const found = await (await reading(topic, { readUncommitted })).receive(2 * expected.length)
+  assert.deepStrictEqual(values(found).sort(), [...expected, ...expected].sort())
+}
 
 const scenarios = {
   'produce-none': () => roundTrip(CompressionTypes.None),
@@ -295,6 +311,55 @@ const scenarios = {
     const sending = (await producer()).send({ topic, messages: [{ value: 'x'.repeat(5000) }] })
     assert.strictEqual(await errorOf(sending), 'MESSAGE_TOO_LARGE')
   },
+  'transaction-abort': async () => {
+    const topic = await newTopic(2)
+    const sender = await transactional(topic)
+    await (await begin(sender, topic, 0)).commit()
+    await (await begin(sender, topic, 1)).abort()
+    await (await begin(sender, topic, 2)).commit()
+    await expect(topic, [0, 2])
+    await expect(topic, [0, 1, 2], true)
+  },
+  'transaction-restart': async () => {
+    const topic = await newTopic(2)
+    const sender = await transactional(topic)
+    await (await begin(sender, topic, 0)).abort()
+    const transaction = await begin(sender, topic, 1)
+    console.log('restart')
+    await input.next()
+    await transaction.commit()
+    await expect(topic, [1])
+  },
+  'transaction-offsets': async () => {
+    const topic = await newTopic(2)
+    await send(await producer(), topic)
+    const { groupId, receive } = await reading(topic)
+    await receive(20)
+    const sender = await transactional(topic)
+    for (const [offset, end] of [['10', 'commit'], ['20', 'abort']]) {
+      const transaction = await begin(sender, topic, 0)
+      const partitions = [0, 1].map(partition => ({ partition, offset }))
+      await transaction.sendOffsets({ consumerGroupId: groupId, topics: [{ topic, partitions }] })
+      await transaction[end]()
+    }
+    // kafkajs does not wait for stable offsets; the next transaction waits for the markers.
+    await (await begin(sender, topic, 0)).commit()
+    assert.strictEqual(await committed(groupId, topic), 10)
+  },
+  'transaction-fencing': async () => {
+    const topic = await newTopic(2)
+    const old = await begin(await transactional(topic), topic, 0)
+    const current = await begin(await transactional(topic), topic, 1)
+    assert.strictEqual(await errorOf(old.commit()), 'INVALID_PRODUCER_EPOCH')
+    await current.commit()
+    await expect(topic, [1])
+  },
+  'transaction-timeout': async () => {
+    const topic = await newTopic(2)
+    await begin(await transactional(unique('slow'), { transactionTimeout: 2000 }), topic, 0)
+    await (await begin(await transactional(topic), topic, 1)).commit()
+    await expect(topic, [1])
+  },
 }
 
 const absent = {
@@ -302,6 +367,7 @@ const absent = {
   'cooperative-rebalance': 'no cooperative assignor',
   'static-membership': 'no static members',
   'delete-group-offsets': 'no such call',
+  'transaction-admin': 'no such call',
   'elect-leaders': 'no such call',
   'describe-log-dirs': 'no such call',
   'unknown-member': 'commits only as a member, and refuses itself to alter offsets of an active group',
