@@ -412,8 +412,10 @@ class ControllerLink:
         return 0 if client_id is None else client_id[0]
 
     async def _make_parents(self) -> None:
-        for path in znodes.PERSISTENT_PARENTS:
-            await self._zk.ensure_path(path)
+        paths = znodes.PERSISTENT_PARENTS
+        for path, stat in zip(paths, await self._reader.stats(paths), strict=True):
+            if stat is None:
+                await self._zk.ensure_path(path)
 
     async def _join_cluster(self) -> None:
         """Read or create the cluster id and this broker's id.

@@ -155,9 +155,10 @@ class TopicCreation:
 
 
 def _has_leaders(image: MetadataImage, name: str) -> bool:
+    """Return whether all partitions have had an election; one that is offline now counts too."""
     topic = image.topics.get(name)
     return topic is not None and all(
-        [each.leader_id in image.brokers for each in topic.partitions.values()]
+        [each.leader_epoch >= 0 for each in topic.partitions.values()]
     )
 
 
