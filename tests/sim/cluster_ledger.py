@@ -78,13 +78,18 @@ class Ledger:
     @property
     def may_stay_offline(self) -> bool:
         """Whether no replica is known to have all committed records (KIP-966)."""
-        return self.state.isr.keys() <= self.damaged.keys() and len(self.damaged) >= self.min_isr
+        damaged = self.damaged.keys() & self.replicas
+        return self.state.isr.keys() <= damaged and len(damaged) >= self.min_isr
 
     def violation(self, name: str, text: str) -> Violation:
         return Violation(
             f"{name}: {self.key.topic}-{self.key.partition}: {text}; {self.state}, "
             f"{len(self.values)} committed, stored {self._stored}, damaged {list(self.damaged)}"
         )
+
+    def on_data_lost(self, broker_id: int, zxid: int, also_synced: bool) -> None:
+        if also_synced or not self.is_synced:
+            self.damaged[broker_id] = zxid
 
     def on_state(self, state: State) -> None:
         """Check a state that zkserver has committed."""

@@ -33,6 +33,7 @@ class Observer:
         self.controller_id = -1
         self._controller_epoch = -1
         self._zxid = 0
+        self._losses: list[tuple[int, int, bool]] = []
         self._seen: dict[Replica, tuple[int, ...]] = {}
         for member in cluster.zk_servers:
             member.machine.after_callback = partial(self._read_zkserver, member)
@@ -44,9 +45,9 @@ class Observer:
         return [each for each in self.ledgers.values() if each.key == key]
 
     def on_data_lost(self, broker_id: int, *, also_synced: bool) -> None:
+        self._losses.append((broker_id, self._zxid, also_synced))
         for ledger in self.current.values():
-            if broker_id in ledger.replicas and (also_synced or not ledger.is_synced):
-                ledger.damaged[broker_id] = self._zxid
+            ledger.on_data_lost(*self._losses[-1])
 
     def _read_broker(self, broker_id: int, member: SimMember) -> None:
         for replica in member.server.replicas.replicas if member.server else ():
@@ -90,6 +91,8 @@ class Observer:
             if identity not in self.ledgers:
                 configs = json.loads(nodes[f"/config/topics/{name}"].data)["config"]
                 self.ledgers[identity] = Ledger(key, topic["topic_id"], configs)
+                for loss in self._losses:  # the registration of a dead broker can still exist
+                    self.ledgers[identity].on_data_lost(*loss)
             ledger = self.ledgers[identity]
             if f"/admin/delete_topics/{name}" in nodes:
                 ledger.is_void = True
