@@ -9,6 +9,7 @@ A batch is *committed* once it is below the high watermark of any replica.
     MinIsr              `min.insync.replicas` replicas store a record when it is committed
     LeaderComplete      the newest leader has all committed records, and reports no lower end
     LeaderInIsr         the leader is in the ISR, and the ISR consists of replicas
+    MovedWhenInSync     a reassignment is completed only when all its replicas are in the ISR
     EpochsRise          leader epochs never fall, in zkserver or along the log
     OneLeaderPerEpoch   only one process leads in a leader epoch
     WrittenOnce         the records of an idempotent producer are committed once, in their order
@@ -21,7 +22,7 @@ Source: the TLA+ specification of Kafka's replication (hachikuji/kafka-specifica
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from duolog_protocol.broker_messages import LATEST_TIMESTAMP, ListOffsetsPartition
@@ -53,7 +54,8 @@ class Ledger:
         self.allows_unclean = configs.get("unclean.leader.election.enable") == "true"
         self.configured_min_isr = int(configs.get("min.insync.replicas", 1))
         self.replicas: list[int] = []
-        self.is_reassigned = False
+        self.target: set[int] | None = None
+        """The replicas after the reassignment in progress."""
         self.state = State(-1, -1, {})
         self.values: list[bytes] = []
         """Values of the committed records, by offset."""
@@ -106,6 +108,15 @@ class Ledger:
                 del self.damaged[broker_id]
         if not self.is_void:
             self._check_isr()
+
+    def on_reassignment(self, adding: Sequence[int], removing: Sequence[int]) -> None:
+        """Check the progress of a reassignment, after `replicas` and `state` were updated."""
+        if adding or removing:
+            self.target = {*self.replicas} - {*removing}
+            return
+        if self.target == {*self.replicas} != {*self.state.isr}:
+            raise self.violation("MovedWhenInSync", f"the new replicas are {self.replicas}")
+        self.target = None
 
     def on_replica(self, broker_id: int, replica: Replica) -> None:
         """Check a replica whose offsets or role have changed."""

@@ -101,11 +101,12 @@ class Observer:
             if ledger.replicas not in ([], replicas):
                 self._note("replicas changed", *key, replicas)
             ledger.replicas = replicas
-            moving = (*topic.get("adding_replicas", ()), *topic.get("removing_replicas", ()))
-            ledger.is_reassigned = number in moving
             node = nodes.get(f"/brokers/topics/{name}/partitions/{number}/state")
             if node is not None and node.mzxid > self._zxid:
                 self._read_state(ledger, node)
+            ledger.on_reassignment(
+                topic["adding_replicas"].get(number, ()), topic["removing_replicas"].get(number, ())
+            )
 
     def _read_state(self, ledger: Ledger, node: Node) -> None:
         found = json.loads(node.data)

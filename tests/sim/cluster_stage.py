@@ -16,7 +16,7 @@ import gc
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from itertools import cycle, product
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from duolog import Admin, Error, NewTopic, TopicPartition
 from duolog_cluster.sim import SimCluster, SimMachine, SimWorld
@@ -103,7 +103,12 @@ class Stage:
         self.marks[mark] += 1
         self.journal.append((self.world.elapsed_ms, mark, *details))
 
-    def play(self, history: Callable[[Stage], Awaitable[None]]) -> None:
+    def print_journal(self) -> None:
+        for entry in self.journal:
+            print(*entry)
+        print("trace", self.world.trace_hash())
+
+    def play(self, history: Callable[[Self], Awaitable[None]]) -> None:
         """Start the cluster, run a history, and check the recovery. Raises the first violation."""
 
         async def live() -> None:
@@ -117,7 +122,11 @@ class Stage:
             await self._outcome
 
         def on_error(_: object, context: dict[str, Any]) -> None:
-            self.fail(context.get("exception") or Violation(f"ServersSurvive: {context}"))
+            error = context.get("exception")
+            if isinstance(error, Violation):
+                self.fail(error)
+            else:
+                self._fail_server(context["message"], error)
 
         self.world.loop.set_exception_handler(on_error)
         gc.disable()  # collections during a history take a tenth of its time
@@ -141,6 +150,11 @@ class Stage:
     def fail(self, error: BaseException) -> None:
         if not self._outcome.done():
             self._outcome.set_exception(error)
+
+    def _fail_server(self, text: str, cause: BaseException | None) -> None:
+        violation = Violation(f"ServersSurvive: {text}: {cause!r}")
+        violation.__cause__ = cause
+        self.fail(violation)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a coroutine in the background. Its exception ends the history."""
@@ -211,9 +225,7 @@ class Stage:
             if task is not member.task:
                 return
             if task.exception() or not member.stopping.is_set():
-                violation = Violation(f"ServersSurvive: {member.name}: {task.exception()!r}")
-                violation.__cause__ = task.exception()
-                self.fail(violation)
+                self._fail_server(f"{member.name} has ended", task.exception())
             self.cluster.kill(member)
 
         if not member.is_running:
@@ -334,7 +346,7 @@ class Stage:
         state, epochs = ledger.state, self._epochs()
         if state.leader_id < 0 or state.isr != {each: epochs[each] for each in ledger.replicas}:
             return f"{ledger.key} on {ledger.replicas} has {state}, damaged {list(ledger.damaged)}"
-        if ledger.is_reassigned:
+        if ledger.target:
             return f"the reassignment of {ledger.key} is not complete"
         replicas = {each: found for each in IDS if (found := self.replica(each, ledger.key))}
         leader = replicas.get(state.leader_id)

@@ -224,7 +224,7 @@ class ClusterWorld:
     def _reassign(self) -> None:
         rng, stage = self.rng, self.stage
         key = rng.choice(stage.keys)
-        cancels = stage.observer.history_of(key)[-1].is_reassigned and rng.random() < 0.5
+        cancels = stage.observer.history_of(key)[-1].target and rng.random() < 0.5
         target = None if cancels else rng.sample(IDS, rng.choice([2, 2, 3]))
         stage.request("reassign", stage.admin.alter_partition_reassignments, {key: target})
 
@@ -234,5 +234,4 @@ if __name__ == "__main__":
     try:
         world.simulate()
     finally:
-        for entry in world.stage.journal:
-            print(*entry)
+        world.stage.print_journal()

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from kbroker.groups.group import Group
 from kbroker.groups.membership import Membership
 from kbroker.groups.replay import Replay
-from kbroker.server import offsets_topic
+from kbroker.server import internal_topic
 from kbroker.server.group_coordinator import GroupCoordinator
 from kbroker.storage.offset_map import OffsetMap
 
@@ -121,7 +121,7 @@ GROUP_MUTANTS: Final = (
         "acknowledged_before_durable",
         "A commit is acknowledged before its record is durable.",
         Edit(
-            offsets_topic._Append,
+            internal_topic._Append,
             "try_complete",
             "if code is None:\n        return False",
             "code = code or 0",

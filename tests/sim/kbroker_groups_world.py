@@ -35,7 +35,7 @@ from kbroker.groups.settings import GroupSettings
 from kbroker.server.addresses import Addresses
 from kbroker.server.group_apis import GroupApis
 from kbroker.server.group_coordinator import GroupCoordinator
-from kbroker.server.offsets_topic import OffsetsTopic
+from kbroker.server.internal_topic import InternalTopic
 
 from .kbroker_group_journal import Journal, state_of
 from .kbroker_group_members import PARTITIONS, TOPIC, GroupRecord, Member, Request
@@ -60,7 +60,7 @@ class _Control(NamedTuple):
         raise BrokerNotAvailableError(f"{name} has no leader")
 
 
-class _RecordedTopic(OffsetsTopic):
+class _RecordedTopic(InternalTopic):
     """`__consumer_offsets`, with a journal of each partition."""
 
     world: GroupWorld
@@ -187,7 +187,7 @@ class GroupWorld(BrokerLives):
             log=self.log,
             check_interval_ms=20_000,
         )
-        addresses = Addresses(is_advertised=True)
+        addresses = Addresses()
         self.handlers = GroupApis(self.groups, control, addresses).handlers
         self.replicas.listen(CONSUMER_OFFSETS, self.groups)
         self.running = asyncio.ensure_future(self.groups.run())
