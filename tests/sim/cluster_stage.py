@@ -129,6 +129,7 @@ class Stage:
                 self._fail_server(context["message"], error)
 
         self.world.loop.set_exception_handler(on_error)
+        gc.collect(1)  # frees the previous history
         gc.disable()  # collections during a history take a tenth of its time
         try:
             with self.world:
