@@ -119,7 +119,7 @@ class Clients:
                 if all(map(self._is_intact, self._stage.keys)):
                     raise
                 self._stage.note("poll failed", repr(error))
-                await asyncio.sleep(0.2)
+                await self._stage.world.sleep(0.2)
                 continue
             for key, records in polled.items():
                 for record in records:

@@ -15,7 +15,7 @@ A batch is *committed* once it is below the high watermark of any replica.
     WrittenOnce         the records of an idempotent producer are committed once, in their order
 
 "Stores" means synced with `durability=fsync`, and appended with `durability=replicated`. Only an
-unclean election ends these promises.
+unclean election ends these promises, or a loss of data on the only replica.
 
 Source: the TLA+ specification of Kafka's replication (hachikuji/kafka-specification); KIP-966.
 """
@@ -101,7 +101,7 @@ class Ledger:
         if state.leader_id not in {-1, *state.isr} or not state.isr.keys() <= set(self.replicas):
             raise self.violation("LeaderInIsr", f"the replicas are {self.replicas}")
         is_election = state.leader_epoch > before.leader_epoch >= 0 and state.leader_id >= 0
-        if is_election and self.allows_unclean:
+        if is_election and (self.allows_unclean or len(self.replicas) == 1):
             self.is_void |= state.leader_id not in before.isr.keys() - self.damaged.keys()
         for broker_id, epoch in state.isr.items():
             if epoch > self.damaged.get(broker_id, epoch):

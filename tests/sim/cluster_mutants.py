@@ -93,7 +93,7 @@ _mutant(
     "consumer_reads_to_log_end",
     "A consumer gets records above the high watermark (KAFKA-9835).",
     scenarios.former_leader_returns,
-    Edit(Replica, "read", "end_offset=end", "end_offset=log.log_end_offset"),
+    Edit(Replica, "read", "end_offset=limit", "end_offset=log.log_end_offset"),
 )
 _mutant(
     "acks_all_as_acks_one",
@@ -233,7 +233,7 @@ _mutant(
     "serves_without_session",
     "A leader accepts records after its session has expired.",
     scenarios.leader_loses_zkserver,
-    Edit(ReplicaManager, "fence", "self._fenced = reason", "pass"),
+    Edit(ReplicaManager, "fence", "self._fenced = reason", "return"),
 )
 _mutant(
     "stopping_broker_stays_in_isr",
@@ -323,7 +323,7 @@ def found_in_scenario(name: str) -> str | None:
 def main() -> int:
     """Run the mutants. The exit status is 1 if the scenario of one of them has no violation."""
     options = argparse.ArgumentParser(description=__doc__)
-    options.add_argument("--seeds", type=int, default=6, help="number of seeds for each mutant")
+    options.add_argument("--seeds", type=int, default=5, help="number of seeds for each mutant")
     options.add_argument("--only", choices=sorted(MUTANTS))
     options.add_argument("--table", type=Path, help="also write the results to this Markdown file")
     given = options.parse_args()

@@ -8,7 +8,6 @@ invariants of the random histories apply, and the recovery after the last line i
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from collections.abc import Awaitable, Callable
 from typing import Final
@@ -64,7 +63,7 @@ class Scene(Stage):
     async def attempt(self, producer: str = "all") -> None:
         """Send a record that may have to wait."""
         self.clients.send(producer, KEY)
-        await asyncio.sleep(MOMENT_SECONDS)
+        await self.world.sleep(MOMENT_SECONDS)
 
     async def until_isr(self, leader_id: int, *followers: int) -> None:
         def problem() -> str | None:
@@ -83,7 +82,7 @@ class Scene(Stage):
     async def restart(self, broker_id: int) -> None:
         self.start(self.brokers[broker_id])
         await self.cluster.until_registered(self.brokers[broker_id])
-        await asyncio.sleep(MOMENT_SECONDS)
+        await self.world.sleep(MOMENT_SECONDS)
 
     async def reassign(self, *replicas: int) -> None:
         await self.admin.alter_partition_reassignments({KEY: list(replicas)})
@@ -154,7 +153,7 @@ async def follower_misses_its_removal(scene: Scene) -> None:
     await scene.until_isr(2)
     scene.brokers[3].pace.mean_work_us = 2_000_000  # the deletion delays the removal
     scene.resume(scene.brokers[3])
-    await asyncio.sleep(MOMENT_SECONDS)
+    await scene.world.sleep(MOMENT_SECONDS)
     scene.brokers[3].pace.heal()
     await scene.reassign(2, 3)
 
@@ -203,7 +202,7 @@ async def only_stale_replica_runs(scene: Scene) -> None:
     scene.cut(scene.machines(2), scene.machines(3))
     await scene.write()
     scene.kill(scene.brokers[2])
-    await asyncio.sleep(MOMENT_SECONDS)
+    await scene.world.sleep(MOMENT_SECONDS)
 
 
 @scenario
@@ -234,7 +233,7 @@ async def joining_follower_loses_tail(scene: Scene) -> None:
     await scene.at_change(lambda: 3 in scene.ledger.state.isr)
     scene.kill(scene.brokers[2])
     scene.resume(scene.brokers[1])
-    await asyncio.sleep(MOMENT_SECONDS)
+    await scene.world.sleep(MOMENT_SECONDS)
 
 
 @scenario
@@ -259,10 +258,10 @@ async def former_controller_writes(scene: Scene) -> None:
     await scene.begin(2, 3)
     await scene.reassign(3, 2)
     scene.stall(scene.machines(1), scene.machines(2, 3), 1.8)
-    await asyncio.sleep(0.8)
+    await scene.world.sleep(0.8)
     scene.stall(scene.machines(1), scene.zk, 1.0)
     scene.request("preferred election", scene.admin.elect_leaders)
-    await asyncio.sleep(1.0)
+    await scene.world.sleep(1.0)
 
 
 @scenario
@@ -270,7 +269,7 @@ async def idle_follower_loses_session(scene: Scene) -> None:
     """A follower registers again without a restart, and no record moves its position."""
     await scene.begin(2, 3)
     await scene.expire_session(3)
-    await asyncio.sleep(MOMENT_SECONDS)
+    await scene.world.sleep(MOMENT_SECONDS)
 
 
 @scenario
@@ -325,9 +324,9 @@ async def topic_is_created_again(scene: Scene) -> None:
     scene.stall(scene.zk, scene.machines(2), 0.3)
     scene.pause(scene.brokers[3])
     await scene.create_again(scene.topics[KEY.topic])
-    await asyncio.sleep(MOMENT_SECONDS)
+    await scene.world.sleep(MOMENT_SECONDS)
     scene.kill(scene.brokers[3])
-    await asyncio.sleep(0.4)
+    await scene.world.sleep(0.4)
     await scene.write(count=3)
 
 
@@ -337,7 +336,7 @@ async def controller_dies_in_reassignment(scene: Scene) -> None:
     await scene.begin(2, 1)
     scene.stall(scene.machines(2), scene.machines(3), 0.2)
     await scene.reassign(3, 1)
-    await asyncio.sleep(MOMENT_SECONDS)
+    await scene.world.sleep(MOMENT_SECONDS)
     scene.kill(scene.brokers[1])
     await scene.write()
     await scene.restart(1)

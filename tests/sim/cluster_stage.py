@@ -175,7 +175,7 @@ class Stage:
             waited_s = (self.world.elapsed_ms - began_ms) / 1000
             if waited_s > RECOVERY_SECONDS:
                 raise Violation(f"{invariant}: {found}")
-            await asyncio.sleep(0.005 + waited_s / 8)
+            await self.world.sleep(0.005 + waited_s / 8)
 
     def replica(self, broker_id: int, key: TopicPartition) -> Replica | None:
         server = self.brokers[broker_id].server

@@ -46,6 +46,7 @@ class ClusterWorld:
         """Run the history. Raises Violation."""
         rng, cluster = self.rng, self.stage.cluster
         cluster.broker_settings.update(
+            leader_imbalance_check_interval_seconds=rng.choice([1, 300, 300]),
             log_flush_offset_checkpoint_interval_ms=rng.choice([500, 60_000, 60_000]),
             log_retention_check_interval_ms=rng.choice([500, 60_000, 60_000]),
             memory_tail_bytes=rng.choice([0, 100_000]),
@@ -110,12 +111,12 @@ class ClusterWorld:
         rng, clients = self.rng, self.stage.clients
         for _ in range(rng.choice([0, 1, 1, 2, 3])):
             clients.send(rng.choice(list(clients.producers)), rng.choice(self.stage.keys))
-            await asyncio.sleep(rng.choice([0, 0.001, 0.004]) * rng.random())
+            await self.stage.world.sleep(rng.choice([0, 0.001, 0.004]) * rng.random())
 
     async def _wait(self) -> None:
         """Wait for a random time, or until the cluster reacts."""
         if self.rng.random() < 0.5:
-            await asyncio.sleep(self._duration() / 2)
+            await self.stage.world.sleep(self._duration() / 2)
             return
         self.stage.observer.changed.clear()
         with suppress(TimeoutError):
@@ -127,7 +128,7 @@ class ClusterWorld:
 
     def _later(self, end: Callable[..., None], *arguments: SimMember) -> None:
         async def wait(seconds: float) -> None:
-            await asyncio.sleep(seconds)
+            await self.stage.world.sleep(seconds)
             end(*arguments)
 
         self._ends.append(self.stage.spawn(wait(self._duration())))
@@ -199,7 +200,7 @@ class ClusterWorld:
         seconds = self._duration()
         for sources, targets in self._directions():
             self.stage.stall(sources, targets, seconds)
-        self._ends.append(self.stage.spawn(asyncio.sleep(seconds)))
+        self._ends.append(self.stage.spawn(self.stage.world.sleep(seconds)))
 
     def _expire_session(self) -> None:
         broker_id = self._victim().settings["broker_id"]

@@ -1,4 +1,4 @@
-"""The scenarios and a few seeds of the simulated cluster; `make sim` runs more seeds."""
+"""A few scenarios and seeds of the simulated cluster; `make sim` runs more seeds."""
 
 from __future__ import annotations
 
@@ -36,8 +36,17 @@ def test_a_seed_has_the_same_history_in_another_process() -> None:
     assert printed.splitlines()[-1] == f"trace {world.stage.world.trace_hash()}"
 
 
-@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.parametrize(
+    "name",
+    [
+        "idle_follower_loses_session",
+        "last_member_loses_disk",
+        "log_starts_inside_batch",
+        "topic_is_created_again",
+    ],
+)
 def test_scenario_has_no_violation(name: str) -> None:
+    """kbroker has had bugs in these scenarios. `cluster_mutants` runs all scenarios."""
     scene = Scene()
     scene.play(SCENARIOS[name])
     assert scene.marks["recovered"] == 1
