@@ -31,7 +31,7 @@ from kbroker.server.znode_writer import ZnodeWriter
 
 from . import cluster_scenarios as scenarios
 from .cluster_scenarios import Scenario, Scene
-from .cluster_world import ClusterWorld
+from .cluster_world import FAMILY_SIZE, ClusterWorld
 from .core_mutants import CoreMutant, Edit
 from .violation import Violation
 
@@ -327,7 +327,7 @@ def main() -> int:
     options.add_argument("--only", choices=sorted(MUTANTS))
     options.add_argument("--table", type=Path, help="also write the results to this Markdown file")
     given = options.parse_args()
-    seeds = range(given.seeds)
+    seeds = range(0, given.seeds * FAMILY_SIZE, FAMILY_SIZE)
     for seed in seeds:
         ClusterWorld(seed).simulate()
     rows: list[str] = []

@@ -14,7 +14,9 @@ from __future__ import annotations
 import asyncio
 import gc
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from contextlib import contextmanager
+from functools import partial
 from itertools import cycle, product
 from typing import Any, Final, Self
 
@@ -97,7 +99,7 @@ class Stage:
         self.clients = Clients(self)
         self.admin: Admin
         self._requests: list[asyncio.Task[None]] = []
-        self._outcome: asyncio.Future[None] = self.world.loop.create_future()
+        self._failure: asyncio.Future[BaseException] = self.world.loop.create_future()
 
     def note(self, mark: str, *details: object) -> None:
         self.marks[mark] += 1
@@ -110,34 +112,44 @@ class Stage:
 
     def play(self, history: Callable[[Self], Awaitable[None]]) -> None:
         """Start the cluster, run a history, and check the recovery. Raises the first violation."""
+        with self.opened():
+            self.run(self.boot, partial(history, self), self.recover)
 
-        async def live() -> None:
-            await self._boot()
-            await history(self)
-            await self.recover()
-            self._outcome.set_result(None)
-
-        async def story() -> None:
-            self.spawn(live())
-            await self._outcome
-
-        def on_error(_: object, context: dict[str, Any]) -> None:
-            error = context.get("exception")
-            if isinstance(error, Violation):
-                self.fail(error)
-            else:
-                self._fail_server(context["message"], error)
-
-        self.world.loop.set_exception_handler(on_error)
+    @contextmanager
+    def opened(self) -> Iterator[None]:
+        """Allow calls of `run`, and end all simulated processes afterwards."""
+        self.world.loop.set_exception_handler(self._on_error)
         gc.collect(1)  # frees the previous history
         gc.disable()  # collections during a history take a tenth of its time
         try:
             with self.world:
-                self.world.run(story(), limit_s=600)
+                yield
         finally:
             gc.enable()
 
-    async def _boot(self) -> None:
+    def run(self, *steps: Callable[[], Awaitable[None]]) -> None:
+        """Run steps in virtual time, one after the other. Raises the first violation."""
+
+        async def live() -> None:
+            for step in steps:
+                await step()
+
+        async def story() -> None:
+            ends = [self.spawn(live()), self._failure]
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
+
+        self.world.run(story(), limit_s=600)
+        if self._failure.done():
+            raise self._failure.result()
+
+    def _on_error(self, _: object, context: dict[str, Any]) -> None:
+        error = context.get("exception")
+        if isinstance(error, Violation):
+            self.fail(error)
+        else:
+            self._fail_server(context["message"], error)
+
+    async def boot(self) -> None:
         for member in self.cluster.zk_servers:
             self.start(member)
         await self.cluster.until_zk_serves()
@@ -149,8 +161,8 @@ class Stage:
         await self.admin.start()
 
     def fail(self, error: BaseException) -> None:
-        if not self._outcome.done():
-            self._outcome.set_exception(error)
+        if not self._failure.done():
+            self._failure.set_result(error)
 
     def _fail_server(self, text: str, cause: BaseException | None) -> None:
         violation = Violation(f"ServersSurvive: {text}: {cause!r}")

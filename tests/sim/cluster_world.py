@@ -11,11 +11,14 @@ of an election or a change of an ISR. `cluster_ledger`, `cluster_observer`, `clu
 from __future__ import annotations
 
 import asyncio
+import multiprocessing
 import random
 import sys
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Final
+from itertools import groupby
+from typing import Final, NamedTuple
 
 from duolog import NewTopic
 from duolog_cluster.sim import SimMachine
@@ -25,14 +28,29 @@ from .cluster_stage import IDS, Stage
 
 FAULTS: Final = (3, 6)
 """Minimum and maximum number of faults in a history."""
+FAMILY_SIZE: Final = 10
+"""Number of consecutive seeds that have the same settings and clients, and differ in their faults.
+
+The start of a cluster costs almost as much as a history, so `run_families` does it once for them.
+"""
+
+
+class Result(NamedTuple):
+    """The result of one history."""
+
+    seed: int
+    violation: str | None
+    marks: Counter[str]
+    simulated_us: int
 
 
 class ClusterWorld:
     """See the module."""
 
     def __init__(self, seed: int) -> None:
-        self.rng = random.Random(f"{seed} history")
-        self.stage = Stage(seed)
+        self.seed = seed
+        self.rng = random.Random(f"{seed // FAMILY_SIZE} start")
+        self.stage = Stage(seed // FAMILY_SIZE)
         self.marks = self.stage.marks
         self.scheduler = self.stage.world.scheduler
         self._ends: list[asyncio.Task[None]] = []
@@ -44,6 +62,12 @@ class ClusterWorld:
 
     def simulate(self) -> None:
         """Run the history. Raises Violation."""
+        with self.stage.opened():
+            self.start()
+            self.finish(self.seed)
+
+    def start(self) -> None:
+        """Start the servers and clients of the seed's family. Raises Violation."""
         rng, cluster = self.rng, self.stage.cluster
         cluster.broker_settings.update(
             leader_imbalance_check_interval_seconds=rng.choice([1, 300, 300]),
@@ -53,11 +77,23 @@ class ClusterWorld:
             replica_fetch_max_bytes=rng.choice([100, 100_000]),
             zookeeper_session_timeout_ms=rng.choice([1_000, 2_000]),
         )
-        self.stage.play(self._history)
+        self.stage.run(self.stage.boot, self._prepare)
 
-    async def _history(self, stage: Stage) -> None:
-        rng = self.rng
-        await self._prepare()
+    def finish(self, seed: int) -> None:
+        """Run the faults of one seed of the family, and the recovery. Raises Violation."""
+        self.rng = random.Random(f"{seed} history")
+        self.stage.run(self._history, self.stage.recover)
+
+    async def _history(self) -> None:
+        rng, stage = self.rng, self.stage
+        network = stage.world.network.faults
+        network.mean_jitter_us = rng.choice([100, 300, 2_000])
+        network.mean_notice_ms = rng.choice([5, 300])
+        network.reset_rate = 0.3
+        network.silent_rate = rng.choice([0.0] * 9 + [0.3])
+        for member in stage.cluster.brokers:
+            member.pace.mean_work_us = rng.choice([200, 2_000, 15_000])
+            member.machine.disk.faults.cache_miss_rate = rng.choice([0.0, 0.5])
         kinds = [
             *[self._kill, self._lose_power, self._stall, self._cut] * 2,
             *[self._replace_disk, self._blackout, self._stop, self._pause, self._expire_session],
@@ -84,14 +120,6 @@ class ClusterWorld:
         for key in stage.keys:
             stage.clients.send("first", key)
         await stage.until("ClientsRecover", lambda: stage.clients.unanswered)
-        network = stage.world.network.faults
-        network.mean_jitter_us = rng.choice([100, 300, 2_000])
-        network.mean_notice_ms = rng.choice([5, 300])
-        network.reset_rate = 0.3
-        network.silent_rate = rng.choice([0.0] * 9 + [0.3])
-        for member in stage.cluster.brokers:
-            member.pace.mean_work_us = rng.choice([200, 2_000, 15_000])
-            member.machine.disk.faults.cache_miss_rate = rng.choice([0.0, 0.5])
 
     def _topic(self, durability: str, partitions_count: int) -> NewTopic:
         rng = self.rng
@@ -228,6 +256,42 @@ class ClusterWorld:
         cancels = stage.observer.history_of(key)[-1].target and rng.random() < 0.5
         target = None if cancels else rng.sample(IDS, rng.choice([2, 2, 3]))
         stage.request("reassign", stage.admin.alter_partition_reassignments, {key: target})
+
+
+def run_families(seeds: Iterable[int]) -> Iterator[Result]:
+    """Run the histories of `ClusterWorld.simulate`, each in a fork of a started cluster."""
+    for _, family in groupby(seeds, lambda seed: seed // FAMILY_SIZE):
+        members = list(family)
+        world = ClusterWorld(members[0])
+        with world.stage.opened():
+            started = _result_of(world, members[0], world.start)
+            for seed in members:
+                yield started._replace(seed=seed) if started.violation else _in_fork(world, seed)
+
+
+def _result_of(world: ClusterWorld, seed: int, work: Callable[[], None]) -> Result:
+    violation = None
+    try:
+        work()
+    except Exception as error:
+        violation = str(error) or repr(error)
+    return Result(seed, violation, world.marks, world.scheduler.now_us)
+
+
+def _in_fork(world: ClusterWorld, seed: int) -> Result:
+    context = multiprocessing.get_context("fork")
+    reader, writer = context.Pipe(duplex=False)
+    child = context.Process(
+        target=lambda: writer.send(_result_of(world, seed, lambda: world.finish(seed)))
+    )
+    with reader, writer:
+        child.start()
+        writer.close()
+        try:
+            result: Result = reader.recv()
+        finally:
+            child.join()
+    return result
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -12,13 +13,14 @@ from typing import Any, Final, NamedTuple
 
 from duolog_cluster.sim.scheduler import Scheduler
 
-from .cluster_world import ClusterWorld
+from .cluster_world import FAMILY_SIZE, ClusterWorld, run_families
 from .ensemble_world import EnsembleWorld
 from .kbroker_groups_world import GroupWorld
 from .kbroker_replicas_world import ReplicasWorld
 from .kbroker_world import BrokerWorld
 from .script import Script
 from .served_world import FiveServedWorld, ServedWorld
+from .transaction_world import TransactionWorld
 from .zkserver_world import ServerWorld
 
 WORLDS: Final[dict[str, Callable[..., Any]]] = {
@@ -33,15 +35,17 @@ ALL_WORLDS: Final[dict[str, Callable[..., Any]]] = {
     **WORLDS,
     "groups": GroupWorld,
     "cluster": ClusterWorld,
+    "transactions": TransactionWorld,
 }
-"""`make sim` runs them all. `test_kbroker_groups` and `test_cluster` test the last two."""
+"""`make sim` runs them all. The last three have their own test files."""
 SHARES: Final = {
     "groups": 2,
     "replicas": 3,
     "ensemble": 3,
     "served": 8,
     "served-five": 16,
-    "cluster": 25,
+    "cluster": 16,
+    "transactions": 10,
 }
 """Simulation -> divisor of the number of seeds, for simulations with long histories."""
 SEEDS_OF_A_PART: Final = 5
@@ -72,6 +76,8 @@ class Outcome(NamedTuple):
 
 def run_seeds(name: str, seeds: Iterable[int]) -> Outcome:
     """Run the histories of the seeds one after the other."""
+    if name == "cluster":
+        return _run_cluster_seeds(seeds)
     failures: list[tuple[int, str]] = []
     marks: Counter[str] = Counter()
     simulated_us = 0
@@ -88,11 +94,19 @@ def run_seeds(name: str, seeds: Iterable[int]) -> Outcome:
     return Outcome(failures, marks, simulated_us / 3.6e9)
 
 
+def _run_cluster_seeds(seeds: Iterable[int]) -> Outcome:
+    results = list(run_families(seeds))
+    return Outcome(
+        [(each.seed, each.violation) for each in results if each.violation],
+        sum((each.marks for each in results), Counter[str]()),
+        sum(each.simulated_us for each in results) / 3.6e9,
+    )
+
+
 def run_in_processes(name: str, seeds: range, jobs: int) -> tuple[Outcome, float]:
     """Run the histories in `jobs` processes. Return the result and its CPU time in seconds."""
-    parts = [
-        seeds[start : start + SEEDS_OF_A_PART] for start in range(0, len(seeds), SEEDS_OF_A_PART)
-    ]
+    size = FAMILY_SIZE if name == "cluster" else SEEDS_OF_A_PART
+    parts = [seeds[start : start + size] for start in range(0, len(seeds), size)]
     total, total_cpu_s = Outcome([], Counter(), 0), 0.0
     with ProcessPoolExecutor(jobs) as pool:
         for outcome, cpu_s in pool.map(partial(_run_part, name), parts):
@@ -106,5 +120,11 @@ def run_in_processes(name: str, seeds: range, jobs: int) -> tuple[Outcome, float
 
 
 def _run_part(name: str, seeds: range) -> tuple[Outcome, float]:
-    started = time.process_time()
-    return run_seeds(name, seeds), time.process_time() - started
+    started = _cpu_seconds()
+    return run_seeds(name, seeds), _cpu_seconds() - started
+
+
+def _cpu_seconds() -> float:
+    """Return the CPU time of this process and its ended children."""
+    times = os.times()
+    return time.process_time() + times.children_user + times.children_system

@@ -11,7 +11,7 @@ import pytest
 
 from tests.sim.cluster_mutants import MUTANTS, found_in_scenario
 from tests.sim.cluster_scenarios import SCENARIOS, Scene
-from tests.sim.cluster_world import ClusterWorld
+from tests.sim.cluster_world import ClusterWorld, run_families
 from tests.sim.runner import run_seeds
 
 ROOT = Path(__file__).parents[2]
@@ -23,9 +23,11 @@ def test_seeds_have_no_violation() -> None:
     assert {"acked", "consumed", "ISR written", "recovered"} <= marks.keys()
 
 
-def test_a_seed_has_the_same_history_in_another_process() -> None:
+def test_a_seed_has_the_same_history_in_a_fork_and_in_a_new_process() -> None:
     world = ClusterWorld(3)
     world.simulate()
+    _, forked = run_families([2, 3])
+    assert forked == (3, None, world.marks, world.scheduler.now_us)
     printed = subprocess.check_output(
         [sys.executable, "-m", "tests.sim.cluster_world", "3"],
         cwd=ROOT,
