@@ -8,7 +8,7 @@ lists the invariants of the records. These are checked as well:
 
     ServersSurvive    no broker ends by itself, or logs an error
     SequencesKept     no transaction fails because a broker has lost the order of its batches
-    Progress          after the faults, all inputs are processed and no transaction blocks the readers
+    Progress          after the faults, all inputs are processed and no transaction blocks readers
     Coverage          each input partition has exactly one owner
 """
 
@@ -40,7 +40,7 @@ from duolog_runtime.logs import RecordingLogger
 from kbroker.server.replica import Replica
 
 from .transaction_ledger import OUTPUTS, Attempt, Input, Ledger, key_of, require
-from .transaction_wire import Fate, Request, Wire
+from .transaction_wire import Answered, Fate, Request, Wire
 from .violation import Violation
 
 RECOVERY_SECONDS: Final = 60
@@ -148,6 +148,9 @@ class TransactionWorld:
             *[self._pause_broker, self._stall] * brokers,
         ]
         self._faults = rng.choices(rng.sample(kinds, 3), k=rng.randint(2, 4))
+        self._at_response: Callable[[], Coroutine[Any, Any, None]] | None = None
+        """The fault that begins when the request that leaves now is answered."""
+        self._is_recovering = False
         self._running_faults: list[asyncio.Task[None]] = []
         self._outcome: asyncio.Future[None] = self.world.loop.create_future()
 
@@ -166,7 +169,7 @@ class TransactionWorld:
             self.fail(context.get("exception") or Violation(f"ServersSurvive: {context}"))
 
         self.world.loop.set_exception_handler(on_error)
-        self.wire.decide, self.wire.observe = self._decide, self.ledger.observe
+        self.wire.decide, self.wire.observe = self._decide, self._observe
         gc.disable()  # collections during a history take a tenth of its time
         try:
             with self.wire.installed(), self.world:
@@ -207,6 +210,7 @@ class TransactionWorld:
             self._start_worker()
         await self._until("Progress", self._unprocessed)
         self._faults.clear()
+        self._is_recovering = True
         await asyncio.gather(*self._running_faults)
         while self.wire.delayed:
             await self.wire.deliver(self.wire.delayed.pop())
@@ -364,10 +368,12 @@ class TransactionWorld:
                     for topic in OUTPUTS:
                         await producer.send(topic, attempt.value(source), key_of(source))
                     if rng.random() < 0.2:
-                        await self.world.sleep(rng.choice([0.005, 0.02, 0.2]))
+                        await self.world.sleep(rng.choice([0.01, 0.2]))
                 if rng.random() < 0.2:
                     await producer.send_offsets(consumer)
                 if rng.random() < 0.2:
+                    # No later transaction need replace this value of a committed key.
+                    await producer.send("table", attempt.value(inputs[0]), key_of((0, 0)))
                     await self.world.sleep(rng.choice([0.002, 0.03]))
                     raise _Refusal
                 attempt.result = "requested"
@@ -400,7 +406,7 @@ class TransactionWorld:
         is_writing = request.api.name in ("Produce", "AddOffsetsToTxn")
         if self.wire.delayed and rng.random() < (0.4 if is_writing else 0.05):
             self._begin(partial(self._deliver, self.wire.delayed.pop(0)))
-        if request.api.name == "Produce" and rng.random() < 0.05:
+        if request.api.name == "Produce" and rng.random() < 0.1:
             self.note(Fate.REFUSED.value)
             return Fate.REFUSED
         if not self._faults or rng.random() > 0.15 * weight:
@@ -411,8 +417,24 @@ class TransactionWorld:
             return fault
         brokers = self.cluster.brokers
         (asked,) = [each for each in brokers if each.address == request.peer]
-        self._begin(partial(fault, request.source, rng.choice([asked, rng.choice(brokers)])))
+        begin = partial(fault, request.source, rng.choice([asked, rng.choice(brokers)]))
+        if rng.random() < 0.5:
+            self._begin(begin)
+        else:
+            self._at_response = begin
         return Fate.DELIVERED
+
+    def _observe(self, request: Request) -> Answered:
+        check = self.ledger.observe(request)
+        fault, self._at_response = self._at_response, None
+
+        def on_response(response: Any) -> None:
+            if check is not None:
+                check(response)
+            if fault is not None and not self._is_recovering:
+                self._running_faults.append(self._spawn(fault()))
+
+        return on_response
 
     def _begin(self, fault: Callable[[], Coroutine[Any, Any, None]]) -> None:
         async def run() -> None:
@@ -444,10 +466,9 @@ class TransactionWorld:
     async def _lose_power(self, worker: SimMachine, broker: SimMember) -> None:
         self.note("power loss", broker.name)
         self.cluster.lose_power(broker, lose_unsynced=self.rng.random() < 0.5)
-        if self.rng.random() < 0.5:
+        if self.rng.random() < 0.4:
             self.note("clock set back", broker.name)
             broker.machine.clock.wall_offset_ms -= 600_000
-        if self.rng.random() < 0.3:
             await self._kill_worker(worker, broker)
         await self._restart(broker)
 
