@@ -300,7 +300,27 @@ class ClusterClient:
         if address is None:
             raise LeaderNotAvailableError(f"the metadata does not contain broker {node_id}")
         timeout_ms = self.settings.request_timeout_ms
-        return await self.connections.call(address, api, message, timeout_ms=timeout_ms)
+        return await self.call_watched(address, api, message, timeout_ms, Purpose.REQUESTS)
+
+    async def call_watched(
+        self, address: Address, api: AnyApi, message: Any, timeout_ms: int, purpose: Purpose
+    ) -> Any:
+        """Send a request that fails early if its broker hangs and leaves the cluster."""
+        loop = asyncio.get_running_loop()
+        timer: asyncio.TimerHandle
+
+        def on_time() -> None:
+            nonlocal timer
+            timer = loop.call_later(OVERDUE_MS / 1000, on_time)
+            self.on_overdue(address, purpose)
+
+        timer = loop.call_later(2 * OVERDUE_MS / 1000, on_time)
+        try:
+            return await self.connections.call(
+                address, api, message, timeout_ms=timeout_ms, purpose=purpose
+            )
+        finally:
+            timer.cancel()
 
     def on_overdue(self, address: Address, purpose: Purpose) -> None:
         """Find out whether the cluster has removed a broker that does not answer.

@@ -305,7 +305,9 @@ def parse_servers(servers: str | list[str]) -> list[Address]:
     """
     found: list[Address] = []
     for each in servers.split(",") if isinstance(servers, str) else servers:
-        text = each.strip()
+        text = each.strip().removeprefix("PLAINTEXT://").removeprefix("plaintext://")
+        if "://" in text:
+            raise ValueError(f"{text!r} must be host:port or PLAINTEXT://host:port")
         host, colon, port = text.rpartition(":")
         if not colon or (":" in host and not host.startswith("[")):
             host, port = text, str(DEFAULT_PORT)

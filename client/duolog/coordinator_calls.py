@@ -22,7 +22,7 @@ from duolog_protocol.group_messages import (
     FindCoordinatorResponse,
 )
 
-from .cluster_client import OVERDUE_MS, ClusterClient
+from .cluster_client import ClusterClient
 from .connection import Address, Purpose
 from .errors import CoordinatorNotAvailableError, group_error
 
@@ -97,21 +97,7 @@ class Coordinators:
             raise CoordinatorNotAvailableError(
                 f"the coordinator of {self._kind} {group_id!r} is not known"
             )
-        loop = asyncio.get_running_loop()
-        timer: asyncio.TimerHandle
-
-        def on_overdue() -> None:
-            nonlocal timer
-            timer = loop.call_later(OVERDUE_MS / 1000, on_overdue)
-            self._cluster.on_overdue(address, self._purpose)
-
-        timer = loop.call_later(2 * OVERDUE_MS / 1000, on_overdue)
-        try:
-            return await self._cluster.connections.call(
-                address, api, request, timeout_ms=timeout_ms, purpose=self._purpose
-            )
-        finally:
-            timer.cancel()
+        return await self._cluster.call_watched(address, api, request, timeout_ms, self._purpose)
 
     async def ask(
         self,

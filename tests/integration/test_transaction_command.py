@@ -17,6 +17,7 @@ async def test_a_transaction_that_blocks_readers_is_found_and_aborted(duolog: Sh
     servers = duolog.cluster.bootstrap_servers
     consume = ("consume", "t", "-e", "--isolation-level", "read_committed")
     assert await duolog("transaction", "list", "--json") == "[]\n"
+    await duolog("topic", "create", "t")
     async with Producer(bootstrap_servers=servers, transactional_id="p") as producer:
         await duolog("produce", "t", "-q", given=b"before\n")
         await producer.begin_transaction()

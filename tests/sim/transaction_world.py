@@ -7,7 +7,7 @@ pipelines, so that short histories hit transactions in each of their steps. `tra
 lists the invariants of the records. These are checked as well:
 
     ServersSurvive    no broker ends by itself, or logs an error
-    SequencesKept     no transaction fails because a broker has lost the order of its batches
+    ProducersKept     no transaction fails because a broker has lost its producer id or a batch
     Progress          after the faults, all inputs are processed and no transaction blocks readers
     Coverage          each input partition has exactly one owner
 """
@@ -27,6 +27,7 @@ from duolog import (
     Consumer,
     ConsumerRebalanceListener,
     ConsumerRecord,
+    InvalidProducerIdMappingError,
     NewTopic,
     OutOfOrderSequenceNumberError,
     Producer,
@@ -379,8 +380,8 @@ class TransactionWorld:
                 attempt.result = "requested"
         except (_Refusal, TransactionAbortedError) as error:
             attempt.result = "aborted"
-            has_gap = isinstance(error.__cause__, OutOfOrderSequenceNumberError)
-            require(not has_gap, "SequencesKept", error)
+            lost = OutOfOrderSequenceNumberError | InvalidProducerIdMappingError
+            require(not isinstance(error.__cause__, lost), "ProducersKept", error)
             self.note(f"aborted: {type(error.__cause__ or error).__name__}", attempt, error)
         else:
             attempt.result = "committed"

@@ -157,9 +157,7 @@ class TopicCreation:
 def _has_leaders(image: MetadataImage, name: str) -> bool:
     """Return whether all partitions have had an election; one that is offline now counts too."""
     topic = image.topics.get(name)
-    return topic is not None and all(
-        [each.leader_epoch >= 0 for each in topic.partitions.values()]
-    )
+    return topic is not None and all([each.leader_epoch >= 0 for each in topic.partitions.values()])
 
 
 async def _ask(

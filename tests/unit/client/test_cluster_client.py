@@ -11,6 +11,7 @@ import pytest
 from duolog import WrongServerError
 from duolog.clock import SystemClock
 from duolog.cluster_client import ClusterClient, ClusterSettings
+from duolog.connection import parse_servers
 from duolog_protocol import broker_messages as m
 from duolog_protocol.apis import API_VERSIONS, ApiVersionsResponse
 from duolog_protocol.error_codes import KafkaErrorCode as Code
@@ -161,3 +162,9 @@ async def test_backoff_applies_if_a_broker_accepts_and_closes_connections(
         await each.start(timeout=0.1)
     assert 1 <= len(cluster.calls_of(API_VERSIONS)) <= 10
     await each.stop()
+
+
+def test_an_address_may_name_the_plaintext_protocol() -> None:
+    assert parse_servers("PLAINTEXT://a:1, b") == [("a", 1), ("b", 9092)]
+    with pytest.raises(ValueError, match="SSL://a:1"):
+        parse_servers("SSL://a:1")
