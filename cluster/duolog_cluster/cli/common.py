@@ -21,7 +21,7 @@ DEFAULT_ZOOKEEPER: Final = "127.0.0.1:2181"
 
 
 class Parser(argparse.ArgumentParser):
-    """Accepts options before, between and after the other arguments.
+    """Accepts options before, between and after the other arguments, also before a subcommand.
 
     `--` ends the options.
     """
@@ -33,14 +33,40 @@ class Parser(argparse.ArgumentParser):
     ) -> tuple[Any, list[str]]:
         """Called by argparse, also for the arguments of a subcommand."""
         words = list(sys.argv[1:] if args is None else args)
-        has_subcommands = any(each.nargs == argparse.PARSER for each in self._actions)
-        if self._is_interleaving or has_subcommands or "--" in words:
+        if subcommands := _subcommands(self):
+            words = _subcommand_first(words, subcommands)
+        if self._is_interleaving or subcommands or "--" in words:
             return super().parse_known_args(words, namespace)
         self._is_interleaving = True  # argparse calls this method again, twice
         try:
             return self.parse_known_intermixed_args(words, namespace)
         finally:
             self._is_interleaving = False
+
+
+def _subcommands(of: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+    for each in of._actions:
+        if isinstance(each, argparse._SubParsersAction):
+            return each.choices
+    return {}
+
+
+def _takes_value(command: argparse.ArgumentParser, flag: str) -> bool:
+    if any(flag in each.option_strings and each.nargs != 0 for each in command._actions):
+        return True
+    return any(_takes_value(each, flag) for each in _subcommands(command).values())
+
+
+def _subcommand_first(words: list[str], known: dict[str, argparse.ArgumentParser]) -> list[str]:
+    """Move a subcommand to the front if only options and their values precede it."""
+    for at, word in enumerate(words):
+        if word in known:
+            end = 0
+            while end < at and words[end].startswith("-") and words[end] != "--":
+                end += 2 if _takes_value(known[word], words[end]) else 1
+            if end == at:
+                return [word, *words[:at], *words[at + 1 :]]
+    return words
 
 
 def parser(verb: str, description: str) -> argparse.ArgumentParser:

@@ -44,3 +44,22 @@ def test_unknown_options_and_missing_arguments_are_refused(
             produce._parser().parse_args(words)
         assert ended.value.code == 2
         assert problem in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("given", "same"),
+    [
+        ("-z host:1 --json ls /", "ls / --json -z host:1"),
+        ("-z get ls /", "ls / -z get"),
+        ("--zookeeper=host:1 set /a get", "set /a get -z host:1"),
+        ("-z host:1 quota list /a", "quota list /a -z host:1"),
+    ],
+)
+def test_options_may_precede_the_subcommand(given: str, same: str) -> None:
+    parse = zk._parser().parse_args
+    assert parse(given.split()) == parse(same.split())
+
+
+def test_an_argument_of_a_misspelled_subcommand_is_not_run() -> None:
+    with pytest.raises(SystemExit):
+        zk._parser().parse_args(["--json", "sett", "get"])
