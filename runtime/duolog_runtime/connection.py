@@ -33,6 +33,8 @@ from duolog_protocol.connection import (
 from duolog_protocol.errors import ConnectionLostError, Error, RemoteProtocolError
 from duolog_protocol.stream_decoder import READ_BYTES
 
+from .name_lookup import connect_to
+
 WRITE_HIGH_BYTES: Final = 1024 * 1024
 WRITE_LOW_BYTES: Final = 256 * 1024
 CLOSE_SECONDS: Final = 30.0
@@ -503,7 +505,7 @@ async def connect(
         )
 
     try:
-        _, link = await loop.create_connection(factory, host, port, ssl=ssl_context)
+        link = await connect_to(factory, host, port, ssl_context)
     except OSError as error:
         raise ConnectionLostError(
             f"cannot connect to {host}:{port}: {describe_os_error(error)}"

@@ -31,6 +31,7 @@ from duolog_protocol.quorum_messages import (
     PeerWelcome,
 )
 from duolog_runtime.connection import Link, ServerLink
+from duolog_runtime.name_lookup import connect_to
 from duolog_runtime.tls import TlsLayer
 from duolog_runtime.tls_context import PeerTls
 
@@ -121,7 +122,7 @@ class OutgoingLink(Link):
 
     async def _connect(self, host: str, port: int) -> None:
         try:
-            await self._loop.create_connection(self._protocol, host, port)
+            await connect_to(self._protocol, host, port)
         except (OSError, ValueError) as error:  # ValueError: an invalid host name
             self._fail(error)
         finally:

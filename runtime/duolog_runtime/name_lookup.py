@@ -1,0 +1,79 @@
+"""Connect to a host whose name may be slow to resolve.
+
+The name of a dead container is passed on to outside name servers, which can take many seconds. A
+lookup cannot be cancelled, and the event loops run only a few at a time. Retries for one dead
+server would therefore delay the connections to all others. Here each name has at most one lookup,
+on a thread of its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import os
+import socket
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import TYPE_CHECKING, TypeVar
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+P = TypeVar("P", bound=asyncio.BaseProtocol)
+
+_lookups: dict[str, Future[list[str]]] = {}
+"""Lookups in progress, by name."""
+os.register_at_fork(after_in_child=_lookups.clear)  # the child does not have their threads
+
+
+async def connect_to(
+    factory: Callable[[], P], host: str, port: int, ssl: SSLContext | None = None
+) -> P:
+    """Connect to the first address of a host that accepts. Raises OSError, ValueError."""
+    loop = asyncio.get_running_loop()
+    is_real = type(loop).__module__.startswith(("asyncio", "uvloop"))  # simulations have no threads
+    if not is_real or _is_address(host):
+        return (await loop.create_connection(factory, host, port, ssl=ssl))[1]
+    name = None if ssl is None else host
+    errors: list[OSError] = []
+    for address in await asyncio.wrap_future(_lookup_of(host)):
+        try:
+            _, protocol = await loop.create_connection(
+                factory, address, port, ssl=ssl, server_hostname=name
+            )
+        except OSError as error:
+            errors.append(error)
+        else:
+            return protocol
+    # Callers take a refusal as proof that the server has ended, so any other error comes first.
+    raise min(errors, key=lambda each: isinstance(each, ConnectionRefusedError))
+
+
+def _is_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+def _lookup_of(host: str) -> Future[list[str]]:
+    new: Future[list[str]] = Future()
+    new.set_running_or_notify_cancel()  # so that a caller's timeout does not cancel it
+    lookup = _lookups.setdefault(host, new)
+    if lookup is new:
+        try:
+            threading.Thread(target=_look_up, args=[host], name="lookup", daemon=True).start()
+        except RuntimeError as error:
+            _lookups.pop(host).set_exception(OSError(f"cannot look up {host}: {error}"))
+    return lookup
+
+
+def _look_up(host: str) -> None:
+    try:
+        found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    except Exception as error:
+        _lookups.pop(host).set_exception(error)
+    else:
+        _lookups.pop(host).set_result([str(each[4][0]) for each in found])
