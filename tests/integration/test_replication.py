@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections.abc import AsyncIterator
 
 import pytest
@@ -117,3 +118,23 @@ async def test_records_are_deleted_on_all_replicas_before_the_answer(cluster: Cl
     async with Admin(bootstrap_servers=cluster.bootstrap_servers) as admin:
         assert await admin.delete_records({key: -1}) == {key: 1}
     assert [each.server.logs.logs[key].log_start_offset for each in cluster.brokers] == [1, 1, 1]
+
+
+async def test_a_replica_whose_directory_was_removed_does_not_lead(tmp_path) -> None:
+    """Only the settings that were changed at run time keep the other replica eligible."""
+    settings = {"unclean_leader_election_enable": True}
+    async with Cluster(brokers=2, data=str(tmp_path), broker_settings=settings) as cluster:
+        first, last = cluster.brokers
+        async with Admin(bootstrap_servers=cluster.bootstrap_servers) as admin:
+            safe = {"unclean.leader.election.enable": False, "min.insync.replicas": 2}
+            await admin.alter_broker_configs({None: safe})
+            await admin.create_topics([NewTopic("t", 1, replication_factor=2)])
+        async with Producer(bootstrap_servers=cluster.bootstrap_servers) as producer:
+            await producer.send_and_wait("t", b"a")
+        await cluster.stop(first)
+        await cluster.stop(last)
+        shutil.rmtree(tmp_path / last.name / "t-0")
+        await cluster.start_broker(last)
+        assert state(last).leader_id == -1
+        await cluster.start_broker(first)
+        assert await values_in(cluster, 1) == [b"a"]

@@ -8,6 +8,7 @@ Source: Kafka `MetadataImage`; the fields have the meaning of the znodes of ZooK
 from __future__ import annotations
 
 from collections.abc import Mapping
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from .listeners import Listener
@@ -38,6 +39,8 @@ class BrokerInfo(NamedTuple):
     """
     listeners: tuple[Listener, ...] = ()
     """Addresses for clients."""
+    lost_logs: Mapping[tuple[str, int], int] = MappingProxyType({})
+    """Replaces `directory_epoch` for the partitions whose directory was missing at a start."""
 
     def has_log_since(self, epoch: int, *, loses_unsynced: bool) -> bool:
         """Return whether the broker still has the records it stored in this broker epoch.
@@ -145,6 +148,14 @@ class MetadataImage(NamedTuple):
         """State of a partition, None if it does not exist."""
         found = self.topics.get(topic)
         return None if found is None else found.partitions.get(partition)
+
+    def brokers_for(self, topic: str, partition: int) -> Mapping[int, BrokerInfo]:
+        """Return the brokers with the `directory_epoch` that applies to one partition."""
+        brokers = self.brokers
+        for each in self.brokers.values():
+            if each.lost_logs and (epoch := each.lost_logs.get((topic, partition))):
+                brokers = {**brokers, each.broker_id: each._replace(directory_epoch=epoch)}
+        return brokers
 
 
 EMPTY_IMAGE: Final = MetadataImage("", NO_LEADER, {}, {})

@@ -25,6 +25,7 @@ from .planning import (
     state_change,
 )
 from .replica_placement import place_replicas
+from .topic_names import INTERNAL_TOPICS
 
 
 class ElectionType(IntEnum):
@@ -38,6 +39,9 @@ def plan_partitions(
     request: NewPartitions, topic: TopicImage, image: MetadataImage
 ) -> dict[int, tuple[int, ...]] | Refusal:
     """Return the replicas of each partition that a CreatePartitions request adds."""
+    if topic.name in INTERNAL_TOPICS:
+        text = f"{topic.name} cannot get more partitions: coordinators would not find their records"
+        return Refusal(KafkaErrorCode.INVALID_REQUEST, text)
     count = len(topic.partitions)
     added = request.partition_count - count
     if added <= 0 or request.partition_count > MAX_PARTITIONS_PER_TOPIC:
@@ -118,7 +122,10 @@ def requested_election(
     else:
         is_needed = partition.leader_id not in image.brokers
         election = next_election(
-            partition, image.brokers, unclean=True, loses_unsynced=rules.loses_unsynced
+            partition,
+            image.brokers_for(topic, number),
+            unclean=True,
+            loses_unsynced=rules.loses_unsynced,
         )
         code = KafkaErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE
         text = "no replica of the partition is available"

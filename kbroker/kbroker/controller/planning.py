@@ -304,7 +304,7 @@ def elections(
                 continue
             election = next_election(
                 partition,
-                image.brokers,
+                image.brokers_for(topic.name, number),
                 unclean=rules.is_unclean_allowed,
                 loses_unsynced=rules.loses_unsynced,
             )

@@ -113,11 +113,12 @@ def encode_broker(
     is_stopping: bool = False,
     listeners: tuple[Listener, ...] = (),
     log_epochs: tuple[int, int] | None = None,
+    lost_logs: Mapping[tuple[str, int], int] | None = None,
 ) -> bytes:
     """Encode a broker's registration, version 5.
 
-    `log_epochs` has the directory epoch and the crash epoch. Kafka has no fields for them and for
-    `is_stopping`.
+    `log_epochs` has the directory epoch and the crash epoch. Kafka has no fields for them, for
+    `lost_logs` and for `is_stopping`.
     """
     listeners = listeners or (Listener(PLAINTEXT, host, port),)
     value: dict[str, Any] = {
@@ -134,6 +135,8 @@ def encode_broker(
         value["rack"] = rack
     if log_epochs is not None:
         value["directory_epoch"], value["crash_epoch"] = log_epochs
+    if lost_logs:
+        value["lost_logs"] = [(*key, epoch) for key, epoch in lost_logs.items()]
     if is_stopping:
         value["stopping"] = True
     return _encode(value)
@@ -147,6 +150,9 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
     if rack is not None and not isinstance(rack, str):
         raise CorruptZnodeError(path, 0, "its rack is not a string")
     endpoints = _field(path, value, "endpoints", list) if "endpoints" in value else []
+    lost = _field(path, value, "lost_logs", list) if "lost_logs" in value else []
+    if not all(type(each) is list and [*map(type, each)] == [str, int, int] for each in lost):
+        raise CorruptZnodeError(path, 0, "its lost_logs is not a list of partitions with epochs")
 
     def log_epoch(name: str) -> int:
         epoch: int = _field(path, value, name, int) if name in value else -1
@@ -162,6 +168,10 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
         log_epoch("directory_epoch"),
         log_epoch("crash_epoch"),
         tuple(filter(None, [parse_listener(str(each)) for each in endpoints])),
+        {
+            (topic, number): stat.czxid if epoch == THIS_EPOCH else epoch
+            for topic, number, epoch in lost
+        },
     )
 
 

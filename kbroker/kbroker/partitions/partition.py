@@ -152,8 +152,8 @@ class Partition:
 
     @property
     def has_min_isr(self) -> bool:
-        """Whether the ISR has `min.insync.replicas` replicas."""
-        return len(self.isr) >= self.min_isr
+        """Whether the ISR has `min.insync.replicas` replicas, also by the controller's value."""
+        return len(self.isr) >= self.min_isr and not self.has_eligible
 
     # ---- roles ---------------------------------------------------------------------------------
 
@@ -373,6 +373,8 @@ class Partition:
         """
         if self.pending_change is not change:
             return False
+        if len(isr) > len(self.isr) and len(isr) >= self.min_isr:
+            self.has_eligible = False  # the write has removed them
         self._set_isr(isr, partition_epoch)
         return self._advance()
 

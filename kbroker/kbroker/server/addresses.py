@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from ..controller.listeners import Listener
+import socket
+
+from ..controller.listeners import ALL_INTERFACES, Listener
 from ..controller.metadata_image import BrokerInfo
 from .requests import Address, RequestContext
 
@@ -12,7 +14,8 @@ class Addresses:
 
     A client gets the addresses of the listener to which it is connected. If this listener has no
     advertised address, the client gets the address of its connection for this broker, because a
-    broker that listens on all interfaces has no single address that every client can reach.
+    broker that listens on all interfaces has no single address that every client can reach. It
+    registers the name of its machine then.
     """
 
     __slots__ = ("_advertised", "broker_id", "listeners")
@@ -28,6 +31,8 @@ class Addresses:
     def add(self, opened: Listener, advertised: Listener | None) -> None:
         """Add a listener. The advertised port 0 means the port on which it is open."""
         self.listeners[opened.port] = opened
+        if opened.host in ALL_INTERFACES:
+            self.listeners[opened.port] = opened._replace(host=socket.gethostname())
         if advertised is not None:
             self.listeners[opened.port] = advertised._replace(port=advertised.port or opened.port)
             self._advertised.add(opened.port)

@@ -43,6 +43,7 @@ from ..controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from ..metrics import metrics_endpoint
 from ..partitions.purgatory import Purgatory
 from ..storage.checkpoints import MetaProperties, write_atomically
+from ..storage.continuity import Continuity
 from ..storage.log_types import NO_ROOM
 from .addresses import Addresses
 from .admin_apis import AdminApis
@@ -100,6 +101,7 @@ class Broker:
         """Port of the first listener; 0 until `serve` has opened it."""
         self._servers: list[asyncio.Server] = []
         self._boot_id = boot_id or machine_boot_id()
+        self._continuity: Continuity | None = None
         self._files = files
         self._disk = disk
         self._clock = clock
@@ -165,6 +167,7 @@ class Broker:
         """
         try:
             owner = self.logs.open_directory()
+            self._continuity = self.logs.read_continuity(self._boot_id)
             async with asyncio.TaskGroup() as tasks:
                 await self._serve(tasks, stop, on_listening, owner)
         except BaseExceptionGroup as group:
@@ -346,8 +349,9 @@ class Broker:
         listeners = tuple(self._addresses.listeners.values())
         name = self.config.inter_broker_listener_name.upper() or listeners[0].name
         _, host, port = next(each for each in listeners if each.name == name)
-        continuity = self.logs.read_continuity(self._boot_id)
-        return Registration(broker_id, host, port, self.config.rack or None, listeners, continuity)
+        return Registration(
+            broker_id, host, port, self.config.rack or None, listeners, self._continuity
+        )
 
     def _wire(
         self, connections: Connections, zk: ZkClient, broker_id: int, cluster_id: str | None

@@ -42,20 +42,20 @@ class BrokerMonitor:
         self._on_dead = on_dead
         self._rng = rng
         self._log = log
-        self._tasks: dict[BrokerInfo, asyncio.Task[None]] = {}
+        self._tasks: dict[tuple[int, int], asyncio.Task[None]] = {}
         """One task for each broker that is watched; it ends when the broker is dead."""
         self._dead: set[tuple[int, int]] = set()
         """Id and epoch of the watched brokers that are dead."""
 
     def follow(self, brokers: Iterable[BrokerInfo]) -> None:
         """Watch exactly these brokers."""
-        wanted = {each._replace(is_stopping=False) for each in brokers}
-        for broker in sorted(self._tasks.keys() - wanted):
-            self._tasks.pop(broker).cancel()
-            self._dead.discard((broker.broker_id, broker.epoch))
-        for broker in sorted(wanted - self._tasks.keys()):
-            name = f"watch-broker-{broker.broker_id}"
-            self._tasks[broker] = asyncio.create_task(self._watch(broker), name=name)
+        wanted = {(each.broker_id, each.epoch): each for each in brokers}
+        for key in sorted(self._tasks.keys() - wanted):
+            self._tasks.pop(key).cancel()
+            self._dead.discard(key)
+        for key in sorted(wanted.keys() - self._tasks):
+            name = f"watch-broker-{key[0]}"
+            self._tasks[key] = asyncio.create_task(self._watch(wanted[key]), name=name)
 
     def stop(self) -> None:
         """Watch no broker any more."""

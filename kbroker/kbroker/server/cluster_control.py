@@ -185,7 +185,15 @@ class ClusterControl(PartitionControl):
 
     # ---- dynamic settings of brokers -----------------------------------------------------------
 
+    async def _settle_as_controller(self, image: MetadataImage) -> MetadataImage:
+        await self._update_broker_configs()  # elections depend on them
+        return await super()._settle_as_controller(image)
+
     async def _publish(self, image: MetadataImage) -> bool:
+        await self._update_broker_configs()
+        return await super()._publish(image)
+
+    async def _update_broker_configs(self) -> None:
         if not self._knows_broker_configs:
             self._knows_broker_configs = True
             try:
@@ -193,7 +201,6 @@ class ClusterControl(PartitionControl):
             except BaseException:
                 self._knows_broker_configs = False
                 raise
-        return await super()._publish(image)
 
     async def _read_broker_configs(self) -> None:
         found: list[dict[str, str]] = []

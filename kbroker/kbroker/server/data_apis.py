@@ -70,7 +70,7 @@ class DataApis:
         self._max_fetch_bytes = max_fetch_bytes
         self._producer_ids = iter(range(0))
         self._follower_fetches = FollowerFetches(
-            replicas, self._cold_reads, purgatory, lambda: control.image.brokers
+            replicas, self._cold_reads, purgatory, lambda: control.image.brokers, clock
         )
         self.handlers: dict[int, Handler] = {
             PRODUCE.key: self.on_produce,

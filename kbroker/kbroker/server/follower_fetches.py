@@ -24,6 +24,7 @@ from duolog_protocol.broker_messages import (
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
 from duolog_protocol.types import TopicPartition
+from duolog_runtime.clocks import Clock
 
 from ..partitions.purgatory import Purgatory
 from .delayed import Answer, ColdReads, DelayedFetch
@@ -36,9 +37,11 @@ NO_SESSION: Final = -1
 class _Session:
     """The partitions of one follower."""
 
-    __slots__ = ("epoch", "fetch", "key", "known", "news", "positions", "session_id")
+    __slots__ = ("epoch", "fetch", "key", "known", "news", "positions", "session_id", "swept_ms")
 
-    def __init__(self, session_id: int) -> None:
+    def __init__(self, session_id: int, now_ms: int) -> None:
+        self.swept_ms = now_ms
+        """Time since which no answer has reported all changed high watermarks."""
         self.session_id = session_id
         self.key = ("session", session_id)
         """Key of the purgatory that changes with the partitions of the session."""
@@ -58,7 +61,7 @@ class _SessionFetch(DelayedFetch):
     """A fetch of a session. Reads only partitions with news, and at its deadline also reports
     changed high watermarks."""
 
-    __slots__ = ("_replica_manager", "_respond_to_follower", "_session")
+    __slots__ = ("_replica_manager", "_respond_to_follower", "_session", "is_sweep")
 
     def __init__(
         self,
@@ -72,12 +75,17 @@ class _SessionFetch(DelayedFetch):
         self._replica_manager = replicas
         self._session = session
         self._respond_to_follower = answer
+        self.is_sweep = False
+        """Whether the answer reports all changes, as at the deadline."""
 
     def keys(self) -> list[Hashable]:
         return [self._session.key]
 
     def try_complete(self) -> bool:
         """Answer if a partition with news has records, an error or a diverging epoch."""
+        if self.is_sweep:
+            self.on_expired()
+            return True
         positions, news = self._session.positions, self._session.news
         self._ask([positions[key] for key in news if key in positions])
         news.clear()
@@ -85,6 +93,7 @@ class _SessionFetch(DelayedFetch):
 
     def on_expired(self) -> None:
         """Answer with all changes, and let the follower join the ISRs that it can join now."""
+        self.is_sweep = True
         session, offsets_of = self._session, self._replica_manager.follower_offsets
         self._ask(
             [
@@ -148,12 +157,14 @@ class FollowerFetches:
         cold_reads: ColdReads,
         purgatory: Purgatory,
         brokers: Callable[[], Container[int]],
+        clock: Clock,
     ) -> None:
         """`brokers` returns the ids of the registered brokers; only they can have sessions."""
         self._replicas = replicas
         self._cold_reads = cold_reads
         self._purgatory = purgatory
         self._brokers = brokers
+        self._clock = clock
         self._sessions: dict[int, _Session] = {}
         self._last_id = 0
         replicas.on_news = self._on_news
@@ -165,7 +176,7 @@ class FollowerFetches:
         Records the positions of the follower: it has stored all records below them.
         """
         replica_id, epoch = request.replica_id, request.session_epoch
-        session = self._sessions.get(replica_id)
+        session, now_ms = self._sessions.get(replica_id), self._clock.now_ms()
         if session is not None and session.fetch in self._purgatory:
             assert session.fetch is not None
             self._purgatory.forget(session.fetch)
@@ -176,7 +187,7 @@ class FollowerFetches:
             return DelayedFetch(request, self._replicas, self._cold_reads, answer)
         if epoch == 0:
             self._last_id += 1
-            session = self._sessions[replica_id] = _Session(self._last_id)
+            session = self._sessions[replica_id] = _Session(self._last_id, now_ms)
         elif session is None or session.session_id != request.session_id:
             raise BrokerError(
                 f"broker {replica_id} has no fetch session {request.session_id}: begin a new one",
@@ -194,7 +205,11 @@ class FollowerFetches:
             session.positions[key] = each
             session.news[key] = None
             session.known.pop(key, None)  # the follower ignores answers to the previous position
+        if session.fetch is not None and session.fetch.is_sweep:
+            session.swept_ms = now_ms
         session.fetch = _SessionFetch(request, self._replicas, self._cold_reads, answer, session)
+        # With constant traffic in one partition, no fetch would reach its deadline.
+        session.fetch.is_sweep = now_ms - session.swept_ms > request.max_wait_ms
         return session.fetch
 
     def _checked(self, request: FetchRequest) -> FetchRequest:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import errno
 import random
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from time import perf_counter_ns
 from types import MappingProxyType
@@ -175,8 +175,15 @@ class LogManager:
 
     def read_continuity(self, boot_id: str) -> Continuity:
         """Return since when the open directory has lost no records; blocking."""
+        assert self._checkpoints is not None
+        synced = {key for key, at in self._checkpoints.recovery_points.written.items() if at > 0}
+        lost = sorted(synced.difference(self.partitions_on_disk()))
         with self.marking_failed_syncs():
-            return Continuity(self._files, self.directory, boot_id, was_clean=self._was_clean)
+            found = Continuity(
+                self._files, self.directory, boot_id, was_clean=self._was_clean, lost=lost
+            )
+        self.forget_checkpoints(lost)
+        return found
 
     def claim_directory(self, broker_id: int, cluster_id: str) -> None:
         """Write the owner of a new directory, or check it; blocking. Raises DataDirectoryError."""
@@ -312,26 +319,41 @@ class LogManager:
             self._dirty.pop(log, None)
         return log
 
-    def delete(self, key: TopicPartition, log: Log | None) -> None:
-        """Delete the directory of a partition that `forget` has removed; blocking.
+    def delete(self, logs: Mapping[TopicPartition, Log | None]) -> None:
+        """Delete the directories of partitions that `forget` has removed; blocking.
 
-        The directory is renamed first, so that a crash cannot leave half of a partition.
+        The directories are renamed first, so that a crash cannot leave half of a partition.
         """
-        assert key not in self.logs, key
-        assert self._checkpoints is not None
-        if log is not None:
-            log.abandon()
-        name = f"{key.topic}-{key.partition}"
-        if not self._files.exists(self._path(name)):
+        doomed: list[str] = []
+        for key, log in logs.items():
+            assert key not in self.logs, key
+            if log is not None:
+                log.abandon()
+            path = self._path(f"{key.topic}-{key.partition}")
+            if self._files.exists(path):
+                doomed.append(self._name_aside(key, DELETED_DIR_SUFFIX))
+                self._files.rename(path, self._path(doomed[-1]))
+        if not doomed:
             return
-        doomed = self._name_aside(key, DELETED_DIR_SUFFIX)
-        self._files.rename(self._path(name), self._path(doomed))
         with self.marking_failed_syncs():
             self._files.sync_dir(self.directory)
-        self._remove_directory(doomed)  # before the checkpoints, which need space on a full disk
+        for name in doomed:
+            self._remove_directory(name)  # before the checkpoints, which need space on a full disk
+        self.forget_checkpoints(logs)
+
+    def has_topic_id(self, key: TopicPartition, topic_id: str) -> bool:
+        """Return whether the directory of a partition belongs to this topic; blocking."""
+        with suppress(marks.CheckpointFormatError):
+            path = self._path(f"{key.topic}-{key.partition}")
+            return marks.read_partition_metadata(self._files, path) == topic_id
+        return False
+
+    def forget_checkpoints(self, keys: Iterable[TopicPartition]) -> None:
+        """Remove the checkpoints of partitions that have no directory any more; blocking."""
+        assert self._checkpoints is not None
         try:
             with self.marking_failed_syncs():
-                self._checkpoints.partition(key).forget()
+                self._checkpoints.forget(keys)
         except OSError as error:
             if error.errno not in NO_ROOM:
                 raise

@@ -31,4 +31,5 @@ class Registration(NamedTuple):
             is_stopping=is_stopping,
             listeners=self.listeners,
             log_epochs=None if logs is None else (logs.directory_epoch, logs.crash_epoch),
+            lost_logs=None if logs is None else logs.log_epochs,
         )

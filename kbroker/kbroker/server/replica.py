@@ -204,7 +204,7 @@ class Replica:
         state, log, config = self.state, self.log, self.config
         if not state.is_leader:
             return self._refuse_as_follower()
-        if acks == ACKS_ALL and len(state.isr) < config.min_insync_replicas:
+        if acks == ACKS_ALL and not state.has_min_isr:
             return refused(
                 KafkaErrorCode.NOT_ENOUGH_REPLICAS,
                 f"the number of replicas in sync is {len(state.isr)}, min.insync.replicas is "

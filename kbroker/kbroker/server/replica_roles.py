@@ -224,12 +224,14 @@ class ReplicaRoles:
     async def _apply_topic(self, topic: TopicImage) -> bool:
         """Apply the image of one topic. Returns false if some partitions could not be opened."""
         mine: dict[TopicPartition, PartitionImage] = {}
+        moved: list[TopicPartition] = []
         for number, partition in topic.partitions.items():
             key = TopicPartition(topic.name, number)
             if self._broker_id in partition.replicas:
                 mine[key] = partition
             elif key in self._replicas:
-                await self._drop(self._replicas[key])
+                moved.append(key)
+        await self._drop(moved)
         if not mine:
             return True
         try:
@@ -402,33 +404,43 @@ class ReplicaRoles:
             self._listeners[key.topic].on_lost(key.partition)
 
     async def _drop_all(self, topic: TopicImage) -> None:
-        for number in topic.partitions:
-            replica = self._replicas.get((topic.name, number))
-            if replica is not None:
-                await self._drop(replica)
+        keys = [TopicPartition(topic.name, number) for number in topic.partitions]
+        await self._drop([key for key in keys if key in self._replicas])
 
-    async def _drop(self, replica: Replica) -> None:
-        key = replica.key
-        del self._replicas[key]
-        self.on_dropped(key)
-        if self.replication is not None:
-            self.replication.unfollow(replica)
-        self._resign(replica, NO_LEADER)
-        log = self._logs.forget(key)
-        await run_on_disk(self._disk, lambda: self._logs.delete(key, log))
-        self._log.info("partition_dropped", topic=key.topic, partition=key.partition)
+    async def _drop(self, keys: list[TopicPartition]) -> None:
+        """Delete replicas, with one write of the checkpoints for all of them."""
+        for key in keys:
+            replica = self._replicas.pop(key)
+            self.on_dropped(key)
+            if self.replication is not None:
+                self.replication.unfollow(replica)
+            self._resign(replica, NO_LEADER)
+        logs = {key: self._logs.forget(key) for key in keys}
+        if logs:
+            await run_on_disk(self._disk, lambda: self._logs.delete(logs))
+        for key in keys:
+            self._log.info("partition_dropped", topic=key.topic, partition=key.partition)
 
     async def _put_strays_aside(self, image: MetadataImage) -> None:
-        """Rename the directories of partitions that are not assigned to this broker."""
+        """Rename the directories of partitions that are not assigned to this broker.
 
-        def is_assigned(key: TopicPartition) -> bool:
-            partition = image.partition(*key)
-            return partition is not None and self._broker_id in partition.replicas
+        Deletes those that were reassigned to other brokers while this one was stopped.
+        """
 
         def put_aside() -> None:
+            strays: list[TopicPartition] = []
             for key in self._logs.partitions_on_disk():
-                if not is_assigned(key) and key.topic not in image.unreadable:
+                state = image.partition(*key)
+                if key.topic in image.unreadable or (state and self._broker_id in state.replicas):
+                    continue
+                strays.append(key)
+                is_moved = state is not None and state.was_reassigned
+                if not (
+                    is_moved and self._logs.has_topic_id(key, image.topics[key.topic].topic_id)
+                ):
                     self._logs.put_aside(key)
+            self._logs.delete(dict.fromkeys(strays))  # those that were not renamed
+            self._logs.forget_checkpoints(strays)
 
         await run_on_disk(self._disk, put_aside)
 

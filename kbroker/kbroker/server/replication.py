@@ -74,6 +74,7 @@ class _Source:
         "fetcher",
         "in_flight",
         "is_connecting",
+        "is_due",
         "link",
         "retry_at_ms",
         "timer",
@@ -86,6 +87,8 @@ class _Source:
         self.address: tuple[str, int] | None = None
         """Address of `link`."""
         self.is_connecting = False
+        self.is_due = False
+        """Whether `_fetch_soon` has scheduled a fetch."""
         self.failures = 0
         """Number of consecutive failed attempts to connect."""
         self.retry_at_ms = 0
@@ -180,7 +183,7 @@ class ReplicationLinks:
             self._logs,
             clock=self._clock,
             log=self._log,
-            on_ready=lambda: self._fetch(source),
+            on_ready=lambda: self._fetch_soon(source),
             limits=self._limits,
             throttle=self._replicas.follower_throttle,
         )
@@ -192,8 +195,10 @@ class ReplicationLinks:
             self._fetch(source)
 
     def _fetch_soon(self, source: _Source) -> None:
-        """Fetch in the next turn of the event loop: a change of metadata adds many partitions."""
-        self._wake_at(source, self._clock.now_ms())
+        """Fetch in the next turn of the event loop: an image or a sync affects many partitions."""
+        if not source.is_due:
+            source.is_due = True
+            asyncio.get_running_loop().call_soon(self._fetch, source)
 
     def _wake_at(self, source: _Source, when_ms: int) -> None:
         if source.timer is not None:
@@ -204,6 +209,7 @@ class ReplicationLinks:
 
     def _fetch(self, source: _Source) -> None:
         """Send the next request to a broker if there is one, and set the timer of the broker."""
+        source.is_due = False
         broker = self._brokers.get(source.broker_id)
         if broker is None or not len(source.fetcher) or self._tasks is None:
             return  # the next change of the metadata continues

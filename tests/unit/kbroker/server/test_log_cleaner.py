@@ -118,7 +118,7 @@ async def test_a_partition_can_go_at_any_step(tmp_path: Path, stop: str) -> None
         is_done = not world.worker.pending
         if stop == "drop":
             log = world.logs.forget(next(iter(world.logs.logs)))
-            world.logs.delete(TopicPartition("t", 0), log)
+            world.logs.delete({TopicPartition("t", 0): log})
             assert not list(directory.glob("t*"))
         else:
             world.cleaner.close()

@@ -475,3 +475,15 @@ async def test_a_follower_copies_a_log_that_begins_inside_a_batch(cluster: Clust
     cluster.nodes[2].fetch(3)
     log = cluster.nodes[2].replica.log
     assert (log.log_start_offset, log.log_end_offset) == (1, 2)
+
+
+async def test_a_busy_session_reports_high_watermarks_too(cluster: Cluster) -> None:
+    one, two, three = cluster.nodes.values()
+    for _ in range(2):
+        one.produce(b"a")
+        request, context = two.ask(wait_ms=500)
+        two.fetcher.on_response(request, *context.answers)
+        cluster.clock.advance(300)
+    three.fetch(2)
+    (answer,) = two.ask(wait_ms=500)[1].answers
+    assert answer.partitions[0].high_watermark == 2
