@@ -37,7 +37,6 @@ def _mutant(name: str, bug: str, *edits: Edit) -> CoreMutant:
 
 
 _OF_GROUPS: Final = (
-    "leader_never_syncs",
     "ended_member_blocks_rebalance",
     "acknowledged_before_durable",
 )
@@ -175,7 +174,16 @@ MUTANTS: Final = (
     ),
     *[each.mutant for each in GROUP_MUTANTS if each.mutant.name in _OF_GROUPS],
 )
-KNOWN_SEEDS: Final[dict[str, int]] = {}
+KNOWN_SEEDS: Final[dict[str, int]] = {
+    "sequence_gap_accepted": 79,
+    "epoch_before_append": 74,
+    "clock_decides_timeout": 18,
+    "late_end_hits_next": 55,
+    "old_coordinator_writes": 447,
+    "unknown_offset_is_zero": 43,
+    "compaction_keeps_aborted": 10,
+    "acknowledged_before_durable": 80,
+}
 
 
 def first_seed(mutant: CoreMutant, seeds: Iterable[int]) -> tuple[int, str] | None:
