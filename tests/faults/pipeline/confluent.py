@@ -1,6 +1,6 @@
 """The program of the pipeline with confluent-kafka.
 
-librdkafka 2.16 can wait for ever in `send_offsets_to_transaction`, if it has removed the broker
+librdkafka 2.16 can hang in `send_offsets_to_transaction`, if it has removed the broker
 that it knows as the group's coordinator (https://github.com/confluentinc/librdkafka/issues/5511).
 It removes brokers when all of them are unreachable, which `metadata.recovery.strategy` prevents.
 It also removes a broker that is missing in the metadata; then this program asks for a restart.
@@ -46,13 +46,13 @@ def retry(call: Callable[..., None], *arguments: Any) -> None:
 
 
 def send_offsets(producer: Producer, offsets: list[TopicPartition], consumer: Consumer) -> None:
-    group = consumer.consumer_group_metadata()
+    """Send offsets, or end the process. The hanging call ignores its own timeout."""
+    watchdog = threading.Timer(TRANSACTION_TIMEOUT_MS / 1000, os._exit, [STUCK_STATUS])
+    watchdog.start()
     try:
-        producer.send_offsets_to_transaction(offsets, group, TRANSACTION_TIMEOUT_MS / 1000)
-    except KafkaException as error:
-        if error.args[0].code() == KafkaError._TIMED_OUT:
-            os._exit(STUCK_STATUS)  # a normal exit would wait for the producer
-        raise
+        producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
+    finally:
+        watchdog.cancel()
 
 
 def main(servers: str, transactional_id: str) -> None:
@@ -114,4 +114,4 @@ if __name__ == "__main__":
     except KafkaException as failure:
         if failure.args[0].code() != KafkaError._FENCED:
             raise
-        sys.exit(FENCED_STATUS)
+        os._exit(FENCED_STATUS)

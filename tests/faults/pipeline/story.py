@@ -232,7 +232,7 @@ class Story:
             f"{_listed(self._faults)}\n"
             f"{len(stored) - len(committed)} aborted records, "
             f"{sum(each.fenced_count for each in self._programs)} fenced programs, "
-            f"{sum(each.stuck_count for each in self._programs)} timeouts in librdkafka, "
+            f"{sum(each.stuck_count for each in self._programs)} hanging calls of librdkafka, "
             f"longest recovery {self._longest_recovery_seconds:.1f} s, "
             f"{len(faulty)} planted faults found"
         )
