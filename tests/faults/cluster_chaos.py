@@ -1,4 +1,4 @@
-"""Run three brokers and three zkservers under load and faults, and check what the clients saw.
+"""Run three brokers and three zkservers under load and faults, and check the recorded history.
 
     python -m tests.faults.cluster_chaos --minutes 10
     python -m tests.faults.cluster_chaos --minutes 0                 # no random faults
@@ -113,7 +113,8 @@ class Round:
         self._cluster = cluster = BrokerCluster(
             directory, places, network.seen_by, lambda place: [*FLAGS, *listener_flags(place)]
         )
-        network.brokers = cluster.brokers
+        network.servers = cluster.servers
+        network.store_members(directory)
         self._address = cluster.bootstrap_servers
         self._nemesis = Nemesis(cluster.servers, network, None, rng, pause_s=PAUSE_S)
         self._writers: list[SteadyWriter] = []

@@ -1,8 +1,8 @@
 """Proxies between all zkservers and brokers of a cluster; see `proxies`. Needs Linux.
 
-A broker advertises one address to all other brokers, so its proxy looks up the process that owns a
-connection. This proxy listens only while its broker runs, because brokers recognize a killed broker
-by a refused connection. Clients use another listener, without a proxy.
+A server has one address for all other servers of its kind, so its proxy looks up the process that
+owns a connection. This proxy listens only while its server runs, because brokers recognize a killed
+broker by a refused connection. Clients use another listener, without a proxy.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from itertools import permutations, product
 from pathlib import Path
 from typing import Final
 
-from bench.ensembles import Place, Server
+from bench.ensembles import Ensemble, Place, Server, zkserver_maker
 
 from tests.support import wait
 
@@ -26,21 +26,36 @@ _POLL_S: Final = 0.02
 
 
 class ClusterNetwork(Network):
-    """A broker listens for other brokers on its peer port, and its proxy on the election port."""
+    """A server listens for other servers on its peer port, and its proxy on the election port."""
 
     def __init__(self, zkservers: Sequence[Place], brokers: Sequence[Place]) -> None:
         super().__init__(zkservers, reserved=brokers)
-        self.brokers: Sequence[Server] = ()
+        self.servers: Sequence[Server] = ()
         """Must be set before the proxies start."""
         self._broker_ids = [each.server_id for each in brokers]
         self._client_ports = {
             way: self._free_port() for way in product(self._broker_ids, self._places)
         }
 
+    def store_members(self, directory: Path) -> None:
+        """Run the zkservers once on the ports of their proxies, before the proxies start.
+
+        A zkserver listens on the port in its settings, but connects to the members in its log.
+        """
+        places = [_proxy_of(each) for each in self._places.values()]
+        with Ensemble(zkserver_maker(), directory, places) as ensemble:
+            ensemble.start()
+            for each in ensemble.servers:
+                assert each.process is not None
+                each.process.wait_for(partial(_has_members, each))
+
     def seen_by(self, server_id: int) -> list[Place]:
         """Return the zkservers as a zkserver or a broker must see them."""
         if server_id in self._places:
-            return super().seen_by(server_id)
+            return [
+                place if place.server_id == server_id else _proxy_of(place)
+                for place in self._places.values()
+            ]
         return [
             place._replace(client_port=self._client_ports[server_id, place.server_id])
             for place in self._places.values()
@@ -51,23 +66,22 @@ class ClusterNetwork(Network):
         return list(permutations([*self._places, *self._broker_ids], 2))
 
     async def _start_proxies(self, stack: contextlib.AsyncExitStack) -> None:
-        await super()._start_proxies(stack)
         for way, port in self._client_ports.items():
             await self._listen(stack, way, port, self._places[way[1]].client_port)
-        for broker in self.brokers:
-            self._connections.add(asyncio.create_task(self._listen_while_running(broker)))
+        for server in self.servers:
+            self._connections.add(asyncio.create_task(self._listen_while_running(server)))
 
-    async def _listen_while_running(self, broker: Server) -> None:
+    async def _listen_while_running(self, server: Server) -> None:
         while True:
-            while not broker.is_running:
+            while not server.is_running:
                 await wait(_POLL_S)
-            connected = partial(self._broker_connected, broker.place)
-            server = await asyncio.start_server(connected, "127.0.0.1", broker.place.election_port)
-            with contextlib.closing(server):
-                while broker.is_running:
+            connected = partial(self._server_connected, server.place)
+            proxy = await asyncio.start_server(connected, "127.0.0.1", server.place.election_port)
+            with contextlib.closing(proxy):
+                while server.is_running:
                     await wait(_POLL_S)
 
-    async def _broker_connected(
+    async def _server_connected(
         self, target: Place, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         peer = writer.get_extra_info("peername")
@@ -78,14 +92,23 @@ class ClusterNetwork(Network):
             await self._connected((source, target.server_id), target.peer_port, reader, writer)
 
     def _owner(self, port: int, far_port: int) -> int | None:
-        """Return the id of the broker with a connection from `port` to `far_port`."""
+        """Return the id of the server with a connection from `port` to `far_port`."""
         ends = f":{port:04X} 0100007F:{far_port:04X} "
         lines = Path("/proc/net/tcp").read_text().splitlines()
         sockets = {f"socket:[{line.split()[9]}]" for line in lines if ends in line}
-        for broker in self.brokers:
-            if broker.process is not None and sockets & _open_files(broker.process.pid):
-                return broker.server_id
+        for server in self.servers:
+            if server.process is not None and sockets & _open_files(server.process.pid):
+                return server.server_id
         return None
+
+
+def _proxy_of(place: Place) -> Place:
+    return place._replace(peer_port=place.election_port)
+
+
+def _has_members(server: Server) -> bool:
+    """Whether a zkserver has applied the first transaction, which contains the members."""
+    return server.glance().zxid & 0xFFFF_FFFF > 0
 
 
 def _open_files(pid: int) -> set[str]:
