@@ -22,6 +22,7 @@ from duolog_protocol.broker_messages import (
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import (
+    BrokerNotAvailableError,
     ConnectionClosedError,
     ConnectionLostError,
     Error,
@@ -349,9 +350,7 @@ class ClusterClient:
             for address in self._any_order(take_turns=take_turns)[:2]:
                 try:
                     async with asyncio.timeout(min(LOOK_UP_MS, limit_ms / 4) / 1000):
-                        response = await self.connections.call(
-                            address, api, message, timeout_ms=limit_ms
-                        )
+                        response = await self._ask(address, api, message, limit_ms)
                 except (Error, TimeoutError):
                     self._slow_ms[address] = self.clock.now_ms()
                 else:
@@ -381,12 +380,19 @@ class ClusterClient:
                     break
                 share_ms = max(left_ms // (len(addresses) - index), 1)
             try:
-                return await self.connections.call(address, api, message, timeout_ms=share_ms)
+                return await self._ask(address, api, message, share_ms)
             except Error as found:
                 error = found
                 if not found.retriable and not isinstance(found, WrongServerError):
                     break  # another broker would give the same answer
         raise error
+
+    async def _ask(self, address: Address, api: AnyApi, message: Any, timeout_ms: int) -> Any:
+        response = await self.connections.call(address, api, message, timeout_ms=timeout_ms)
+        if api is METADATA and not response.brokers and self.metadata.brokers:
+            # Its empty answer would say that no topic exists.
+            raise BrokerNotAvailableError(f"{address[0]}:{address[1]} is not registered yet: retry")
+        return response
 
     async def call_controller(self, api: AnyApi, message: Any, *, timeout_ms: int) -> Any:
         """Send a request to the controller and return its response.

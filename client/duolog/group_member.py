@@ -264,6 +264,12 @@ class GroupMember:
                 attempt += 1
                 await asyncio.sleep(self._cluster.backoff.delay_ms(attempt) / 1000)
         self._do(self.core.on_topics(self._partitions(topics), self._now()))
+        # The broker that answered may not have known a new topic yet.
+        until_ms = self._now() + DELETED_AFTER_MS
+        while 0 in self.core.group_partitions.values() and self._now() < until_ms:
+            attempt += 1
+            await asyncio.sleep(self._cluster.backoff.delay_ms(attempt) / 1000)
+            self._cluster.request_refresh()
 
     def _partitions(self, topics: Iterable[str]) -> dict[str, int]:
         known = self._cluster.metadata.topics

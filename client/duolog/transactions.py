@@ -8,7 +8,7 @@
     any     --fenced-->                                 every call raises the error
 
 Requests run in tasks of the producer and are repeated until they have an answer. A timeout or a
-cancellation ends only the caller's wait, so an abort never follows a commit that may be on its way.
+cancellation ends only the caller's wait, so an abort never follows a commit that was sent.
 
 A request without a response may still arrive, and would then act on the next transaction
 (KAFKA-17754). After such a request, and after a gap in sequence numbers (KIP-360), the producer

@@ -1,9 +1,6 @@
 """Plant known bugs in transactions, producer state and groups, one at a time.
 
 python -m tests.sim.transaction_mutants      a seed of `transaction_world` that finds each of them
-
-The search begins at the seed in KNOWN_SEEDS. A change of the broker or the client can change the
-history of that seed; the search then takes longer.
 """
 
 from __future__ import annotations
@@ -29,7 +26,7 @@ from kbroker.transactions.coordinator import PartitionTransactions
 
 from .core_mutants import CoreMutant, Edit
 from .kbroker_group_mutants import GROUP_MUTANTS
-from .transaction_world import TransactionWorld
+from .transaction_world import CLUSTER_SHARE, TransactionWorld
 
 
 def _mutant(name: str, bug: str, *edits: Edit) -> CoreMutant:
@@ -174,16 +171,7 @@ MUTANTS: Final = (
     ),
     *[each.mutant for each in GROUP_MUTANTS if each.mutant.name in _OF_GROUPS],
 )
-KNOWN_SEEDS: Final[dict[str, int]] = {
-    "sequence_gap_accepted": 79,
-    "epoch_before_append": 74,
-    "clock_decides_timeout": 18,
-    "late_end_hits_next": 55,
-    "old_coordinator_writes": 447,
-    "unknown_offset_is_zero": 43,
-    "compaction_keeps_aborted": 10,
-    "acknowledged_before_durable": 80,
-}
+NEED_SEVERAL_BROKERS: Final = {"old_coordinator_writes"}
 
 
 def first_seed(mutant: CoreMutant, seeds: Iterable[int]) -> tuple[int, str] | None:
@@ -211,8 +199,8 @@ def main() -> int:
     survivors = 0
     for mutant in MUTANTS:
         if given.only is None or mutant.name in given.only:
-            start = KNOWN_SEEDS.get(mutant.name, 0)
-            found = first_seed(mutant, range(start, start + given.seeds))
+            step = CLUSTER_SHARE if mutant.name in NEED_SEVERAL_BROKERS else 1
+            found = first_seed(mutant, range(step - 1, given.seeds * step, step))
             survivors += found is None
             result = f"seed {found[0]}, {found[1]}" if found else "not found"
             print(f"{mutant.name}: {result}"[:160], flush=True)

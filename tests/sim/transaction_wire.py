@@ -23,11 +23,11 @@ Answered = Callable[[Any], None]
 
 
 class Fate(Enum):
-    """What happens to a request. The last two break its connection."""
+    """The fault of a request. A lost response and a delay break its connection."""
 
     DELIVERED = "delivered"
     REFUSED = "request refused"
-    """A produce request is damaged on its way; those behind it arrive."""
+    """A produce request is damaged in transit; later ones arrive intact."""
     RESPONSE_LOST = "response lost"
     DELAYED = "request delayed"
 

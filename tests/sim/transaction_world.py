@@ -44,6 +44,8 @@ from .transaction_ledger import OUTPUTS, Attempt, Input, Ledger, key_of, require
 from .transaction_wire import Answered, Fate, Request, Wire
 from .violation import Violation
 
+CLUSTER_SHARE: Final = 8
+"""One of this many seeds has three brokers instead of one."""
 RECOVERY_SECONDS: Final = 60
 TRANSACTION_TIMEOUT_MS: Final = 1_000
 BROKER_SETTINGS: Final = {
@@ -118,7 +120,7 @@ class TransactionWorld:
         self.marks: Counter[str] = Counter()
         self.journal: list[tuple[Any, ...]] = []
         self.ledger, self.wire = Ledger(), Wire()
-        brokers = 3 if seed % 8 == 7 else 1
+        brokers = 1 if (seed + 1) % CLUSTER_SHARE else 3
         self._factor = rng.choice([1, brokers, brokers])
         self._segment_bytes = rng.choice([400, 100_000, 100_000])
         self.cluster = SimCluster(
@@ -395,7 +397,7 @@ class TransactionWorld:
     def _decide(self, request: Request) -> Fate:
         rng, weight = self.rng, STEPS.get(request.api.name)
         if request.api.name == "WriteTxnMarkers" and self._faults and rng.random() < 0.3:
-            # The marker is still on its way when the next coordinator has written its own.
+            # The marker arrives after that of the next coordinator.
             self._faults.pop()
             self.note("marker delayed")
             (sender,) = [each for each in self.cluster.brokers if each.machine is request.source]
@@ -410,6 +412,9 @@ class TransactionWorld:
         if request.api.name == "Produce" and rng.random() < 0.1:
             self.note(Fate.REFUSED.value)
             return Fate.REFUSED
+        if request.api.name == "EndTxn" and not self._is_recovering and rng.random() < 0.1:
+            self.note("request delayed: EndTxn")
+            return Fate.DELAYED
         if not self._faults or rng.random() > 0.15 * weight:
             return Fate.DELIVERED
         fault = self._faults.pop()

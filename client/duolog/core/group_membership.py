@@ -503,6 +503,12 @@ class GroupMembership:
                 *self._fail(Error(f"the assignment is invalid: {error}")),
                 *self._continue(now_ms),
             ]
+        # A static member that restarts with other topics gets its former partitions.
+        wanted = frozenset([each for each in assigned if each.topic in (self._topics or ())])
+        if wanted != assigned:
+            assigned = wanted
+            self._rejoin_reason = "the assignment has topics that the member does not read"
+            self._delay(now_ms)
         self._last = Owned(tuple(sorted(assigned)), self.generation_id)
         self._next = assigned
         missing = self.owned - assigned
