@@ -28,9 +28,15 @@ _REPORTED_PARTITIONS: Final = 20
 
 
 class BlockingCluster:
-    """See the module. The arguments are those of `Cluster`, except `threads`."""
+    """See the module. The arguments are those of `Cluster`, except `threads`.
+
+    With three or more brokers, all topics have three replicas by default.
+    """
 
     def __init__(self, **arguments: Any) -> None:
+        if arguments.get("brokers", 1) >= 3:
+            given = arguments.get("broker_settings") or {}
+            arguments["broker_settings"] = {"default_replication_factor": 3, **given}
         self._cluster = Cluster(**arguments, threads=True)
         self._control: ServerThread | None = None
         """Runs the coroutines of the cluster; None while it is not started."""

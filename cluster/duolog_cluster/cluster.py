@@ -90,7 +90,8 @@ class Cluster:
     partitions; these topics exist when the cluster has started. `broker_settings` and `zk_settings`
     are fields of the daemons' configurations. `threads`: see the module.
 
-    With three or more brokers, topics have three replicas by default.
+    With three or more brokers, `topics` have three replicas, unless `broker_settings` has a
+    `default_replication_factor`.
     """
 
     def __init__(
@@ -161,8 +162,10 @@ class Cluster:
                 await self.start_broker(broker)
             await self._until_brokers_know_each_other()
             if self._topics:
+                factor = 3 if len(self.brokers) >= 3 else 1
+                factor = self._broker_settings.get("default_replication_factor", factor)
                 async with Admin(bootstrap_servers=self.bootstrap_servers) as admin:
-                    new = [NewTopic(name, count) for name, count in self._topics.items()]
+                    new = [NewTopic(name, count, factor) for name, count in self._topics.items()]
                     await admin.create_topics(new)
                 for name in self._topics:
                     await self.wait_isr(name)
@@ -276,7 +279,6 @@ class Cluster:
                 "port": member.port,
                 "zookeeper": self.zookeeper,
                 "zookeeper_session_timeout_ms": 4_000,
-                "default_replication_factor": 3 if len(self.brokers) >= 3 else 1,
                 **self._broker_settings,
             }
             log: Logger = member.log

@@ -13,11 +13,11 @@ from collections.abc import Awaitable
 from typing import Any, Final
 
 from duolog_protocol.admin_messages import ADMIN_APIS
-from duolog_protocol.broker_messages import BROKER_APIS
+from duolog_protocol.broker_messages import BROKER_APIS, FetchRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError, broker_error
 from duolog_protocol.group_messages import GROUP_APIS
-from duolog_protocol.transaction_messages import TRANSACTION_APIS
+from duolog_protocol.transaction_messages import TRANSACTION_APIS, AddPartitionsToTxnRequest
 from kbroker.server.requests import Handler, RequestContext
 
 _APIS: Final = BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS
@@ -38,7 +38,7 @@ class RequestFault:
 
     def matches(self, key: int, message: Any) -> bool:
         """Whether this fault refuses the request."""
-        if key != self.key or self.count >= self.limit:
+        if key != self.key or self.count >= self.limit or _is_from_broker(message):
             return False
         return self.topic is None or _contains(message, self.topic)
 
@@ -87,3 +87,10 @@ def _contains(message: Any, topic: str) -> bool:
     if isinstance(message, str):
         return message == topic
     return isinstance(message, tuple | list) and any(_contains(each, topic) for each in message)
+
+
+def _is_from_broker(message: Any) -> bool:
+    """Return whether a request is a follower's fetch or a leader's verification."""
+    if isinstance(message, AddPartitionsToTxnRequest):
+        return all(each.verify_only for each in message.transactions)
+    return isinstance(message, FetchRequest) and message.replica_id >= 0

@@ -113,11 +113,13 @@ async def test_a_leader_that_hangs_is_replaced_and_follows_later(cluster: Cluste
 
 async def test_records_are_deleted_on_all_replicas_before_the_answer(cluster: Cluster) -> None:
     key = TopicPartition("t", 0)
+    for_consumers = cluster.fail_requests("Fetch", "NOT_LEADER_OR_FOLLOWER")
     async with Producer(bootstrap_servers=cluster.bootstrap_servers) as producer:
         await producer.send_and_wait("t", b"a")
     async with Admin(bootstrap_servers=cluster.bootstrap_servers) as admin:
         assert await admin.delete_records({key: -1}) == {key: 1}
     assert [each.server.logs.logs[key].log_start_offset for each in cluster.brokers] == [1, 1, 1]
+    assert for_consumers.count == 0
 
 
 async def test_a_replica_whose_directory_was_removed_does_not_lead(tmp_path) -> None:
