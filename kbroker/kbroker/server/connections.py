@@ -496,6 +496,8 @@ class Connections:
             )
             self._pending.add(task)
             task.add_done_callback(self._pending.discard)
+            if asyncio.iscoroutine(waiting):  # a task can be cancelled before its first step
+                task.add_done_callback(lambda _task: waiting.close())
         elif getattr(message, "acks", None) == 0:
             request.finish()
 
