@@ -31,6 +31,7 @@ from duolog_protocol.markers import decode_marker
 from duolog_protocol.record_validation import NO_LIMIT, check_client_records
 from duolog_protocol.records import (
     HEADER_BYTES,
+    TRANSACTIONAL_BIT,
     BatchHeader,
     check_batch,
     read_header,
@@ -118,7 +119,9 @@ class Replica:
     __slots__ = (
         "_on_appended",
         "_on_changed",
+        "_sync_end_offset",
         "_sync_soon",
+        "_syncs_transactions",
         "appends_count",
         "config",
         "key",
@@ -143,11 +146,13 @@ class Replica:
         sync_soon: Callable[[Log, Callable[[int], None]], None],
         on_appended: Callable[[TopicPartition], object] = lambda _key: None,
         high_watermark: int = 0,
+        syncs_transactions: Callable[[], bool] = lambda: False,
     ) -> None:
         """`on_changed` is called when this can acknowledge records or show them to consumers.
 
         `on_appended` is called when there are new records for followers. `high_watermark` is the
-        last known one, from the checkpoint.
+        last known one, from the checkpoint. `syncs_transactions` returns whether the batches and
+        markers of transactions need a sync even with `durability=replicated`.
         """
         self.key = key
         self.topic_id = topic_id
@@ -167,12 +172,18 @@ class Replica:
         self._on_changed = on_changed
         self._on_appended = on_appended
         self._sync_soon = sync_soon
+        self._syncs_transactions = syncs_transactions
+        self._sync_end_offset = 0
+        """End offset of the last batch of a transaction that needs a sync."""
 
     @property
     def stored_end_offset(self) -> int:
         """End offset (exclusive) of the records that are stored as `durability` requires."""
         log = self.log
-        if self.config.durability is Durability.FSYNC:
+        if (
+            self.config.durability is Durability.FSYNC
+            or self._sync_end_offset > log.durable_end_offset
+        ):
             return log.durable_end_offset
         return log.log_end_offset
 
@@ -280,13 +291,15 @@ class Replica:
         needs_sync = config.durability is Durability.FSYNC or log.is_unsynced
         info = log.append([batch], [stamped], wall_ms=wall_ms)
         assert info.base_offset == base_offset, (info, base_offset)
+        if header.attributes & TRANSACTIONAL_BIT and self._syncs_transactions():
+            self._sync_end_offset = info.end_offset
         self.appends_count += 1
         self.received_count += info.end_offset - base_offset
         self.received_bytes += len(batch)
         if state.followers:
             self._on_appended(self.key)
         self._on_stored()
-        if needs_sync or info.rolled:
+        if needs_sync or info.rolled or self._sync_end_offset > log.durable_end_offset:
             self._sync_soon(log, self._on_synced)
         return self._accepted(base_offset, info.end_offset, log_append_time_ms)
 
@@ -477,6 +490,8 @@ class Replica:
         if headers:
             is_unsynced = log.is_unsynced
             info = log.append([batches], headers, wall_ms=wall_ms)
+            if any(each.is_transactional for each in headers) and self._syncs_transactions():
+                self._sync_end_offset = info.end_offset
             needs_sync = is_unsynced or info.rolled or not self.is_stored
         state.on_leader_high_watermark(high_watermark, log.log_end_offset)
         self.producers.on_high_watermark(state.high_watermark)

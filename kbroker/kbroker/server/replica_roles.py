@@ -34,11 +34,12 @@ from ..controller.metadata_image import (
     PartitionImage,
     TopicImage,
 )
+from ..controller.topic_names import TRANSACTION_STATE
 from ..partitions.partition import NO_LEADER, IsrChange
 from ..partitions.producer_state import ProducerStates
 from ..partitions.purgatory import Purgatory
 from ..partitions.throttle import Throttle
-from ..partitions.topic_config import TopicConfig
+from ..partitions.topic_config import Durability, TopicConfig
 from ..storage.log import Log
 from ..storage.log_types import NO_ROOM
 from .log_manager import LogManager
@@ -247,7 +248,9 @@ class ReplicaRoles:
         complete = await self._open(missing, topic.topic_id, config)
         for key, partition in mine.items():
             own, factor = config, len(partition.replicas) - len(partition.adding_replicas)
-            if factor < config.min_insync_replicas and "min.insync.replicas" not in topic.configs:
+            if factor < config.min_insync_replicas and (
+                topic.name == TRANSACTION_STATE or "min.insync.replicas" not in topic.configs
+            ):
                 # The broker's default must not make topics with few replicas unusable.
                 own = replace(config, min_insync_replicas=factor)
             replica = self._replicas.get(key)
@@ -352,7 +355,15 @@ class ReplicaRoles:
             self._logs.sync_soon,
             self._on_appended,
             self._logs.high_watermark(key),
+            self._syncs_transactions,
         )
+
+    def _syncs_transactions(self) -> bool:
+        """Return whether the decisions of transactions are synced, and so must their batches be."""
+        topic = self._image.topics.get(TRANSACTION_STATE)
+        default = self._topic_defaults.durability.value
+        durability = default if topic is None else topic.configs.get("durability", default)
+        return durability != Durability.REPLICATED.value
 
     def _take_role(self, replica: Replica, partition: PartitionImage) -> None:
         leader = LeaderAndEpoch(partition.leader_id, partition.leader_epoch)

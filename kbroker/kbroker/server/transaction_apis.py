@@ -266,7 +266,7 @@ class TransactionApis:
         self, context: RequestContext, request: txn.DescribeTransactionsRequest
     ) -> None:
         """Describe transactional ids that this broker coordinates."""
-        found = [self._describe(each) for each in request.transactional_ids]
+        found = [self._describe(each) for each in dict.fromkeys(request.transactional_ids)]
         context.answer(txn.DescribeTransactionsResponse(tuple(found)))
 
     def _describe(self, transactional_id: str) -> txn.DescribedTransaction:

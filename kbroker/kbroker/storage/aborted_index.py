@@ -25,17 +25,20 @@ _VERSION: Final = 1
 _PREFIX: Final = Struct(">hI")
 _ENTRY: Final = Struct(">qqqq")
 """Producer id, first offset, offset of the marker, last stable offset after the marker."""
+_BLOCK_BYTES: Final = 256 * _ENTRY.size
 
 
 class AbortedIndex:
     """See the module. The entries are in the order of their markers."""
 
-    __slots__ = ("_directory", "_entries", "_files", "_is_saved")
+    __slots__ = ("_directory", "_entries", "_files", "_is_saved", "_lowest")
 
     def __init__(self, files: Files, directory: str) -> None:
         self._files = files
         self._directory = directory
         self._entries = bytearray()
+        self._lowest: dict[int, int] = {}
+        """Cache of the lowest first offset in each complete block of entries, by its position."""
         self._is_saved = True
 
     def add(
@@ -51,13 +54,25 @@ class AbortedIndex:
         if not entries:
             return ()
         found: list[AbortedTransaction] = []
-        for position in range(self._position(start_offset), len(entries), _ENTRY.size):
+        position = self._position(start_offset)
+        while position < len(entries):
+            # A long transaction keeps the stable offset low, so many later entries can follow.
+            is_block = position % _BLOCK_BYTES == 0 and position + _BLOCK_BYTES <= len(entries)
+            if is_block and self._lowest_in_block(position) >= end_offset:
+                position += _BLOCK_BYTES - _ENTRY.size
             producer_id, first_offset, _, stable_offset = _ENTRY.unpack_from(entries, position)
             if first_offset < end_offset:
                 found.append(AbortedTransaction(producer_id, first_offset))
             if stable_offset >= end_offset:
                 break
+            position += _ENTRY.size
         return tuple(found)
+
+    def _lowest_in_block(self, position: int) -> int:
+        if position not in self._lowest:
+            block = self._entries[position : position + _BLOCK_BYTES]
+            self._lowest[position] = min([entry[1] for entry in _ENTRY.iter_unpack(block)])
+        return self._lowest[position]
 
     def marker_offsets(self) -> frozenset[int]:
         """Return the offsets of the markers of all transactions."""
@@ -68,6 +83,7 @@ class AbortedIndex:
         position = self._position(offset)
         if position < len(self._entries):
             del self._entries[position:]
+            self._lowest.clear()
             self._is_saved = False
 
     def truncate_from_start(self, offset: int, *, durably: bool = False) -> None:
@@ -80,6 +96,7 @@ class AbortedIndex:
             if durably:
                 self._write(self._entries[position:])
             del self._entries[:position]
+            self._lowest.clear()
             self._is_saved = durably
 
     def _position(self, offset: int) -> int:

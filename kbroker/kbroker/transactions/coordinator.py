@@ -32,6 +32,8 @@ from .transitions import OK, OPEN, PREPARED, Producer
 
 MAX_WAIT_MS: Final = 1_000
 """Maximum time that a request waits for an earlier change of its transactional id."""
+MAX_WAITING: Final = 16
+"""Maximum number of such requests for one transactional id."""
 ABORT_RETRY_MS: Final = 1_000
 _NO_CHANGE: Final[Record] = ("", None)
 """Deletes the empty transactional id, which never exists."""
@@ -147,14 +149,25 @@ class PartitionTransactions:
 
     # ---- waiting requests ----------------------------------------------------------------------
 
-    def _wait(self, transactional_id: str, repeat: Callable[[], None], refuse: Reply) -> None:
+    def _wait(
+        self,
+        transactional_id: str,
+        repeat: Callable[[], None],
+        refuse: Reply,
+        *,
+        is_first: bool = False,
+    ) -> None:
         waiting = self._waiting.get(transactional_id)
         if waiting is None:
             code = KafkaErrorCode.CONCURRENT_TRANSACTIONS
             timer = Timer(partial(self._refuse_waiting, transactional_id, code))
             waiting = self._waiting[transactional_id] = _Waiting(timer)
             self._timers.arm(timer, MAX_WAIT_MS)
-        waiting.requests.append((repeat, refuse))
+        requests = waiting.requests
+        requests.insert(0 if is_first else len(requests), (repeat, refuse))
+        if len(requests) > MAX_WAITING:
+            _, refuse_last = requests.pop()
+            refuse_last(KafkaErrorCode.CONCURRENT_TRANSACTIONS)
 
     def _take_waiting(self, transactional_id: str) -> list[tuple[Callable[[], None], Reply]]:
         waiting = self._waiting.pop(transactional_id, None)
@@ -209,10 +222,8 @@ class PartitionTransactions:
             elif value.state is State.EMPTY:
                 reply(value)
             else:
-                self._wait(transactional_id, repeat, reply)
                 # A later instance of the producer must get its epoch after this one.
-                requests = self._waiting[transactional_id].requests
-                requests.insert(0, requests.pop())
+                self._wait(transactional_id, repeat, reply, is_first=True)
 
         previous = producer if request.producer_id >= 0 else None
         self._write(transactional_id, value._replace(previous=previous), on_written)

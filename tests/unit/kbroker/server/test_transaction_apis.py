@@ -127,11 +127,12 @@ class Session:
 
 
 @asynccontextmanager
-async def started(brokers: int = 1) -> AsyncIterator[Session]:
+async def started(brokers: int = 1, durability: str = "fsync") -> AsyncIterator[Session]:
     settings = {
         "offsets_topic_num_partitions": 1,
         "transaction_state_log_num_partitions": 1,
         "default_replication_factor": brokers,
+        "durability": durability,
     }
     async with Cluster(brokers=brokers, topics={"a": 3}, broker_settings=settings) as cluster:
         session = Session(cluster)
@@ -238,7 +239,7 @@ async def test_an_operator_finds_and_aborts_a_transaction() -> None:
         )
         assert listed == (0, ("Open",), (("t", producer_id, "Ongoing"),))
         ((known, unknown),) = await session.ask(
-            A, txn.DESCRIBE_TRANSACTIONS, txn.DescribeTransactionsRequest(("t", "u"))
+            A, txn.DESCRIBE_TRANSACTIONS, txn.DescribeTransactionsRequest(("t", "u", "t"))
         )
         assert (known.partitions, unknown.error_code) == ((A,), Code.TRANSACTIONAL_ID_NOT_FOUND)
         found = await session.ask(A, txn.DESCRIBE_PRODUCERS, txn.DescribeProducersRequest((A,)))
@@ -269,3 +270,33 @@ async def test_invalid_requests_are_refused_and_a_deleted_topic_blocks_nothing(
         assert await session.produce(STATES, None) == Code.INVALID_TOPIC_EXCEPTION
         await session.ask(A, kb.DELETE_TOPICS, kb.DeleteTopicsRequest(("a",), 10_000))
         await session.end(True)
+
+
+@pytest.mark.parametrize("durability", ["fsync", "replicated"])
+async def test_batches_and_markers_are_synced_if_the_decisions_are(durability: str) -> None:
+    key = gm.TopicPartitionName("fast", 0)
+    no_roll = kb.TopicConfig("segment.ms", str(1 << 60))  # a new segment causes a sync
+    topic = kb.NewTopicRequest(
+        "fast", 1, 2, (), (kb.TopicConfig("durability", "replicated"), no_roll)
+    )
+    async with started(2, durability) as session:
+        image = session.cluster.brokers[0].server.replicas.image
+        request = kb.CreateTopicsRequest([topic], 10_000, False)
+        await session.calls.call(image.brokers[image.controller_id], kb.CREATE_TOPICS, request)
+        await session.leader(key)
+        await session.add(key)
+        await session.produce(key)
+        logs = [each.server.replicas.get(key).log for each in session.cluster.brokers]
+        await until(lambda: all(each.durable_end_offset for each in logs))  # a new log is synced
+        await session.produce(key)
+        synced = [each.durable_end_offset for each in logs]
+        await session.end(False)
+        synced += [each.durable_end_offset for each in logs]
+        assert synced == ([2, 2, 3, 3] if durability == "fsync" else [1, 1, 1, 1])
+
+
+async def test_one_broker_stores_the_minimum_isr_for_a_larger_cluster() -> None:
+    async with started() as session:
+        replicas = session.cluster.brokers[0].server.replicas
+        assert replicas.image.topics[TRANSACTION_STATE].configs["min.insync.replicas"] == "2"
+        assert replicas.get(STATES).config.min_insync_replicas == 1

@@ -13,7 +13,7 @@ from duolog_protocol.records import (
     BatchBuilder,
     iter_headers,
 )
-from kbroker.storage.aborted_index import FILE_NAME
+from kbroker.storage.aborted_index import FILE_NAME, AbortedIndex
 from kbroker.storage.checkpoints import write_atomically
 from kbroker.storage.log import Log
 from tests.unit.kbroker.storage.compaction_support import (
@@ -203,3 +203,13 @@ def test_transactions_match_the_log_after_truncations_and_restarts(seed: int) ->
         assert log.producers.last_stable_offset(len(history)) == min(
             opened.values(), default=len(history)
         )
+
+
+def test_a_long_transaction_is_found_behind_many_short_ones() -> None:
+    index = AbortedIndex(Store().files, DIRECTORY)
+    for number in range(1000):
+        first = 0 if number == 600 else 2 * number + 1
+        index.add(number, first, 2 * number + 2, 0)
+    assert index.overlapping(0, 4) == ((0, 1), (1, 3), (600, 0))
+    index.truncate_from_start(401)
+    assert index.overlapping(401, 402) == ((200, 401), (600, 0))

@@ -14,7 +14,12 @@ from duolog_runtime.logs import RecordingLogger
 from kbroker.groups.record_fields import UnreadableRecordError
 from kbroker.groups.replay import Replay
 from kbroker.groups.timers import Timers
-from kbroker.transactions.coordinator import ABORT_RETRY_MS, MAX_WAIT_MS, PartitionTransactions
+from kbroker.transactions.coordinator import (
+    ABORT_RETRY_MS,
+    MAX_WAIT_MS,
+    MAX_WAITING,
+    PartitionTransactions,
+)
 from kbroker.transactions.state_records import State, Transaction, decode_record, encode_record
 
 A, B = TopicPartitionName("a", 0), TopicPartitionName("b", 1)
@@ -202,3 +207,11 @@ def test_the_bytes_of_a_record() -> None:
     for size in range(len(value)):
         with pytest.raises(UnreadableRecordError):
             decode_record(key, value[:size])
+
+
+def test_the_number_of_waiting_requests_is_limited() -> None:
+    world = World()
+    world.end(True)
+    replies = [world.add(B) for _ in range(MAX_WAITING + 1)]
+    world.write_markers()
+    assert replies == [[Code.NONE]] * MAX_WAITING + [[Code.CONCURRENT_TRANSACTIONS]]
