@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import socket
+import os
 
 from ..controller.listeners import ALL_INTERFACES, Listener
 from ..controller.metadata_image import BrokerInfo
@@ -32,7 +32,7 @@ class Addresses:
         """Add a listener. The advertised port 0 means the port on which it is open."""
         self.listeners[opened.port] = opened
         if opened.host in ALL_INTERFACES:
-            self.listeners[opened.port] = opened._replace(host=socket.gethostname())
+            self.listeners[opened.port] = opened._replace(host=os.uname().nodename)
         if advertised is not None:
             self.listeners[opened.port] = advertised._replace(port=advertised.port or opened.port)
             self._advertised.add(opened.port)
