@@ -9,14 +9,17 @@ until they are done; they can be called from any thread, also from a coroutine.
 
 from __future__ import annotations
 
+import inspect
 import os
 from collections.abc import Coroutine, Iterable, Sequence
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
 from duolog_protocol.errors import Error
+from kbroker.config import BrokerConfig
 from kbroker.server.broker import Broker
 
+from .arguments import check_names, checked_settings
 from .cluster import SERVE_SECONDS, Cluster, Member, describe_partition
 from .request_faults import RequestFault
 from .server_thread import ServerThread
@@ -34,8 +37,12 @@ class BlockingCluster:
     """
 
     def __init__(self, **arguments: Any) -> None:
+        known = sorted(inspect.signature(Cluster).parameters.keys() - {"threads"})
+        check_names(arguments, known, f"use {', '.join(known)}")
         if arguments.get("brokers", 1) >= 3:
-            given = arguments.get("broker_settings") or {}
+            given = checked_settings(
+                "kbroker", arguments.get("broker_settings") or {}, BrokerConfig
+            )
             arguments["broker_settings"] = {"default_replication_factor": 3, **given}
         self._cluster = Cluster(**arguments, threads=True)
         self._control: ServerThread | None = None
@@ -84,14 +91,16 @@ class BlockingCluster:
 
     @property
     def environment(self) -> dict[str, str]:
-        """The environment of this process with the addresses, for programs in other languages.
+        """The environment of this process with the addresses, for child processes.
 
-        `KAFKA_BOOTSTRAP_SERVERS` has those of the brokers, `ZOOKEEPER_CONNECT` those of the
-        zkservers.
+        `KAFKA_BOOTSTRAP_SERVERS` and `DUOLOG_BOOTSTRAP_SERVERS` have those of the brokers,
+        `ZOOKEEPER_CONNECT` and `DUOLOG_ZOOKEEPER` those of the zkservers.
         """
         addresses = {
             "KAFKA_BOOTSTRAP_SERVERS": self.bootstrap_servers,
             "ZOOKEEPER_CONNECT": self.zookeeper,
+            "DUOLOG_BOOTSTRAP_SERVERS": self.bootstrap_servers,
+            "DUOLOG_ZOOKEEPER": self.zookeeper,
         }
         return {**os.environ, **addresses}
 

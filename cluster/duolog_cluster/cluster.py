@@ -32,7 +32,10 @@ from kbroker.config import BrokerConfig
 from kbroker.controller.leader_election import steady_members
 from kbroker.controller.metadata_image import MetadataImage, PartitionImage
 from kbroker.server.broker import Broker
+from zkserver.config import ServerConfig
+from zkserver.core.config import CoreConfig
 
+from .arguments import checked_settings, checked_topics
 from .inprocess_zk import ZkMember, new_zk_node
 from .request_faults import RequestFault, RequestFaults
 from .server_thread import ServerThread
@@ -113,9 +116,11 @@ class Cluster:
         self._files = files or (TemporaryFiles() if data is None else RealFiles())
         self._clock = clock or RealClock()
         self._rng = random.Random(seed)
-        self._broker_settings = broker_settings or {}
-        self._zk_settings = zk_settings or {}
-        self._topics = topics or {}
+        self._broker_settings = checked_settings("kbroker", broker_settings or {}, BrokerConfig)
+        self._zk_settings = checked_settings(
+            "zkserver", zk_settings or {}, ServerConfig, CoreConfig
+        )
+        self._topics = checked_topics(topics or {})
         self._has_threads = threads
         self._request_faults = RequestFaults()
         self.zk_servers = [Member(f"zk-{n + 1}", RecordingLogger()) for n in range(zk)]
@@ -329,9 +334,14 @@ class Cluster:
 
         await self._end(member, kill)
 
+    def _check_member(self, member: object) -> None:
+        if not isinstance(member, Member):
+            raise Error(f"{member!r} is not a server: pass an item of `brokers` or `zk_servers`")
+
     async def _end(
         self, member: Member, end: Callable[[asyncio.Task[None]], Coroutine[Any, Any, None]]
     ) -> None:
+        self._check_member(member)
         if member.task is not None:
             ending = asyncio.ensure_future(self._on_its_loop(member, end(member.task)))
             await asyncio.sleep(0)  # hand `end` to the thread before it continues
@@ -402,7 +412,8 @@ class Cluster:
             if not others:
                 raise Error(f"{topic}-{partition} has no other running replica: use more brokers")
             to = serving[others[0]]
-        elif to not in [serving[each] for each in running]:
+        self._check_member(to)
+        if to not in [serving[each] for each in running]:
             names = ", ".join(serving[each].name for each in running)
             raise Error(f"{to.name} has no running replica of {topic}-{partition}: use {names}")
         new_id, key = to.broker_id, TopicPartition(topic, partition)
@@ -483,12 +494,14 @@ class Cluster:
 
         Clients can still connect, but get no replies. Raises Error if the cluster has no threads.
         """
+        self._check_member(member)
         if member.thread is None:
             raise Error(f"{member.name} cannot be paused: create the cluster with threads=True")
         member.thread.pause()
 
     def resume(self, member: Member) -> None:
         """Continue a paused member. Idempotent."""
+        self._check_member(member)
         if member.thread is not None:
             member.thread.resume()
 

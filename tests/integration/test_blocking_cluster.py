@@ -6,6 +6,7 @@ import gc
 import os
 import threading
 from pathlib import Path
+from typing import Any
 
 import pytest
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
@@ -102,12 +103,43 @@ async def test_an_expired_session_loses_its_ephemeral_znodes() -> None:
             cluster.pause(cluster.zk)
 
 
-def test_programs_in_other_languages_get_the_addresses() -> None:
+def test_programs_in_other_languages_get_the_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DUOLOG_BOOTSTRAP_SERVERS", "other")
+    monkeypatch.setenv("DUOLOG_ZOOKEEPER", "other")
     with BlockingCluster() as cluster:
         found = cluster.environment
         assert found["KAFKA_BOOTSTRAP_SERVERS"] == cluster.bootstrap_servers
         assert found["ZOOKEEPER_CONNECT"] == cluster.zookeeper
         assert found["PATH"] == os.environ["PATH"]
+        assert found["DUOLOG_BOOTSTRAP_SERVERS"] == cluster.bootstrap_servers
+        assert found["DUOLOG_ZOOKEEPER"] == cluster.zookeeper
+
+
+@pytest.mark.parametrize(
+    ("arguments", "advice"),
+    [
+        ({"broker": 2}, "did you mean brokers"),
+        ({"topics": ["t"]}, "numbers of partitions"),
+        ({"broker_settings": {"colour": 1}}, "kbroker --help"),
+        ({"zk_settings": {"colour": 1}}, "zkserver --help"),
+        ({"broker_settings": {"min.insync.replicas": "2"}}, "without quotes"),
+    ],
+)
+def test_wrong_arguments_are_explained(arguments: dict[str, Any], advice: str) -> None:
+    with pytest.raises(ConfigError, match=advice):
+        BlockingCluster(**arguments)
+
+
+def test_settings_can_have_the_names_of_kafka() -> None:
+    with BlockingCluster(broker_settings={"min.insync.replicas": 2}) as cluster:
+        assert cluster.brokers[0].server.config.min_insync_replicas == 2
+
+
+def test_a_number_is_not_a_server() -> None:
+    with BlockingCluster() as cluster:
+        for method in ("kill", "restart", "pause", "resume"):
+            with pytest.raises(Error, match="1 is not a server"):
+                getattr(cluster, method)(1)
 
 
 def test_a_cluster_that_is_not_running_says_so() -> None:

@@ -23,6 +23,7 @@ async def duolog(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> AsyncIterator[Shell]:
     settings = {
+        "default_replication_factor": 3,
         "min_insync_replicas": 2,
         "broker_session_timeout_ms": 30_000,
         "zookeeper_session_timeout_ms": 30_000,
@@ -62,6 +63,8 @@ async def test_health_names_each_consequence_of_a_dead_broker(duolog: Shell) -> 
     brokers = json.loads(await duolog("cluster", "describe", "--json"))["brokers"]
     replicas = {each["state"]: each["replicas"] for each in brokers}
     assert replicas == {"controller": 2, "running": 2, "down": 3}
+    brokers = json.loads(await duolog("top", "--once", "--json"))["brokers"]
+    assert [each["broker"] for each in brokers if each["role"] == "down"] == [dead.broker_id]
     with pytest.raises(Error, match="topic 't' does not have all replicas in sync after 0 s"):
         await cluster.wait_isr("t", timeout=0)
 
@@ -77,6 +80,7 @@ async def test_health_names_servers_that_do_not_answer(duolog: Shell) -> None:
     zkserver, *_, broker = await problems(duolog, "--timeout", "2")
     assert zkserver.startswith(f"zkserver {cluster.zookeeper} does not serve: ")
     assert broker.startswith("broker 1003 does not answer: ")
+    assert broker.count(cluster.brokers[2].address) <= 1
     for each in cluster.brokers:
         await cluster.kill(each)
     _, brokers = await problems(duolog, "--timeout", "0.1")

@@ -27,7 +27,11 @@ class Containers(Cluster):
 
     async def start_broker(self, broker: Member) -> None:
         broker_id = self.brokers.index(broker) + 1
-        self._broker_settings = {"broker_id": broker_id, "min_insync_replicas": 2}
+        self._broker_settings = {
+            "broker_id": broker_id,
+            "default_replication_factor": 3,
+            "min_insync_replicas": 2,
+        }
         await super().start_broker(broker)
 
     async def docker(self, command: str) -> None:

@@ -126,7 +126,7 @@ async def test_a_failed_record_is_reported_before_the_input_ends(duolog: Shell) 
     try:
         process.stdin.write(b"x" * 200 + b"\n")
         async with asyncio.timeout(20):
-            await process.stderr.readuntil(b"1 of 1 records were not acknowledged: stdin:1")
+            await process.stderr.readuntil(b"1 of 1 record was not acknowledged: stdin:1")
     finally:
         process.stdin.close()
         await process.communicate()
@@ -198,7 +198,7 @@ async def test_lines_that_may_be_misread_are_reported(duolog: Shell, tmp_path: P
         "2 records acknowledged\n"
     )
     done = await duolog.try_("produce", "t", "-K", "", given=b"no key\n")
-    assert done.errors == "1 records acknowledged\n"
+    assert done.errors == "1 record acknowledged\n"
     long = tmp_path / "long.txt"
     long.write_bytes(b"short\n" + b"x" * (1024 * 1024) + b"\n")
     assert f"{long}:2: a record of" in await duolog.fails("produce", "t", str(long))
@@ -284,7 +284,7 @@ async def test_a_missing_topic_is_reported_immediately(
 async def test_unacknowledged_records_cause_an_error(duolog: Shell) -> None:
     await duolog("topic", "create", "t", "-c", "max.message.bytes=100")
     told = await duolog.fails("produce", "t", given=b"x" * 200 + b"\n")
-    assert "1 of 1 records were not acknowledged" in told and "max.message.bytes" in told
+    assert "1 of 1 record was not acknowledged" in told and "max.message.bytes" in told
 
 
 RECORD = ConsumerRecord(

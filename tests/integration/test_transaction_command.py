@@ -7,6 +7,7 @@ import json
 import pytest
 
 from duolog import Producer, ProducerFencedError
+from duolog_cluster.__main__ import main
 
 from .test_command import Shell, duolog
 
@@ -24,7 +25,7 @@ async def test_a_transaction_that_blocks_readers_is_found_and_aborted(duolog: Sh
         await producer.send_and_wait("t", b"open")
         await duolog("produce", "t", "-q", given=b"after\n")
         assert await duolog(*consume) == "before\n"
-        assert "Ongoing" in await duolog("transaction", "list", "--state", "Ongoing")
+        assert "Ongoing" in await duolog("transaction", "list", "--state", "ongoing")
         assert (await duolog("transaction", "describe", "p")).startswith("id p  state Ongoing")
         found = json.loads(await duolog("transaction", "describe", "p", "--json"))
         assert found["partitions"] == [{"topic": "t", "partition": 0}]
@@ -32,9 +33,7 @@ async def test_a_transaction_that_blocks_readers_is_found_and_aborted(duolog: Sh
         assert row.split() == ["0", "1", str(found["producer_id"]), "0", "p"]
         for words, problem in {
             "describe q": "'q' does not exist",
-            "describe": "give either",
             "list --state Open": "no state 'Open'",
-            "abort -t t": "--start-offset",
             "abort -t t -p 0 --start-offset 1": "abort it by this id",
         }.items():
             wrong = await duolog.try_("transaction", *words.split())
@@ -45,3 +44,15 @@ async def test_a_transaction_that_blocks_readers_is_found_and_aborted(duolog: Sh
             await producer.commit_transaction()
     assert await duolog(*consume, "-c", "2") == "before\nafter\n"
     assert await duolog("consume", "t", "-e", "-c", "3") == "before\nopen\nafter\n"
+
+
+@pytest.mark.parametrize(
+    ("words", "flag"), [("describe", "--topic"), ("abort -t t", "--start-offset")]
+)
+def test_missing_arguments_are_named(
+    words: str, flag: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(SystemExit, match="2"):
+        main(["transaction", *words.split()])
+    message = capsys.readouterr().err.splitlines()[-1]
+    assert "error: give either" in message and flag in message

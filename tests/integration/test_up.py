@@ -138,7 +138,11 @@ def test_data_in_a_given_directory_is_used_by_the_next_start(tmp_path: Path) -> 
             assert asyncio.run(read(servers, round_ + 1)) == [b"0", b"1"][: round_ + 1]
             process.send_signal(signal.SIGTERM)
             _, errors = process.communicate(timeout=SECONDS)
-            assert (process.returncode, without_notices(errors)) == (0, "stopped\n")
+            advice, *rest = without_notices(errors).splitlines()
+            assert advice.endswith(
+                f"export DUOLOG_BOOTSTRAP_SERVERS={servers} DUOLOG_ZOOKEEPER={lines[0][1]}"
+            )
+            assert (process.returncode, rest) == (0, ["stopped"])
     assert (data / "kbroker" / ".kafka_cleanshutdown").exists()
 
 

@@ -15,7 +15,7 @@ from duolog.core.zk_session import parse_hosts
 from duolog_protocol.errors import ConfigError, Error
 
 from ..zk_words import Reach, address_of, state_of
-from .cluster_state import ClusterState, counted, read_state
+from .cluster_state import ClusterState, counted, read_state, reason_of
 from .common import add_bootstrap, parser, run_async, sentence, table
 from .notices import notice
 from .waiting import admin_of
@@ -161,7 +161,7 @@ async def _check(options: argparse.Namespace) -> tuple[list[str], str]:
         await admin.start(options.timeout)
         state = await read_state(admin, options.timeout)
     except Error as error:
-        return [*problems, f"the state of the brokers is unknown: {error}"], ""
+        return [*problems, f"the state of the brokers is unknown: {reason_of(error)}"], ""
     finally:
         await admin.stop()
     return [*problems, *state.problems(options.brokers)], _summary(state)

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from duolog import Admin
 from duolog.values import ClusterDescription, ConfigValue, PartitionDescription
-from duolog_protocol.errors import Error, UnknownTopicOrPartitionError
+from duolog_protocol.errors import ConnectionLostError, Error, UnknownTopicOrPartitionError
 
 _NAMED_PARTITIONS: Final = 5
 _ATTEMPTS: Final = 3
@@ -76,6 +76,13 @@ def counted(count: int, noun: str) -> str:
     return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
+def reason_of(error: BaseException) -> str:
+    """Return the text of an error; for a failed connection, that of its first cause."""
+    while isinstance(error.__cause__, ConnectionLostError):
+        error = error.__cause__
+    return str(error)
+
+
 async def read_state(admin: Admin, timeout: float) -> ClusterState:
     """Read the metadata and query each broker. `timeout` limits each request, in seconds.
 
@@ -89,7 +96,7 @@ async def read_state(admin: Admin, timeout: float) -> ClusterState:
         try:
             found = await admin.describe_log_dirs(broker_id, timeout=timeout)
         except Error as error:
-            errors[broker_id] = f"does not answer: {error}"
+            errors[broker_id] = f"does not answer: {reason_of(error)}"
             return
         for directory in found[broker_id]:
             if directory.error is not None:
@@ -101,11 +108,12 @@ async def read_state(admin: Admin, timeout: float) -> ClusterState:
     return ClusterState(cluster, partitions, errors)
 
 
-def _min_isr(partition: PartitionDescription, configs: dict[str, ConfigValue]) -> int:
+def _min_isr(topic: str, partition: PartitionDescription, configs: dict[str, ConfigValue]) -> int:
     """The number of replicas limits the default of the brokers, but not a topic's own value."""
     setting = configs["min.insync.replicas"]
     count = int(setting.value)
-    return min(count, len(partition.replicas)) if setting.is_default else count
+    is_limited = setting.is_default or topic == "__transaction_state"  # as in the broker
+    return min(count, len(partition.replicas)) if is_limited else count
 
 
 async def _partitions(admin: Admin, timeout: float) -> list[Partition]:
@@ -114,7 +122,11 @@ async def _partitions(admin: Admin, timeout: float) -> list[Partition]:
         topics = await admin.describe_topics(names, timeout=timeout)
         configs = await admin.describe_configs(names, timeout=timeout)
         return [
-            Partition(f"{topic.name}-{each.partition}", each, _min_isr(each, configs[topic.name]))
+            Partition(
+                f"{topic.name}-{each.partition}",
+                each,
+                _min_isr(topic.name, each, configs[topic.name]),
+            )
             for topic in sorted(topics, key=lambda topic: topic.is_internal)
             for each in topic.partitions
         ]

@@ -14,6 +14,7 @@ from typing import Final
 from duolog import Error, Producer, RecordMetadata, UnknownTopicOrPartitionError
 from duolog.connection import parse_servers
 
+from .cluster_state import counted
 from .common import add_bootstrap, parser, run_async, unescaped
 from .notices import NOTICE_S, say
 from .text_input import STDIN, Line, read_lines
@@ -107,7 +108,8 @@ class _Results:
 
     def failure(self) -> str:
         """Return the message about the failed records."""
-        return f"{self.failed} of {self.sent} records were not acknowledged: {self.first_error}"
+        sent, verb = counted(self.sent, "record"), "was" if self.failed == 1 else "were"
+        return f"{self.failed} of {sent} {verb} not acknowledged: {self.first_error}"
 
     def notes(self, separator: bytes) -> Iterator[str]:
         """Yield what the user may not expect in the stored records."""
@@ -151,7 +153,7 @@ async def _produce(options: argparse.Namespace) -> int:
     if not options.quiet:
         for note in results.notes(unescaped(options.key_separator or "")):
             say(note)
-        print(f"{results.sent} records acknowledged", file=sys.stderr)
+        print(f"{counted(results.sent, 'record')} acknowledged", file=sys.stderr)
     return 0
 
 
@@ -194,7 +196,7 @@ async def _report_problems(results: _Results, servers: str) -> None:
             waiting = results.sent - before
             problem = await problem_of(parse_servers(servers))
             say(
-                f"waiting for the brokers at {servers} to acknowledge {waiting} records"
+                f"waiting for the brokers at {servers} to acknowledge {counted(waiting, 'record')}"
                 + (f": {problem}" if problem else "")
             )
         is_reported = is_stalled

@@ -108,7 +108,7 @@ async def _execute(options: argparse.Namespace) -> None:
         if options.throttle is not None:
             await _throttle_topics(admin, {key.topic for key in plan}, "*")
             await _throttle_brokers(admin, options.throttle)
-        print("this plan restores the previous replicas:", file=sys.stderr)
+        print("the plan that undoes this move goes to standard output", file=sys.stderr)
         print(plan_text(before), flush=True)
         await admin.alter_partition_reassignments(plan)
     if options.wait:
@@ -152,7 +152,7 @@ async def _list(options: argparse.Namespace) -> None:
         [*key, *[",".join(map(str, ids)) or "-" for ids in moving[key][2:]]]
         for key in sorted(moving)
     ]
-    print(table(["TOPIC", "PARTITION", "REPLICAS", "ADDING", "REMOVING"], rows))
+    print(table(["topic", "partition", "replicas", "adding", "removing"], rows))
 
 
 async def _cancel(options: argparse.Namespace) -> None:

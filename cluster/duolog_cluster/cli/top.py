@@ -50,7 +50,9 @@ def _parser() -> argparse.ArgumentParser:
         "Show brokers, topics and consumer groups, and refresh the numbers until Ctrl-C.\n\n"
         "Topics with the most new records and groups with the highest lag come first. The lag is "
         "the\nnumber of records after the committed offsets. Partitions are offline without a "
-        "leader, and\nout of sync if a replica is.",
+        "leader, and\nout of sync if a replica is.\n\n"
+        "The column records counts offsets, including transaction markers and aborted records.\n"
+        "The column size includes all replicas on running brokers.",
     )
     add_bootstrap(found)
     found.add_argument("--once", action="store_true", help="print the tables once, and end")

@@ -102,7 +102,7 @@ def tables(sample: Sample, before: Sample | None, *, internal: bool = False) -> 
 def _brokers(sample: Sample) -> Rows:
     led = Counter([each.leader_id for topic in sample.topics for each in topic.partitions])
     rows: Rows = []
-    for broker in sorted(sample.cluster.brokers):
+    for broker in sample.cluster.brokers:
         dirs = sample.log_dirs.get(broker.node_id, ())
         free = [each.usable_bytes for each in dirs if each.usable_bytes >= 0]
         rows.append(
@@ -115,7 +115,11 @@ def _brokers(sample: Sample) -> Rows:
                 "free_bytes": min(free, default=None),
             }
         )
-    return rows
+    assigned = {n for topic in sample.topics for each in topic.partitions for n in each.replicas}
+    unknown = dict.fromkeys(each.key for each in BROKERS)
+    for missing in assigned - {each.node_id for each in sample.cluster.brokers}:
+        rows.append({**unknown, "broker": missing, "role": "down", "leads": led[missing]})
+    return sorted(rows, key=lambda row: row["broker"])
 
 
 def _topics(sample: Sample, before: Sample | None, *, internal: bool) -> Rows:

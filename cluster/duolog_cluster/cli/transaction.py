@@ -7,7 +7,8 @@ import json
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
-from duolog import ConfigError, TopicPartition
+from duolog import TopicPartition
+from duolog.admin_transactions import OPEN_STATES
 
 from .common import add_bootstrap, parser, run_async, sentence, table
 from .waiting import admin_of
@@ -16,6 +17,14 @@ from .waiting import admin_of
 def run(words: Sequence[str]) -> int:
     """Run one subcommand."""
     options = _parser().parse_args(words)
+    if options.action is _describe and (options.id is None) == (options.topic is None):
+        options.usage_error("give either a transactional id or --topic")
+    if options.action is _abort:
+        place = (options.topic, options.partition, options.start_offset)
+        if place.count(None) != (0 if options.id is None else len(place)):
+            options.usage_error(
+                "give either a transactional id, or --topic, --partition and --start-offset"
+            )
     run_async(options.action(options))
     return 0
 
@@ -29,7 +38,11 @@ def _parser() -> argparse.ArgumentParser:
 
     listing = subcommand("list", "list transactional ids and their states")
     listing.add_argument(
-        "--state", action="append", default=[], help="only this state, such as Ongoing; repeatable"
+        "--state",
+        type=_state,
+        action="append",
+        default=[],
+        help="only this state, such as Ongoing; repeatable",
     )
     listing.add_argument(
         "--min-duration-ms", type=int, metavar="MS", help="only transactions that began longer ago"
@@ -40,14 +53,14 @@ def _parser() -> argparse.ArgumentParser:
         "show the transaction of an id, or the open transactions of a topic",
         "Readers with read_committed wait at the smallest start offset of each partition.",
     )
-    describe.set_defaults(action=_describe)
+    describe.set_defaults(action=_describe, usage_error=describe.error)
     abort = subcommand(
         "abort",
         "abort a transaction that blocks readers",
         "With ID, the transaction is aborted in all its partitions and its producer is fenced. "
         "--topic, --partition and --start-offset name a transaction that no coordinator knows.",
     )
-    abort.set_defaults(action=_abort)
+    abort.set_defaults(action=_abort, usage_error=abort.error)
     for each in (describe, abort):
         each.add_argument("id", nargs="?", metavar="ID", help="transactional id")
         each.add_argument("-t", "--topic", help="topic with open transactions, instead of ID")
@@ -62,6 +75,12 @@ def _parser() -> argparse.ArgumentParser:
     return found
 
 
+def _state(text: str) -> str:
+    """Return a state as Kafka spells it. The brokers refuse an unknown one."""
+    states = ("Empty", *OPEN_STATES, "CompleteCommit", "CompleteAbort", "Dead")
+    return next((each for each in states if each.lower() == text.lower()), text)
+
+
 async def _list(options: argparse.Namespace) -> None:
     async with admin_of(options.bootstrap_servers) as admin:
         found = await admin.list_transactions(
@@ -74,8 +93,6 @@ async def _list(options: argparse.Namespace) -> None:
 
 
 async def _describe(options: argparse.Namespace) -> None:
-    if (options.id is None) == (options.topic is None):
-        raise ConfigError("ID", options.id, "give either a transactional id or --topic")
     if options.id is None:
         await _describe_topic(options)
         return
@@ -118,13 +135,9 @@ async def _describe_topic(options: argparse.Namespace) -> None:
 
 
 async def _abort(options: argparse.Namespace) -> None:
-    place = (options.topic, options.partition, options.start_offset)
-    if place.count(None) != (0 if options.id is None else len(place)):
-        rule = "give either a transactional id, or --topic, --partition and --start-offset"
-        raise ConfigError("ID", options.id, rule)
     async with admin_of(options.bootstrap_servers) as admin:
         if options.id is None:
-            topic, partition, offset = place
+            topic, partition, offset = options.topic, options.partition, options.start_offset
             await admin.abort_transaction(TopicPartition(topic, partition), offset)
             print(f"aborted the transaction at offset {offset} of {topic}-{partition}")
             return

@@ -25,6 +25,8 @@ from .interrupts import STATUS
 from .notices import notice
 
 SIZES: Final = (1, 3, 5)
+_PORT: Final = 9092
+_ZK_PORT: Final = 2181
 _STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -51,7 +53,7 @@ def _parser() -> argparse.ArgumentParser:
     found.add_argument(
         "--port",
         type=int,
-        default=9092,
+        default=_PORT,
         help="port of the first broker (default %(default)s); the others use the ports after it. "
         "0 means any free ports, also for zkserver",
     )
@@ -104,7 +106,7 @@ class _Up:
         count = options.zk or stored or 1
         zk_port = options.zk_port
         if zk_port is None:
-            zk_port = 0 if options.port == 0 or stored > 1 else 2181
+            zk_port = 0 if options.port == 0 or stored > 1 else _ZK_PORT
         if count not in SIZES:
             raise ConfigError(
                 "data", data, f"contains {count} zkservers; `duolog up` runs 1, 3 or 5"
@@ -243,6 +245,13 @@ class _Up:
         for name, value in rows.items():
             print(f"{name:<{width}}  {value}")
         print(f"Ctrl-C stops {'both' if len(names) == 2 else 'all'}.", flush=True)
+        exports = []
+        if pair.kbroker.port != _PORT:
+            exports.append(f"DUOLOG_BOOTSTRAP_SERVERS={pair.bootstrap_servers}")
+        if pair.zkserver.port != _ZK_PORT:
+            exports.append(f"DUOLOG_ZOOKEEPER={pair.zookeeper}")
+        if exports:
+            _warn(f"for other duolog commands, run: export {' '.join(exports)}")
 
 
 def _named(servers: Sequence[Daemon]) -> dict[Daemon, str]:

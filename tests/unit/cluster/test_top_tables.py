@@ -53,7 +53,15 @@ def test_rates_are_differences_between_two_samples() -> None:
             "leads": 2,
             "size_bytes": 3_500,
             "free_bytes": 6_000,
-        }
+        },
+        {
+            "broker": 2,
+            "address": None,
+            "role": "down",
+            "leads": 0,
+            "size_bytes": None,
+            "free_bytes": None,
+        },
     ]
     (topic,) = found["topics"].rows
     assert (topic["records_per_s"], topic["records"], topic["size_bytes"]) == (10, 120, 3_000)
