@@ -55,7 +55,7 @@ public final class Transform {
         Thread.sleep(WORK_MS);
         producer.sendOffsetsToTransaction(batch.nextOffsets(), consumer.groupMetadata());
         Thread.sleep(WORK_MS);
-        if (++count % ABORT_EVERY != 0) {
+        if (count++ % ABORT_EVERY != 0) {
           producer.commitTransaction();
           continue;
         }

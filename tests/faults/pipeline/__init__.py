@@ -17,7 +17,7 @@ SESSION_TIMEOUT_MS: Final = 2000
 HEARTBEAT_INTERVAL_MS: Final = 200
 TRANSACTION_TIMEOUT_MS: Final = 8000
 ABORT_EVERY: Final = 7
-"""A program aborts one of so many transactions on purpose."""
+"""A program aborts one of so many transactions on purpose, beginning with its first one."""
 WORK_SECONDS: Final = 0.03
 """Pause before and after the offsets are sent, so that most kills interrupt a transaction."""
 FENCED_STATUS: Final = 3

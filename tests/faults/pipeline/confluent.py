@@ -47,7 +47,7 @@ def retry(call: Callable[..., None], *arguments: Any) -> None:
 
 def send_offsets(producer: Producer, offsets: list[TopicPartition], consumer: Consumer) -> None:
     """Send offsets, or end the process. The hanging call ignores its own timeout."""
-    watchdog = threading.Timer(TRANSACTION_TIMEOUT_MS / 1000, os._exit, [STUCK_STATUS])
+    watchdog = threading.Timer(1.5 * TRANSACTION_TIMEOUT_MS / 1000, os._exit, [STUCK_STATUS])
     watchdog.start()
     try:
         producer.send_offsets_to_transaction(offsets, consumer.consumer_group_metadata())
@@ -79,7 +79,7 @@ def main(servers: str, transactional_id: str) -> None:
     )
     batch: list[Message] = []
     consumer.subscribe([INPUT], on_revoke=lambda *_: batch.clear())
-    for number in itertools.count(1):
+    for number in itertools.count():
         batch.clear()
         while (message := consumer.poll(0 if batch else 1)) is not None or not batch:
             if message is not None and message.error():

@@ -49,7 +49,7 @@ async def main(servers: str, transactional_id: str) -> None:
         session_timeout_ms=SESSION_TIMEOUT_MS,
         heartbeat_interval_ms=HEARTBEAT_INTERVAL_MS,
     )
-    numbers = itertools.count(1)
+    numbers = itertools.count()
     async with producer, consumer:
         while True:
             batches = await consumer.getmany(timeout_ms=1000)

@@ -25,7 +25,7 @@ from duolog_cluster.processes import Daemon, kbroker, zkserver
 from tests.sim.violation import Violation
 from tests.support import wait
 
-from . import GROUP, INPUT, OUTPUT, SESSION_TIMEOUT_MS
+from . import GROUP, INPUT, OUTPUT, SESSION_TIMEOUT_MS, TRANSACTION_TIMEOUT_MS
 from .checks import Checker, Output, check, missed, planted_faults
 from .programs import Program
 
@@ -152,7 +152,8 @@ class Story:
                 partial(self._kill_broker, broker): 10,
                 partial(self._kill_program, program): 7,
                 partial(self._replace_program, program): 1,
-                partial(self._pause_program, program): 2,
+                partial(self._pause_program, program, SESSION_TIMEOUT_MS): 2,
+                partial(self._pause_program, program, TRANSACTION_TIMEOUT_MS): 0.5,
                 self._kill_all: 1,
             }
             (fault,) = self._rng.choices(list(weights), list(weights.values()))
@@ -177,11 +178,11 @@ class Story:
         program.id_number += 1
         await self._kill_program(program)
 
-    async def _pause_program(self, program: Program) -> None:
+    async def _pause_program(self, program: Program, timeout_ms: int) -> None:
         """Let a program continue its transaction when others own its partitions (KIP-447)."""
         self._faults["pauses of a program"] += 1
         program.send_signal(signal.SIGSTOP)
-        await wait(self._rng.uniform(1, 2) * SESSION_TIMEOUT_MS / 1000)
+        await wait(timeout_ms / 1000 + self._rng.uniform(0, 2))
         program.send_signal(signal.SIGCONT)
 
     async def _kill_all(self) -> None:
