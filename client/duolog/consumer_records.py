@@ -121,7 +121,8 @@ class ConsumerRecords(ConsumerPositions):
                     raise
                 if records:
                     found[state.topic_partition] = records
-                    if state.uncommitted_start is None:
+                    start = state.uncommitted_start
+                    if start is None or records[0].offset < start:
                         state.uncommitted_start = records[0].offset
                     limit -= len(records)
                     self._without_yield += len(records)

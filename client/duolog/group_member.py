@@ -89,6 +89,7 @@ class GroupMember:
         self._cluster = cluster
         self._clock = cluster.clock
         self._settings = settings
+        self.group_id = settings.group_id
         self._assigned = assigned
         self._reset_timestamp = reset_timestamp
         self._commit_interval_ms = commit_interval_ms
@@ -576,11 +577,21 @@ class GroupMember:
             *(member.generation_id, member.member_id, settings.group_instance_id),
         )
 
+    def on_committed_elsewhere(self, offsets: Offsets) -> None:
+        """Record offsets that a producer has committed, so that no abort goes back before them."""
+        for tp, (offset, *_) in offsets.items():
+            for each in (self._assigned.get(tp), self._given_up.get(tp)):
+                if each is None or each.uncommitted_start is None:
+                    continue
+                if each.uncommitted_start < offset <= (each.position or 0):
+                    self.on_committed(GroupOffsets(self.group_id, offsets, (each,)))
+
     def rewind(self) -> None:
         """Return the records of an aborted transaction again."""
         for each in self._assigned.values():
             start, each.uncommitted_start = each.uncommitted_start, None
-            if start is not None:
+            # The program may have set an earlier position since.
+            if start is not None and start < (each.position or 0):
                 each.seek(start, each.epoch_before(start))
         self.forget_given_up()
         self._on_change()

@@ -38,7 +38,7 @@ class ProducerTransactions:
     ) -> AbstractAsyncContextManager[None]:
         """Return a block for `async with` that commits at its end and aborts on an exception.
 
-        With `consumer`, the block ends with `send_offsets(consumer)`, and after any abort the
+        With `consumer`, the commit begins with `send_offsets(consumer)`, and after any abort the
         consumer returns the same records again. `timeout` limits each wait at the start and the end
         of the block. Raises the errors of `commit_transaction`; no transaction stays open.
         """

@@ -56,7 +56,7 @@ from .errors import (
     TransactionAbortedError,
     group_error,
 )
-from .group_member import MEMBER_CODES, GroupMember, GroupOffsets
+from .group_member import MEMBER_CODES, GroupMember, GroupOffsets, Offsets
 from .sender import Sender
 
 CLOSE_MS: Final = 5_000
@@ -85,6 +85,10 @@ class ProducerTransaction:
         """The groups for which a request with offsets may still arrive."""
         self.members: dict[GroupMember, GroupOffsets | None] = {}
         """The consumers whose records this transaction processes, with the offsets sent last."""
+        self.explicit: list[GroupOffsets] = []
+        """Offsets that were sent without naming their consumer."""
+        self.source: GroupMember | None = None
+        """The consumer whose positions the commit sends."""
         self.request_count = 0
         """Number of tasks that add partitions or offsets."""
         self.has_requests = False
@@ -132,6 +136,9 @@ class Transactions:
         self._needs_epoch = True
         self._current: ProducerTransaction | None = None
         """The open transaction, or the last one."""
+        self._explicit: dict[str, Offsets] = {}
+        """Offsets by group that were committed without naming their consumer."""
+        self._decided: asyncio.Queue[ProducerTransaction] = asyncio.Queue(1)
         self._fatal: Error | None = None
         self._retry_error: Error | None = None
         """Why a request is being repeated."""
@@ -147,6 +154,7 @@ class Transactions:
         """Fence earlier producers with this id, and end the transaction that they left open."""
         async with self._limit(timeout_ms, "the producer got no id"):
             await self._get_epoch()
+        self._cluster.tasks.spawn("end transactions", self._end_all())
 
     async def close(self) -> None:
         """Abort an open transaction, so that readers need not wait for its timeout."""
@@ -188,6 +196,8 @@ class Transactions:
         """Wait until all records are stored, then commit. A repeated call continues to wait."""
         last = self._current
         current = last if last is not None and last.is_committed else self.open_transaction()
+        if current.source is not None and not current.is_closed:
+            await self.send_positions(current.source, timeout_ms)
         current.is_closed = True
         async with self._limit(timeout_ms, "the commit has no result", "it may still succeed"):
             ticket = FlushTicket(self.wake)
@@ -203,7 +213,9 @@ class Transactions:
                 for member, sent in current.members.items():
                     if sent is not None:
                         member.on_committed(sent)
-                self._cluster.tasks.spawn("commit transaction", self._end(current))
+                for each in current.explicit:
+                    self._explicit.setdefault(each.group_id, {}).update(each.offsets)
+                self._decided.put_nowait(current)
             await self._until(lambda: current.is_ended)
 
     async def abort(self, timeout_ms: int) -> None:
@@ -222,6 +234,8 @@ class Transactions:
     @contextlib.asynccontextmanager
     async def block(self, member: GroupMember | None, timeout_ms: int) -> AsyncIterator[None]:
         """Commit at the end of the block, with the positions of `member`; abort on an exception."""
+        if member is not None:
+            self._report_explicit(member)
         try:
             current = await self.begin(timeout_ms)
         except (RequestTimeoutError, asyncio.CancelledError):
@@ -229,19 +243,17 @@ class Transactions:
                 member.rewind()
             raise
         if member is not None:
-            current.members[member] = None
+            current.source, current.members[member] = member, None
         try:
             yield
             if current.is_committed is None:
-                if member is not None:
-                    await self.send_positions(member, timeout_ms)
                 await self.commit(timeout_ms)
         except Exception:
             if current.is_committed is None:
                 with contextlib.suppress(Error):  # the next call reports it
                     await self.abort(timeout_ms)
             raise
-        except (asyncio.CancelledError, KeyboardInterrupt, SystemExit):
+        except BaseException:  # such as a cancellation, which must not wait
             self._decide_abort(current)
             raise
 
@@ -268,9 +280,13 @@ class Transactions:
                 each.join_transaction(*self._producer)
             self._sender.wake()
 
+    def _report_explicit(self, member: GroupMember) -> None:
+        member.on_committed_elsewhere(self._explicit.pop(member.group_id, {}))
+
     async def send_positions(self, member: GroupMember, timeout_ms: int) -> None:
         """Add the positions of a consumer to the open transaction."""
         current = self.open_transaction()
+        self._report_explicit(member)
         current.members.setdefault(member, None)
         current.check_open()
         try:
@@ -287,6 +303,8 @@ class Transactions:
         current.check_open()
         if not offsets.offsets:
             return
+        if member is None:
+            current.explicit.append(offsets)
         self._accumulator.make_all_due()  # a commit usually follows
         self._sender.wake()
         self._spawn(current, lambda: self._add_offsets(current, offsets, member))
@@ -393,7 +411,11 @@ class Transactions:
         for member in current.members:
             member.rewind()
         if self._fatal is None and self._cluster.failure is None:
-            self._cluster.tasks.spawn("abort transaction", self._end(current))
+            self._decided.put_nowait(current)
+
+    async def _end_all(self) -> None:
+        while True:
+            await self._end(await self._decided.get())
 
     async def _end(self, current: ProducerTransaction) -> None:
         try:

@@ -162,7 +162,7 @@ MUTANTS: Final = (
     _mutant(
         "consumer_not_rewound",
         "A consumer continues after the records of an aborted transaction.",
-        Edit(GroupMember, "rewind", "if start is not None:", "if False:"),
+        Edit(GroupMember, "rewind", "if start is not None and", "if False and"),
     ),
     _mutant(
         "rebalance_unnoticed",

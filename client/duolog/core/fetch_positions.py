@@ -126,7 +126,7 @@ class PartitionPosition:
         self.log_start_offset: int | None = None
         self.last_stable_offset: int | None = None
         self.uncommitted_start: int | None = None
-        """Offset of the first record that was returned after the last commit."""
+        """Lowest offset that was returned after the last commit."""
         self.read_replica: ReadReplica | None = None
         self._epochs: list[tuple[int, int]] = []
         """The last leader epochs of the fetched records, each with its first known offset."""

@@ -232,3 +232,42 @@ async def test_an_operator_aborts_a_transaction_that_its_coordinator_has_lost(sc
     assert await scene.read() == ""
     await scene.admin.abort_transaction(T0, 0)
     assert await scene.read() == "b"
+
+
+@simulated()
+async def test_a_commit_inside_the_block_includes_the_positions(scene: Scene) -> None:
+    await scene.write("ab")
+    producer, consumer = await scene.producer("p"), await scene.consumer(group_id="g")
+    await consumer.getone()
+    async with producer.transaction(consumer):
+        await producer.commit_transaction()
+    assert await consumer.committed(T0) == 1
+
+
+@simulated()
+async def test_an_abort_respects_seeks_and_explicit_offsets(scene: Scene) -> None:
+    await scene.write("abcd")
+    producer, consumer = await scene.producer("p"), await scene.consumer(group_id="g")
+    async with producer.transaction(consumer):
+        for offset in (2, 0):
+            consumer.seek(T0, offset)
+            await consumer.getone()
+        await producer.abort_transaction()
+    assert await drain(consumer) == "abcd"
+    async with producer.transaction():
+        await producer.send_offsets_to_transaction({T0: 3}, "g")
+    async with producer.transaction(consumer):
+        await producer.abort_transaction()
+    assert await drain(consumer) == "d"
+
+
+@simulated()
+async def test_every_kind_of_exception_aborts_a_block(scene: Scene) -> None:
+    producer = await scene.producer("p")
+    for error in (GeneratorExit(), BaseExceptionGroup("tasks", [BaseException()])):
+        with pytest.raises(type(error)):
+            async with producer.transaction():
+                await producer.send_and_wait("t", b"a")
+                raise error
+    await commit(producer, b"b")
+    assert await scene.read() == "b"
