@@ -293,9 +293,11 @@ def transaction_abort(broker: Broker) -> None:
 @scenario
 def transaction_restart(broker: Broker) -> None:
     topic = new_topic(broker)
-    with begun(broker, topic) as sender:
+    # By default, kcat waits 5 s for a commit, but up to 10 s before it connects again.
+    with begun(broker, topic, "-m", "20", "-X", "reconnect.backoff.max.ms=200") as sender:
         broker.restart()
-        sender.communicate("1\n", RUN_SECONDS)
+        _, errors = sender.communicate("1\n", RUN_SECONDS)
+    same(sender.returncode, 0, f"exit status after {errors[-200:]}")
     same(read(broker, topic, 2), [0, 1], "records")
 
 
