@@ -63,6 +63,7 @@ class Ledger:
         """Highest offset of a DeleteRecords request."""
         self.damaged: dict[int, int] = {}
         """Broker id -> zxid at which it may have lost stored records, until it joins the ISR."""
+        self.is_created_again = False
         self.is_void = False
         """Whether the topic was deleted, or an unclean election may have lost records."""
         self._batches: dict[int, bytes] = {}
@@ -153,9 +154,20 @@ class Ledger:
         if len(holders | self.damaged.keys()) < self.min_isr:
             raise self.violation("MinIsr", f"only {holders} store offset {header.base_offset}")
         for value in values if header.producer_id >= 0 else ():
+            self._check_written_once(value)
+
+    def _check_written_once(self, value: bytes) -> None:
+        """A leader accepts any sequence of a producer that has no record in its log.
+
+        So a record can be written again after DeleteRecords has removed it, and a batch can
+        overtake another one if the topic is created again while their producer runs.
+        """
+        if self.values[self.deleted_below :].count(value) > 1:
+            raise self.violation("WrittenOnce", f"{value!r} is committed twice")
+        if self.values.count(value) == 1 and not self.is_created_again:
             producer, number = value.split()
             last = self._last_numbers.get(producer, -1)
-            if int(number) <= last:
+            if int(number) < last:
                 raise self.violation("WrittenOnce", f"{value!r} follows number {last}")
             self._last_numbers[producer] = int(number)
 

@@ -91,6 +91,7 @@ class Observer:
             if identity not in self.ledgers:
                 configs = json.loads(nodes[f"/config/topics/{name}"].data)["config"]
                 self.ledgers[identity] = Ledger(key, topic["topic_id"], configs)
+                self.ledgers[identity].is_created_again = len(self.history_of(key)) > 1
                 for loss in self._losses:  # the registration of a dead broker can still exist
                     self.ledgers[identity].on_data_lost(*loss)
             ledger = self.ledgers[identity]

@@ -304,9 +304,10 @@ class ReplicasWorld:
                 continue
             isr = machine.replicas.isr_to_write(replica, change)
             leader = machine.broker_id, change.leader_epoch
+            min_isr = int(self.configs["min.insync.replicas"])
             try:
                 written = isr_change(
-                    key, self.state, isr, change.partition_epoch, leader, self.registered
+                    key, self.state, isr, change.partition_epoch, leader, self.registered, min_isr
                 )
             except BrokerError as error:
                 self.mark(f"ISR refused {error.code.name}")
