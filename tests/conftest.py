@@ -6,6 +6,7 @@ Tests with the mark `one_loop` run only on uvloop: the code that they test runs 
 from __future__ import annotations
 
 import asyncio
+import gc
 import signal
 from collections.abc import Callable, Mapping
 
@@ -30,3 +31,9 @@ def pytest_asyncio_loop_factories(
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Run the simulations first: they take longest, and the run would end in only one process."""
     items.sort(key=lambda item: not item.nodeid.startswith("tests/sim/"))
+
+
+def pytest_collection_finish() -> None:
+    """Exclude the collected tests from garbage collections, which would visit them repeatedly."""
+    gc.collect()
+    gc.freeze()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 from dataclasses import fields
-from difflib import get_close_matches
 from typing import Any
 
 from duolog_protocol.errors import ConfigError
@@ -14,6 +13,8 @@ def check_names(given: Mapping[str, Any], known: Collection[str], advice: str) -
     """Raise ConfigError for an unknown name, with a similar name or else the advice."""
     for name, value in given.items():
         if name not in known:
+            from difflib import get_close_matches
+
             similar = get_close_matches(name, known, n=1, cutoff=0.8)
             hint = f"did you mean {similar[0]}?" if similar else advice
             raise ConfigError(name, value, f"unknown name; {hint}")

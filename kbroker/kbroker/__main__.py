@@ -16,17 +16,19 @@ from duolog_runtime.clocks import RealClock
 from duolog_runtime.config import exit_on_config_error, load_config
 from duolog_runtime.disk import DiskThread
 from duolog_runtime.files import RealFiles
+from duolog_runtime.heap import set_survivors_aside
 from duolog_runtime.logs import DaemonLogs
 from duolog_runtime.tasks import announce, refuse_optimized_python, run_daemon
 from duolog_runtime.version import VERSION
-
-from .config import BrokerConfig
-from .server.broker import Broker
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a broker until SIGINT or SIGTERM. Returns the exit status."""
     refuse_optimized_python()
+    set_survivors_aside()  # before the large imports, which then need fewer collections
+    from .config import BrokerConfig
+    from .server.broker import Broker
+
     argv = sys.argv[1:] if arguments is None else arguments
     (config,) = exit_on_config_error(
         "kbroker", lambda: load_config((BrokerConfig,), argv, os.environ, "KBROKER_")

@@ -83,6 +83,8 @@ class FieldType(NamedTuple):
     """Value of the field in messages of older versions."""
     spill: Callable[[Any, list[Piece]], object] | None = None
     """Replaces `attach` if the header of the message would be too long otherwise."""
+    bounds: tuple[int, int] | None = None
+    """Minimum and maximum of an integer, so that a structure can check it without a call."""
 
 
 def _wrong(kind: str, value: object) -> DecodeError:
@@ -99,7 +101,7 @@ def integer(low: int, high: int) -> FieldType:
             raise _wrong(kind, value)
         return value
 
-    return FieldType(check)
+    return FieldType(check, bounds=(low, high))
 
 
 INT8: Final = integer(-(1 << 7), (1 << 7) - 1)
@@ -228,27 +230,36 @@ def array(of: FieldType, max_count: int = MAX_ARRAY_COUNT, *, nullable: bool = F
 
 def structure(cls: type[M], *fields: FieldType, nullable: bool = False) -> FieldType:
     """A nested NamedTuple."""
-    checks = [field.check for field in fields]
-    attachers = [field.attach for field in fields]
-    kind = f"{cls.__name__} with {len(fields)} fields"
-    make = cls._make
+    count = len(fields)
+    integers = [(at, *field.bounds) for at, field in enumerate(fields) if field.bounds]
+    others = [(at, field.check) for at, field in enumerate(fields) if not field.bounds]
+    attachers = [(at, field.attach) for at, field in enumerate(fields) if field.attach]
+    kind = f"{cls.__name__} with {count} fields"
+    assert count == len(cls._fields), kind
 
     def check(value: Any, cursor: Cursor) -> Any:
-        if type(value) is not tuple or len(value) != len(checks):
+        if type(value) is not tuple or len(value) != count:
             if nullable and value is None:
                 return None
             raise _wrong(kind, value)
-        return make([one(each, cursor) for one, each in zip(checks, value, strict=True)])
+        for at, low, high in integers:
+            each = value[at]
+            if type(each) is not int or not low <= each <= high:
+                fields[at].check(each, cursor)  # raises the error
+        found = [*value]
+        for at, one in others:
+            found[at] = one(value[at], cursor)
+        return tuple.__new__(cls, found)
 
     def attach(value: Any, pieces: list[Piece]) -> object:
         if value is None:
             return None
-        return [
-            each if one is None else one(each, pieces)
-            for one, each in zip(attachers, value, strict=True)
-        ]
+        found = [*value]
+        for at, one in attachers:
+            found[at] = one(value[at], pieces)
+        return found
 
-    return FieldType(check, attach if any(attachers) else None)
+    return FieldType(check, attach if attachers else None)
 
 
 def long_list(

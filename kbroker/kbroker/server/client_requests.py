@@ -7,6 +7,7 @@ from collections.abc import Callable
 from time import perf_counter_ns
 from typing import TYPE_CHECKING, Any, Final
 
+from duolog_protocol.broker_messages import FETCH
 from duolog_protocol.codec import Piece
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import LocalProtocolError, RemoteProtocolError
@@ -46,8 +47,10 @@ class Replies:
         waiting = self._open
         while waiting and (ready := waiting[0][0]) is not None:
             waiting.popleft()
-            if ready:
+            if ready and waiting:
                 self._link.write(ready)
+            elif ready:
+                self._link.write_now(ready)  # no other response can join it
 
 
 class Request:
@@ -132,7 +135,8 @@ class Request:
             if self._open:
                 self._replies.send(self._place, pieces)
         elif pieces:
-            self._link.write(pieces)
+            is_fetch = self.call.key == FETCH.key  # a follower can work while the next is answered
+            (self._link.write_now if is_fetch else self._link.write)(pieces)
         if self._open:
             self._open = False
             durations = self._counters.durations

@@ -174,7 +174,7 @@ def _with_record_errors(response: ProduceResponse, appended: Sequence[Appended])
 class DelayedFetch:
     """A fetch request of a consumer or a follower that waits for `min_bytes`."""
 
-    __slots__ = ("_answer", "_cold_reads", "_errors", "_read_partition", "_request")
+    __slots__ = ("_answer", "_cold_reads", "_errors", "_partitions", "_read_partition", "_request")
 
     def __init__(
         self,
@@ -184,6 +184,7 @@ class DelayedFetch:
         answer: Answer,
     ) -> None:
         self._request = request
+        self._partitions: Sequence[FetchPartition] = request.partitions
         self._read_partition = replicas.read
         if request.replica_id >= 0:
             self._read_partition = partial(replicas.read_as_follower, request.replica_id)
@@ -202,14 +203,13 @@ class DelayedFetch:
         A follower reads up to the end of the log, so it waits for appends, and not for a higher
         high watermark (KAFKA-9952).
         """
-        keys = [(each.topic, each.partition) for each in self._request.partitions]
+        keys = [(each.topic, each.partition) for each in self._partitions]
         return [appended_key(key) for key in keys] if self._request.replica_id >= 0 else [*keys]
 
     def try_complete(self) -> bool:
         """Answer if `min_bytes` are available, a partition has an error, or none is requested."""
         reads, size_bytes, must_answer = self._read()
-        request = self._request
-        if size_bytes < request.min_bytes and not must_answer and request.partitions:
+        if size_bytes < self._request.min_bytes and not must_answer and self._partitions:
             return False
         self._respond(reads)
         return True
@@ -223,7 +223,7 @@ class DelayedFetch:
         left = min(left, self._cold_reads.memory.left_bytes)
         size_bytes, must_answer = 0, False
         reads: list[Read] = []
-        for partition in self._request.partitions:
+        for partition in self._partitions:
             limit = min(left, partition.partition_max_bytes)
             found = self._read_partition(partition, max(limit, 0), min_one_batch=size_bytes == 0)
             if found.slice is not None:
@@ -268,35 +268,27 @@ class DelayedFetch:
                 read.replica.sent_count += read.slice.end_offset - read.slice.start_offset
             elif read.error_code:
                 self._errors[read.error_code] += 1
-        self._answer(fetch_response(self._request.partitions, reads, pieces))
+        self._answer(
+            FetchResponse(0, tuple(map(partition_response, self._partitions, reads, pieces)))
+        )
 
 
-def fetch_response(
-    partitions: Sequence[FetchPartition],
-    reads: Sequence[Read],
-    pieces: Sequence[Sequence[Piece]],
-) -> FetchResponse:
-    """Return the response. Record batches are passed on unchanged."""
-    return FetchResponse(
-        0,
-        tuple(
-            [
-                FetchPartitionResponse(
-                    partition.topic,
-                    partition.partition,
-                    read.error_code,
-                    read.high_watermark,
-                    read.high_watermark
-                    if read.last_stable_offset is None
-                    else read.last_stable_offset,
-                    read.log_start_offset,
-                    read.aborted,
-                    read.preferred_replica,
-                    read.diverging,
-                    *(read.leader if read.error_code else (-1, -1)),
-                    found[0] if len(found) == 1 else b"".join(found),
-                )
-                for partition, read, found in zip(partitions, reads, pieces, strict=True)
-            ]
-        ),
+def partition_response(
+    partition: FetchPartition, read: Read, pieces: Sequence[Piece]
+) -> FetchPartitionResponse:
+    """Return the response for one partition. Record batches are passed on unchanged."""
+    leader_id, leader_epoch = read.leader if read.error_code else (-1, -1)
+    return FetchPartitionResponse(
+        partition.topic,
+        partition.partition,
+        read.error_code,
+        read.high_watermark,
+        read.high_watermark if read.last_stable_offset is None else read.last_stable_offset,
+        read.log_start_offset,
+        read.aborted,
+        read.preferred_replica,
+        read.diverging,
+        leader_id,
+        leader_epoch,
+        pieces[0] if len(pieces) == 1 else b"".join(pieces),
     )

@@ -12,7 +12,7 @@ Source: KIP-227; Kafka `FetchSession`. Unlike there, an answered partition leave
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Hashable, Iterable
+from collections.abc import Callable, Container, Hashable, Iterable, Sequence
 from typing import Final
 
 from duolog_protocol.broker_messages import (
@@ -21,13 +21,15 @@ from duolog_protocol.broker_messages import (
     FetchRequest,
     FetchResponse,
 )
+from duolog_protocol.codec import Piece
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 
 from ..partitions.purgatory import Purgatory
-from .delayed import Answer, ColdReads, DelayedFetch
+from .delayed import Answer, ColdReads, DelayedFetch, partition_response
+from .replica import Read
 from .replica_manager import ReplicaManager
 
 NO_SESSION: Final = -1
@@ -47,11 +49,11 @@ class _Session:
         """Key of the purgatory that changes with the partitions of the session."""
         self.epoch = NO_SESSION
         """Number of the last request; the first one has 0."""
-        self.positions: dict[TopicPartition, FetchPartition] = {}
+        self.positions: dict[tuple[str, int], FetchPartition] = {}
         """The positions that were not answered yet."""
-        self.news: dict[TopicPartition, None] = {}
+        self.news: dict[tuple[str, int], None] = {}
         """Partitions with a new position or new records."""
-        self.known: dict[TopicPartition, tuple[int, int]] = {}
+        self.known: dict[tuple[str, int], tuple[int, int]] = {}
         """High watermark and log start offset of each partition, as the follower knows them."""
         self.fetch: _SessionFetch | None = None
         """The last fetch."""
@@ -61,7 +63,7 @@ class _SessionFetch(DelayedFetch):
     """A fetch of a session. Reads only partitions with news, and at its deadline also reports
     changed high watermarks."""
 
-    __slots__ = ("_replica_manager", "_respond_to_follower", "_session", "is_sweep")
+    __slots__ = ("_replica_manager", "_session", "is_sweep")
 
     def __init__(
         self,
@@ -71,10 +73,9 @@ class _SessionFetch(DelayedFetch):
         answer: Answer,
         session: _Session,
     ) -> None:
-        super().__init__(request, replicas, cold_reads, self._finish)
+        super().__init__(request, replicas, cold_reads, answer)
         self._replica_manager = replicas
         self._session = session
-        self._respond_to_follower = answer
         self.is_sweep = False
         """Whether the answer reports all changes, as at the deadline."""
 
@@ -87,55 +88,52 @@ class _SessionFetch(DelayedFetch):
             self.on_expired()
             return True
         positions, news = self._session.positions, self._session.news
-        self._ask([positions[key] for key in news if key in positions])
+        if not news:
+            return False
+        asked = [positions[key] for key in news if key in positions]
         news.clear()
-        return bool(self._request.partitions) and super().try_complete()
+        self._partitions = asked
+        return bool(asked) and super().try_complete()
 
     def on_expired(self) -> None:
         """Answer with all changes, and let the follower join the ISRs that it can join now."""
         self.is_sweep = True
         session, offsets_of = self._session, self._replica_manager.follower_offsets
-        self._ask(
-            [
-                position
-                for key, position in session.positions.items()
-                if key in session.news or session.known.get(key) != offsets_of(key)
-            ]
-        )
+        self._partitions = [
+            position
+            for key, position in session.positions.items()
+            if key in session.news or session.known.get(key) != offsets_of(key)
+        ]
         session.news.clear()
         super().on_expired()
         self._replica_manager.expand_isrs(self._request.replica_id)
 
     def end(self) -> None:
         """Answer without any partition, because the next fetch of the session has come."""
-        self._ask([])
+        self._partitions = ()
         super().on_expired()
 
-    def _ask(self, partitions: list[FetchPartition]) -> None:
-        self._request = self._request._replace(partitions=tuple(partitions))
-
-    def _finish(self, response: FetchResponse) -> None:
+    def _send(self, reads: list[Read], pieces: Sequence[Sequence[Piece]]) -> None:
         """Send the partitions with changes, and remove those that the follower will send again."""
         session = self._session
         changed: list[FetchPartitionResponse] = []
-        unanswered: list[TopicPartition] = []
-        for position, found in zip(self._request.partitions, response.partitions, strict=True):
-            key = TopicPartition(position.topic, position.partition)
-            offsets = found.high_watermark, found.log_start_offset
+        for position, read, records in zip(self._partitions, reads, pieces, strict=True):
+            key = position[:2]
+            found = partition_response(position, read, records)
+            offsets = read.high_watermark, read.log_start_offset
             if is_answer(found):
                 if session.positions.get(key) is position:
                     del session.positions[key]
             else:
-                unanswered.append(key)
+                session.news[key] = None  # the response may have been full
                 if session.known.get(key) == offsets:
                     continue
             changed.append(found)
-            if not found.error_code:
+            if read.error_code:
+                self._errors[read.error_code] += 1
+            else:
                 session.known[key] = offsets
-        session.news.update(dict.fromkeys(unanswered))  # the response may have been full
-        self._respond_to_follower(
-            response._replace(session_id=session.session_id, partitions=tuple(changed))
-        )
+        self._answer(FetchResponse(session.session_id, tuple(changed)))
 
 
 def _fenced(position: FetchPartition) -> FetchPartition:
@@ -182,7 +180,7 @@ class FollowerFetches:
             self._purgatory.forget(session.fetch)
             session.fetch.end()
         request = self._checked(request)
-        self._replicas.on_follower_fetch(request)
+        idle = self._replicas.on_follower_fetch(request)
         if epoch == NO_SESSION or replica_id not in self._brokers():
             return DelayedFetch(request, self._replicas, self._cold_reads, answer)
         if epoch == 0:
@@ -201,9 +199,10 @@ class FollowerFetches:
             )
         session.epoch = epoch
         for each in request.partitions:
-            key = TopicPartition(each.topic, each.partition)
+            key = each[:2]
             session.positions[key] = each
-            session.news[key] = None
+            if key not in idle:
+                session.news[key] = None
             session.known.pop(key, None)  # the follower ignores answers to the previous position
         if session.fetch is not None and session.fetch.is_sweep:
             session.swept_ms = now_ms

@@ -456,6 +456,8 @@ class Replica:
 
     def _divergence(self, request: FetchPartition) -> EpochEndOffset | None:
         log, epoch = self.log, request.last_fetched_epoch
+        if epoch == self.state.leader_epoch and request.fetch_offset <= log.log_end_offset:
+            return None  # this broker has written all records of the epoch
         known = log.end_offset_for_epoch(epoch)
         return diverging_epoch(request.fetch_offset, epoch, known, log.log_end_offset)
 

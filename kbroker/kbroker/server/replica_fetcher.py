@@ -133,7 +133,8 @@ class ReplicaFetcher:
 
     def next_due_ms(self) -> int | None:
         """Return when the next position can be sent; None if the leader knows all of them."""
-        return min([self._copies[key].retry_at_ms for key in self._unsent], default=None)
+        unsent = self._unsent
+        return min([self._copies[key].retry_at_ms for key in unsent]) if unsent else None
 
     def next_request(self, replica_id: int, replica_epoch: int) -> FetchRequest | None:
         """Return the next fetch; None if there is nothing to fetch now, or a sync is not complete.

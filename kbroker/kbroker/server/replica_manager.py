@@ -161,8 +161,12 @@ class ReplicaManager(ReplicaRoles):
 
     # ---- followers -------------------------------------------------------------------------------
 
-    def on_follower_fetch(self, request: FetchRequest) -> None:
-        """Record the offsets of a follower's fetch, and add the follower to the ISR if possible."""
+    def on_follower_fetch(self, request: FetchRequest) -> set[tuple[str, int]]:
+        """Record the offsets of a follower's fetch, and add the follower to the ISR if possible.
+
+        Returns the partitions of which the follower has all records.
+        """
+        complete: set[tuple[str, int]] = set()
         replica_id, now_ms = request.replica_id, self._clock.now_ms()
         for each in request.partitions:
             replica = self._replicas.get((each.topic, each.partition))
@@ -170,6 +174,9 @@ class ReplicaManager(ReplicaRoles):
                 replica_id, request.replica_epoch, each, now_ms
             ):
                 self._expand_isr(replica, replica_id)
+                if each.fetch_offset == replica.log.log_end_offset:
+                    complete.add(replica.key)
+        return complete
 
     def topic_id(self, key: tuple[str, int]) -> str | None:
         """Return the id of the topic of a partition, None if the partition is not here."""

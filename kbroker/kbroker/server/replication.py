@@ -78,6 +78,7 @@ class _Source:
         "link",
         "retry_at_ms",
         "timer",
+        "timer_ms",
     )
 
     def __init__(self, broker_id: int, fetcher: ReplicaFetcher) -> None:
@@ -97,6 +98,7 @@ class _Source:
         """Number of unanswered requests on `link`: at most two."""
         self.answer_by_ms = 0
         self.timer: asyncio.TimerHandle | None = None
+        self.timer_ms = 0
 
 
 class ReplicationLinks:
@@ -201,11 +203,19 @@ class ReplicationLinks:
             asyncio.get_running_loop().call_soon(self._fetch, source)
 
     def _wake_at(self, source: _Source, when_ms: int) -> None:
+        """Fetch at `when_ms` or earlier; most requests thus need no new timer."""
         if source.timer is not None:
+            if source.timer_ms <= when_ms:
+                return
             source.timer.cancel()
+        source.timer_ms = when_ms
         delay_ms = max(when_ms - self._clock.now_ms(), 0)
         loop = asyncio.get_running_loop()
-        source.timer = loop.call_later(delay_ms / 1000, self._fetch, source)
+        source.timer = loop.call_later(delay_ms / 1000, self._on_timer, source)
+
+    def _on_timer(self, source: _Source) -> None:
+        source.timer = None
+        self._fetch(source)
 
     def _fetch(self, source: _Source) -> None:
         """Send the next request to a broker if there is one, and set the timer of the broker."""
@@ -293,7 +303,9 @@ class ReplicationLinks:
         if request is None:
             return
         try:
-            link.send(FETCH, request, partial(self._on_response, source, link, request))
+            link.send(
+                FETCH, request, partial(self._on_response, source, link, request), at_once=True
+            )
         except ConnectionLostError:
             return  # the callback for the closed connection continues
         source.in_flight += 1
