@@ -1,10 +1,14 @@
 # Every target installs what it needs in .venv first.
 #
 # make run           run the demo: start both servers, stream records, kill the broker, check that none is lost
-# make test          run the tests on both event loops (JOBS=2 processes; ARGS="-k NAME" selects tests)
+# make test          run the tests on both event loops (JOBS=3 processes; ARGS="-k NAME" selects tests)
 # make check         run the linter, the formatter check and the type checker
 # make sim           run simulations of the servers with random faults (SEEDS=5000)
 # make chaos         kill real servers under load (KILLS=200), then inject faults into ensembles (MINUTES=20)
+# make cluster-chaos inject faults into three brokers and three zkservers (MINUTES=20)
+# make pipeline      kill brokers and transactional programs, and check their output (MINUTES=20)
+# make compose-check check the cluster of docker-compose.yml; needs a Docker engine
+# make first-use     check the installation, and the speed and the cleanup of the pytest fixtures
 # make kazoo         run kazoo's test suite with zkserver (ARGS=--quick for a part, ARGS='--servers 3' for an ensemble)
 # make compat        compare zkserver with Apache ZooKeeper: its shells, a model of Kafka, the guide's examples
 # make kafka-clients run Kafka's clients with kbroker and write docs/kafka-clients.md (ARGS='--only aiokafka')
@@ -21,6 +25,8 @@ PY := $(VENV)/bin/python
 SEEDS ?= 5000
 KILLS ?= 200
 JOBS ?= 2
+# Many tests wait for other processes, so three workers use two cores best.
+TEST_JOBS ?= $(if $(filter file,$(origin JOBS)),3,$(JOBS))
 MINUTES ?= 20
 OPERATIONS ?= 100000
 ARGS ?=
@@ -30,6 +36,7 @@ PREFIX ?= $(HOME)/.local
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: install run test check sim chaos kazoo compat kafka-clients differential history bench lock clean
+.PHONY: cluster-chaos pipeline compose-check first-use
 
 $(VENV)/ready: pyproject.toml requirements.lock
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "duolog needs Python 3.11 or newer: make PYTHON=python3.11 ...")'
@@ -50,7 +57,7 @@ run: $(VENV)/ready
 	@$(PY) -m duolog_cluster.demo $(ARGS)
 
 test: $(VENV)/ready
-	$(PY) -m pytest -n $(JOBS) --dist worksteal $(ARGS)
+	$(PY) -m pytest -n $(TEST_JOBS) --dist worksteal $(ARGS)
 
 check: $(VENV)/ready
 	$(PY) -m ruff check .
@@ -63,6 +70,18 @@ sim: $(VENV)/ready
 chaos: $(VENV)/ready
 	$(PY) -m tests.faults.chaos --kills $(KILLS) $(ARGS)
 	$(PY) -m tests.faults.zk_chaos --minutes $(MINUTES)
+
+cluster-chaos: $(VENV)/ready
+	$(PY) -m tests.faults.cluster_chaos --minutes $(MINUTES) $(ARGS)
+
+pipeline: $(VENV)/ready
+	$(PY) -m tests.faults.pipeline --minutes $(MINUTES) $(ARGS)
+
+compose-check: $(VENV)/ready
+	$(PY) deploy/check_compose.py $(ARGS)
+
+first-use: $(VENV)/ready
+	for check in speed leaks install; do $(PY) -m tests.first_use $$check || exit; done
 
 kazoo: $(VENV)/ready
 	$(PY) -m tests.compat.kazoo $(ARGS)

@@ -16,7 +16,7 @@ from duolog_runtime.clocks import RealClock
 from duolog_runtime.config import exit_on_config_error, load_config
 from duolog_runtime.disk import DiskThread
 from duolog_runtime.files import RealFiles
-from duolog_runtime.heap import set_survivors_aside
+from duolog_runtime.heap import reuse_large_buffers, set_survivors_aside
 from duolog_runtime.logs import DaemonLogs
 from duolog_runtime.tasks import announce, refuse_optimized_python, run_daemon
 from duolog_runtime.version import VERSION
@@ -33,6 +33,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     (config,) = exit_on_config_error(
         "kbroker", lambda: load_config((BrokerConfig,), argv, os.environ, "KBROKER_")
     )
+    reuse_large_buffers()
     logs = DaemonLogs(config.log_level)
 
     async def serve(_tasks: asyncio.TaskGroup, stop: asyncio.Event) -> None:

@@ -18,6 +18,7 @@ READ_BYTES: Final = 256 * 1024
 LENGTH_BYTES: Final = 4
 
 _LARGE_FRAME_BYTES: Final = 64 * 1024
+_USUAL_BYTES: Final = 2 * 1024 * 1024
 _GROWTH_BYTES: Final = 1024 * 1024
 _ZEROS: Final = memoryview(bytes(_GROWTH_BYTES))
 
@@ -109,7 +110,11 @@ class StreamDecoder(Generic[T]):
             length = int.from_bytes(chunk[position : position + LENGTH_BYTES], "big")
             if length > _LARGE_FRAME_BYTES:
                 total = LENGTH_BYTES + length
-                large = bytearray(min(total, max(2 * have, self._large_first_bytes)))
+                # A peer that has sent a large frame gets room for the next one without any copy.
+                room = max(
+                    2 * have, self._large_first_bytes, min(2 * self._large_end, _USUAL_BYTES)
+                )
+                large = bytearray(min(total, room))
                 large[:have] = memoryview(chunk)[position:]
                 self._large, self._large_end, self._filled = large, total, have
                 self._rest = b""

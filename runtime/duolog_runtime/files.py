@@ -61,7 +61,7 @@ class File(Protocol):
         """Read `size_bytes` at `position`. Returns fewer bytes only at the end of the file."""
         ...
 
-    def pread_cached(self, size_bytes: int, position: int) -> bytes | None:
+    def pread_cached(self, size_bytes: int, position: int) -> bytes | bytearray | None:
         """Like `pread`, but return None if the data is not in memory.
 
         Also returns None if the system cannot tell this or the read fails; use `pread` in all these
@@ -198,7 +198,7 @@ class RealFile:
             have += len(data)
         return b"".join(pieces)
 
-    def pread_cached(self, size_bytes: int, position: int) -> bytes | None:
+    def pread_cached(self, size_bytes: int, position: int) -> bytes | bytearray | None:
         buffer = bytearray(size_bytes)
         try:
             count = os.preadv(self._fd, [buffer], position, os.RWF_NOWAIT)
@@ -208,7 +208,7 @@ class RealFile:
             if position + count < self.size():
                 return None
             del buffer[count:]
-        return bytes(buffer)
+        return buffer
 
     def pwrite(self, data: Buffer, position: int) -> None:
         written = os.pwrite(self._fd, data, position)

@@ -32,6 +32,15 @@ def set_survivors_aside() -> None:
         gc.callbacks.append(_on_collection)
 
 
+def reuse_large_buffers() -> None:
+    """Let the allocator keep up to 16 MiB of freed memory instead of returning it to the system.
+
+    Otherwise each large request causes hundreds of page faults. glibc raises its thresholds when a
+    block of this size is freed (mallopt(3), M_MMAP_THRESHOLD); the block is never touched.
+    """
+    bytes(8 * 1024 * 1024)
+
+
 def _on_collection(phase: str, info: dict[str, Any]) -> None:
     if phase == "stop" and info["generation"] > 0:
         gc.freeze()

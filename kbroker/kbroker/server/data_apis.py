@@ -87,7 +87,7 @@ class DataApis:
         if acks not in ACKS:
             raise InvalidRequiredAcksError(f"acks is {acks}, must be 0, 1 or -1 (all)")
         partitions = request.partitions
-        if len({(each.topic, each.partition) for each in partitions}) != len(partitions):
+        if len(partitions) > 1 and len({each[:2] for each in partitions}) != len(partitions):
             raise InvalidRequestError("a produce request may contain each partition only once")
         if request.transactional_id is not None:
             if acks != -1:

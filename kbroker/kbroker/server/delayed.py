@@ -108,6 +108,17 @@ class DelayedProduce:
 
     def try_complete(self) -> bool:
         """Answer if every batch is acknowledged or has failed."""
+        if len(self._appended) == 1 and not self._appended[0].error_code:  # the usual request
+            (done,), key = self._appended, self._partitions[0][:2]
+            code = self._replicas.acknowledgement(key, done, self._acks)
+            if code is None:
+                return False
+            if code == 0:
+                offsets = done.base_offset, done.log_append_time_ms, done.log_start_offset
+                self._answer(
+                    ProduceResponse((ProducePartitionResponse(*key, 0, None, *offsets, -1, -1),))
+                )
+                return True
         codes = self._codes()
         if None in codes:
             return False

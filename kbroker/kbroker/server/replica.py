@@ -281,13 +281,14 @@ class Replica:
         state, log, config = self.state, self.log, self.config
         base_offset = log.log_end_offset
         stamp(batch, base_offset, state.leader_epoch)
-        max_timestamp, log_append_time_ms = header.max_timestamp, -1
-        if not is_create_time:
-            max_timestamp = log_append_time_ms = wall_ms
-            stamp_log_append_time(batch, wall_ms)
-        stamped = header._replace(
-            base_offset=base_offset, leader_epoch=state.leader_epoch, max_timestamp=max_timestamp
+        stamped = BatchHeader._make(
+            (base_offset, header.batch_length, state.leader_epoch, *header[3:])
         )
+        log_append_time_ms = -1
+        if not is_create_time:
+            log_append_time_ms = wall_ms
+            stamp_log_append_time(batch, wall_ms)
+            stamped = stamped._replace(max_timestamp=wall_ms)
         needs_sync = config.durability is Durability.FSYNC or log.is_unsynced
         info = log.append([batch], [stamped], wall_ms=wall_ms)
         assert info.base_offset == base_offset, (info, base_offset)
