@@ -5,8 +5,7 @@ each partition names its topic. `DESCRIBE_RESOURCES` is Kafka's DescribeConfigs 
 It has a separate key, because the native API with key 32 supports only topics.
 """
 
-from __future__ import annotations
-
+# No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from enum import IntEnum
 from typing import Final, NamedTuple
 
@@ -256,6 +255,13 @@ class CreatePartitionsResponse(NamedTuple):
     topics: tuple[TopicResult, ...]
 
 
+class ElectionPartition(NamedTuple):
+    """A partition, identified by topic and number."""
+
+    topic: str
+    partition: int
+
+
 class ElectLeadersRequest(NamedTuple):
     """Elect leaders of partitions."""
 
@@ -264,13 +270,6 @@ class ElectLeadersRequest(NamedTuple):
     partitions: tuple[ElectionPartition, ...] | None
     """None means all partitions."""
     timeout_ms: int
-
-
-class ElectionPartition(NamedTuple):
-    """A partition, identified by topic and number."""
-
-    topic: str
-    partition: int
 
 
 class ElectionResult(NamedTuple):

@@ -6,8 +6,7 @@ error code inside a body is a `KafkaErrorCode` and concerns that entry only; the
 envelope concerns the whole request.
 """
 
-from __future__ import annotations
-
+# No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from typing import Final, NamedTuple
 
 from .apis import API_VERSIONS, AnyApi, Api

@@ -5,8 +5,7 @@ each partition names its topic. Requests in older versions of Kafka's protocol a
 these messages. `error_code` fields are `KafkaErrorCode`s.
 """
 
-from __future__ import annotations
-
+# No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from typing import Final, NamedTuple
 
 from .apis import AnyApi, Api

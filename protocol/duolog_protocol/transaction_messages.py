@@ -5,8 +5,7 @@ here each partition names its topic. `error_code` fields are `KafkaErrorCode`s. 
 `broker_messages`.
 """
 
-from __future__ import annotations
-
+# No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from typing import Final, NamedTuple
 
 from .apis import AnyApi, Api
