@@ -27,7 +27,7 @@ T = [TopicPartition("t", number) for number in range(6)]
 
 
 class Listener(ConsumerRebalanceListener):
-    """Writes down what it is told."""
+    """Records its calls."""
 
     def __init__(self) -> None:
         self.calls: list[tuple[str, set[int]]] = []

@@ -26,7 +26,11 @@ from unittest import mock
 from duolog_cluster.sim.disk import PowerLoss
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import BrokerNotAvailableError, DiskFullError, StorageError
+from duolog_protocol.errors import (
+    BrokerNotAvailableError,
+    DiskFullError,
+    StorageError,
+)
 from duolog_protocol.types import TopicPartition
 from kbroker.controller.metadata_image import MetadataImage, PartitionImage, TopicImage
 from kbroker.controller.topic_names import CONSUMER_OFFSETS
@@ -324,6 +328,9 @@ class GroupWorld(BrokerLives):
                     log.roll(self.clock.wall_ms())
                 except DiskFullError:
                     self.mark("disk full")
+                except StorageError as error:
+                    self.logs.halt(error)  # as after a roll by an append or by retention
+                    return
         self.cleaner.start()
 
     def _delete_group(self) -> None:

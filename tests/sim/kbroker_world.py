@@ -14,7 +14,6 @@ These invariants are checked after each start and while reading, with those of `
 from __future__ import annotations
 
 import base64
-import contextlib
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -165,7 +164,7 @@ class BrokerWorld(BrokerLives):
                     deleted = log.truncate_to(self.rng.randint(lowest, log.log_end_offset))
                 except StorageError as error:
                     ledger.power_was_cut = True  # the end of the log may be lost, or not
-                    self.on_halt(error)
+                    self.logs.halt(error)  # as the fetcher does
                     return
                 self.logs.retire(log, deleted)
                 ledger.acknowledged_end = acknowledged_end
@@ -289,8 +288,13 @@ class BrokerWorld(BrokerLives):
     def _clean(self) -> None:
         for log in self.logs.logs.values():
             if log.offline is None and log.config.compaction and self.rng.random() < 0.3:
-                with contextlib.suppress(DiskFullError):
+                try:
                     log.roll(self.clock.wall_ms())
+                except DiskFullError:
+                    continue
+                except StorageError as error:
+                    self.logs.halt(error)  # as after a roll by an append or by retention
+                    return
         self.cleaner.start()
 
     def before_slice(self) -> None:

@@ -109,7 +109,7 @@ class _SessionFetch(DelayedFetch):
         self._replica_manager.expand_isrs(self._request.replica_id)
 
     def end(self) -> None:
-        """Answer without any partition, because the next fetch of the session has come."""
+        """Answer without any partition, because the next fetch of the session has arrived."""
         self._partitions = ()
         super().on_expired()
 

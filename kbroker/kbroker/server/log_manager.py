@@ -118,6 +118,7 @@ class LogManager:
         self._halt = halt
         self._lock: File | None = None
         self._was_clean = False
+        self._has_failed_sync = False
         self._checkpoints: marks.LogDirCheckpoints | None = None
         self._dirty: dict[Log, Callable[[int], None]] = {}
         self._sync_running = False
@@ -434,7 +435,9 @@ class LogManager:
             on_durable(log.durable_end_offset)
             return
         if target.is_synced:
-            on_durable(log.on_flushed(target))
+            # After a failed sync of the directory, the next one succeeds although names are lost.
+            if not self._has_failed_sync:
+                on_durable(log.on_flushed(target))
             return
         assert error is not None, log.directory
         cause = error if isinstance(error, OSError) else OSError(str(error))
@@ -476,8 +479,13 @@ class LogManager:
         After a failed sync, the page cache can contain data that is not on the disk. The file
         itself needs no sync, because a reboot clears the page cache.
         """
+        self._has_failed_sync = True
+        path = self._path(FAILED_SYNC_FILE)
         try:
-            self._files.open(f"{self.directory}/{FAILED_SYNC_FILE}", create=True).close()
+            try:
+                self._files.open(path, create=True).close()
+            except OSError:
+                self._files.rename(self._path(_LOCK_FILE), path)  # needs no space on a full disk
         except OSError as error:
             self._log.error("failed_sync_not_marked", error=str(error))
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from duolog_protocol.broker_messages import (
     EARLIEST_TIMESTAMP,
@@ -345,6 +345,7 @@ class Log(CompactedLog):
         if not count or self.is_being_compacted:
             return []
         try:
+            self._sync_snapshot(segments.base_offsets[count])
             if (self._checkpoints.log_start_offset or 0) < self.log_start_offset:
                 self._checkpoints.write_log_start_offset(self.log_start_offset)
             # After the log start offset, or a crash could restore records without their epochs.
@@ -365,6 +366,14 @@ class Log(CompactedLog):
         except OSError as error:
             raise self._go_offline(f"deletion failed: {error}") from error
         return deleted
+
+    def _sync_snapshot(self, offset: int) -> None:
+        """Make the producer state below `offset` durable, before its batches are deleted."""
+        path = producer_snapshot.snapshot_path(self.directory, offset)
+        if self._files.exists(path):
+            with closing(self._files.open(path)) as file:
+                file.sync()
+            self._files.sync_dir(self.directory)
 
     def unlink_deleted(self, deleted: Sequence[DeletedSegment]) -> None:
         """Unlink the files of deleted segments, after `file.delete.delay.ms`. Raises OSError."""

@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 
 class Reply(Generic[T]):
-    """Where an answer arrives."""
+    """Receives an answer."""
 
     def __init__(self) -> None:
         self.messages: list[T] = []

@@ -109,7 +109,7 @@ class LearnerHistory:
         return not self._awaits_chunk and len(self._unstored) < MAX_PARTS_AHEAD
 
     def is_too_slow(self, written_bytes: int) -> bool:
-        """Return whether the learner lags too far to delay log purging. The transfer goes on."""
+        """Return whether the learner lags too far to delay log purging, which then resumes."""
         if self._cursor is None:
             return False  # a snapshot has a fixed size
         return self._lost_bytes + written_bytes - self._written_bytes > MAX_LOST_BYTES

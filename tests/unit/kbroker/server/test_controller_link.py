@@ -42,7 +42,7 @@ LONG_MS = 20_000
 
 
 class Notes:
-    """A data plane that only remembers what it was told."""
+    """A data plane that only records its calls."""
 
     def __init__(self) -> None:
         self.image: MetadataImage | None = None
@@ -363,7 +363,7 @@ async def test_a_controller_epoch_that_cannot_be_read_is_waited_for(world: World
 
 
 class LostAnswer(Transaction):
-    """Commits, and never hears of it."""
+    """Commits the transaction, but loses the response."""
 
     async def commit(
         self, *, timeout: float | None = None, session_id: int | None = None

@@ -252,7 +252,7 @@ async def test_a_fetch_in_another_epoch_moves_nothing(cluster: Cluster) -> None:
 
 
 async def test_an_answer_from_before_an_election_is_ignored(cluster: Cluster) -> None:
-    """KAFKA-7786, KAFKA-13207: and fetching goes on."""
+    """KAFKA-7786, KAFKA-13207: the follower continues to fetch."""
     one, two, _ = cluster.nodes.values()
     one.produce(b"x", acks=1)
     old = two.ask()

@@ -1,4 +1,4 @@
-"""Topics that nobody created: on first use, and those of the brokers; on any broker."""
+"""Automatic creation of topics on first use, and of internal topics, through any broker."""
 
 from __future__ import annotations
 
