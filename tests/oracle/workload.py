@@ -15,6 +15,7 @@ HARMLESS_ACLS: Final = (OPEN_ACL, ((1, "ip", "10.0.0.0/8"), *OPEN_ACL))
 """ACLs that allow everything to everyone."""
 RESTRICTING_ACLS: Final = (*HARMLESS_ACLS, ((29, "world", "anyone"),), ((27, "world", "anyone"),))
 """ACLs that allow everyone at least to read and to change the ACL again."""
+EPHEMERAL: Final = 1
 NAMES: Final = ("a", "b", "c")
 OPERATIONS: Final = {
     "create": 10,
@@ -41,12 +42,14 @@ OPERATIONS: Final = {
 class Workload:
     """The operations of one client.
 
-    With `restricting`, ACLs can forbid something. Apache ZooKeeper 3.8.0 does not support that in
-    this test, because it checks a write against the old ACL while a setACL is pending.
+    With `restricting`, ACLs can forbid something, and any node can have ephemeral children. Apache
+    ZooKeeper 3.8.0 supports neither in this test. It checks a write against the old ACL while a
+    setACL is pending, and refuses to delete a parent whose children a pending closeSession removes.
     """
 
     def __init__(self, seed: str, *, restricting: bool = True) -> None:
         self._acls = RESTRICTING_ACLS if restricting else HARMLESS_ACLS
+        self._has_deep_ephemerals = restricting
         self.rng = random.Random(seed)
         self._data_prefix = seed.encode()
         self._count = 0
@@ -91,7 +94,10 @@ class Workload:
         path = self._path()
         if name in {"create", "create2"}:
             acl = rng.choice(self._acls) if rng.random() < 0.1 else OPEN_ACL
-            return path, self._data(), acl, rng.choice((0, 0, 0, 1, 1, 2, 3))
+            flags = rng.choice((0, 0, 0, 1, 1, 2, 3))
+            if path.count("/") > 1 and not self._has_deep_ephemerals:
+                flags &= ~EPHEMERAL
+            return path, self._data(), acl, flags
         if name in {"delete", "check"}:
             return path, rng.choice((-1, -1, -1, 0, 1))
         if name == "set_data":
