@@ -103,6 +103,8 @@ def main(servers: str, transactional_id: str) -> None:
             if error.args[0].fatal():
                 raise
             print(error, file=sys.stderr)
+        # An abort would drop batches that may be stored, and librdkafka reuses their sequences.
+        producer.flush()
         retry(producer.abort_transaction)
         for start in {each.partition(): each.offset() for each in reversed(batch)}.items():
             consumer.seek(TopicPartition(INPUT, *start))
