@@ -42,7 +42,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.clusters import SIZE, BrokerCluster
-from bench.ensembles import free_places
+from bench.ensembles import free_places, zkserver_maker
 from bench.processes import StartError
 from confluent_kafka import KafkaException
 
@@ -114,7 +114,7 @@ class Round:
             directory, places, network.seen_by, lambda place: [*FLAGS, *listener_flags(place)]
         )
         network.servers = cluster.servers
-        network.store_members(directory)
+        network.store_members(zkserver_maker(), directory)
         self._address = cluster.bootstrap_servers
         self._nemesis = Nemesis(cluster.servers, network, None, rng, pause_s=PAUSE_S)
         self._writers: list[SteadyWriter] = []

@@ -16,7 +16,7 @@ from itertools import permutations, product
 from pathlib import Path
 from typing import Final
 
-from bench.ensembles import Ensemble, Place, Server, zkserver_maker
+from bench.ensembles import Ensemble, Maker, Place, Server
 
 from tests.support import wait
 
@@ -37,13 +37,13 @@ class ClusterNetwork(Network):
             way: self._free_port() for way in product(self._broker_ids, self._places)
         }
 
-    def store_members(self, directory: Path) -> None:
+    def store_members(self, make: Maker, directory: Path) -> None:
         """Run the zkservers once on the ports of their proxies, before the proxies start.
 
         A zkserver listens on the port in its settings, but connects to the members in its log.
         """
         places = [_proxy_of(each) for each in self._places.values()]
-        with Ensemble(zkserver_maker(), directory, places) as ensemble:
+        with Ensemble(make, directory, places) as ensemble:
             ensemble.start()
             for each in ensemble.servers:
                 assert each.process is not None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import sys
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,7 @@ from tests.oracle.logs import has_gap
 from tests.sim.checkers.zk_records import Logged
 
 from .proxies import Network
-from .zk_chaos import Chaos, plan_of, without_second_closes
+from .zk_chaos import Chaos, Plan, behind_proxies, plan_of, without_second_closes
 
 ROUND_S = 8.0
 
@@ -21,6 +22,25 @@ def test_an_ensemble_loses_no_acknowledged_write_under_faults(tmp_path: Path) ->
     chaos = Chaos("zkserver", tmp_path, plant=False, servers=3)
     assert chaos.round("ci.0", ROUND_S) is not None
     assert chaos.totals["writes"] > 100
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the proxies read /proc")
+def test_every_server_can_be_isolated_after_a_restart(tmp_path: Path) -> None:
+    plan = Plan("isolation", voters=3, purges=False, small_disks=False)
+    network, ensemble = behind_proxies("zkserver", plan, tmp_path)
+
+    def not_serving():
+        return [each for each in ensemble.servers if not each.glance().mode]
+
+    with network, ensemble:
+        ensemble.start()
+        ensemble.stop()  # from now on, every connection uses an address from the log
+        ensemble.start()
+        for server in ensemble.servers:
+            network.cut([way for way in network.ways() if server.server_id in way])
+            server.process.wait_for(lambda server=server: not_serving() == [server])
+            network.heal(network.ways())
+            ensemble.wait_until_serving()
 
 
 def test_a_cut_direction_delivers_nothing_until_it_is_healed() -> None:

@@ -41,6 +41,7 @@ from tests.sim.checkers.zk_history import MASK, check_history
 from tests.sim.checkers.zk_history import Violation as HistoryViolation
 from tests.sim.checkers.zk_records import History, Logged, to_lines
 
+from .cluster_network import ClusterNetwork
 from .nemesis import Nemesis
 from .proxies import Network
 from .small_disks import SmallDisks, may_mount
@@ -210,6 +211,23 @@ def maker_of(kind: str, plan: Plan) -> Maker:
     return make
 
 
+def behind_proxies(kind: str, plan: Plan, directory: Path) -> tuple[Network, Ensemble]:
+    """Return the proxies and the servers of a round; neither is started.
+
+    All zkservers connect to the addresses in their log, so a proxy must look up the sender of a
+    connection. Only Linux allows that: elsewhere, some connections are not cut as requested.
+    """
+    make, places = maker_of(kind, plan), free_places(plan.voters, len(plan.witness))
+    if kind == "apache" or sys.platform != "linux":
+        network = Network(places)
+        return network, Ensemble(make, directory, places, network.seen_by)
+    network = ClusterNetwork(places, brokers=())
+    network.store_members(make, directory)
+    ensemble = Ensemble(make, directory, places, network.seen_by)
+    network.servers = ensemble.servers
+    return network, ensemble
+
+
 class Round:
     """One round with its own ensemble."""
 
@@ -225,14 +243,13 @@ class Round:
     def run(self, seconds: float) -> History:
         """Run the round and return the history with the log. Raises Violation, StartError."""
         plan = self.plan
-        places = free_places(plan.voters, len(plan.witness))
         with ExitStack() as stack:
             disks = None
             if plan.small_disks:
-                ids = [each.server_id for each in places]
+                ids = [*range(1, plan.voters + 1), *plan.witness]
                 disks = stack.enter_context(SmallDisks(self._directory, ids))
-            network = stack.enter_context(Network(places))
-            ensemble = Ensemble(maker_of(self.kind, plan), self._directory, places, network.seen_by)
+            network, ensemble = behind_proxies(self.kind, plan, self._directory)
+            stack.enter_context(network)
             stack.enter_context(ensemble).start()
             numbers = Numbers()
             ports = [each.port for each in ensemble.servers]
