@@ -2,6 +2,7 @@
 #
 # make run           run the demo: start both servers, stream records, kill the broker, check that none is lost
 # make test          run the tests on both event loops (JOBS=3 processes; ARGS="-k NAME" selects tests)
+# make test-long     run the tests that check whether the simulations reach rare situations
 # make check         run the linter, the formatter check and the type checker
 # make sim           run simulations of the servers with random faults (SEEDS=5000)
 # make chaos         kill real servers under load (KILLS=200), then inject faults into ensembles (MINUTES=20)
@@ -35,7 +36,7 @@ PREFIX ?= $(HOME)/.local
 # Tests start hundreds of processes. Without bytecode files, each of them compiles its modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: install run test check sim chaos kazoo compat kafka-clients differential history bench lock clean
+.PHONY: install run test test-long check sim chaos kazoo compat kafka-clients differential history bench lock clean
 .PHONY: cluster-chaos pipeline compose-check first-use
 
 $(VENV)/ready: pyproject.toml requirements.lock
@@ -57,7 +58,10 @@ run: $(VENV)/ready
 	@$(PY) -m duolog_cluster.demo $(ARGS)
 
 test: $(VENV)/ready
-	$(PY) -m pytest -n $(TEST_JOBS) --dist worksteal $(ARGS)
+	$(PY) -m pytest -n $(TEST_JOBS) --dist worksteal -m 'not long' $(ARGS)
+
+test-long: $(VENV)/ready
+	$(PY) -m pytest -n $(JOBS) --dist worksteal -m long $(ARGS)
 
 check: $(VENV)/ready
 	$(PY) -m ruff check .

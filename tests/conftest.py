@@ -37,3 +37,4 @@ def pytest_collection_finish() -> None:
     """Exclude the collected tests from garbage collections, which would visit them repeatedly."""
     gc.collect()
     gc.freeze()
+    gc.set_threshold(10_000)  # simulations create many objects that live only briefly

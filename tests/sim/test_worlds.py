@@ -89,6 +89,7 @@ MUST_REACH = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", WORLDS)
 def test_seeds_have_no_violation_and_reach_rare_situations(name: str) -> None:
     failures, marks, _ = run_seeds(name, range(SEEDS[name]))
