@@ -29,7 +29,7 @@ def pytest_asyncio_loop_factories(
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the simulations first: they take longest, and the run would end in only one process."""
+    """Run the simulations first: they take longest, and would leave workers idle at the end."""
     items.sort(key=lambda item: not item.nodeid.startswith("tests/sim/"))
 
 

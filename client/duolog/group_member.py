@@ -3,7 +3,7 @@
 `core/group_membership.py` decides when to join, to send heartbeats and to give up partitions. This
 module carries out these decisions: it sends the requests, calls the rebalance listener, adds and
 removes partitions of the consumer, and commits offsets. One task waits for deadlines. Each request
-and each call of the listener runs in a task of its own.
+and each call of the listener runs in a separate task.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class GroupOffsets(NamedTuple):
 
 
 class GroupMember:
-    """Takes part in a consumer group for one `Consumer`."""
+    """Manages the group membership of one `Consumer`."""
 
     def __init__(
         self,

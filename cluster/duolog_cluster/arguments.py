@@ -21,7 +21,7 @@ def check_names(given: Mapping[str, Any], known: Collection[str], advice: str) -
 
 
 def checked_settings(daemon: str, given: object, *configs: type) -> dict[str, Any]:
-    """Return settings by field name; `.` and `-` stand for `_`. Raises ConfigError."""
+    """Return the settings with `.` and `-` in their names replaced by `_`. Raises ConfigError."""
     if not isinstance(given, Mapping):
         raise ConfigError(daemon, given, "must be a dict of names and values")
     found = {str(name).replace(".", "_").replace("-", "_"): given[name] for name in given}

@@ -3,7 +3,7 @@
     with BlockingCluster(topics={"orders": 3}) as cluster:
         producer = KafkaProducer(bootstrap_servers=cluster.bootstrap_servers)
 
-Each server runs on a thread of its own, so it also serves while the test blocks. The methods block
+Each server runs on a separate thread, so it also serves while the test blocks. The methods block
 until they are done; they can be called from any thread, also from a coroutine.
 """
 

@@ -4,7 +4,7 @@ The cluster runs the daemons' own code over real loopback sockets. It starts in 
 milliseconds. A server can be killed, which leaves its files as they are, and started again on the
 same port and directory.
 
-All servers run on the caller's event loop, or with `threads=True` each on a thread of its own. Then
+All servers run on the caller's event loop, or with `threads=True` each on a separate thread. Then
 they also serve programs that block, and can be paused. `blocking.BlockingCluster` is this class for
 tests without asyncio.
 

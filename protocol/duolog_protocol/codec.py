@@ -419,9 +419,9 @@ def _limited_unpacker(view: memoryview) -> msgpack.Unpacker:
 
 
 def unpack_only_list(packed: bytes, of: FieldType) -> tuple[Any, ...]:
-    """Decode an array whose only element is an array of any length, and check the elements of that.
+    """Decode `[[item, ...]]` with any number of items, and check each item.
 
-    Each is decoded by itself, so memory is bounded by `packed`. Raises DecodeError.
+    Items are decoded one at a time, so memory is bounded by `packed`. Raises DecodeError.
     """
     unpacker, cursor = _limited_unpacker(memoryview(packed)), Cursor(b"", 0, 0)
     try:

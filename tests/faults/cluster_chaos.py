@@ -15,7 +15,7 @@ faults, which overlap. The round fails unless:
 - the checks of `broker_history` pass, and find faults that are planted in the history;
 - every record that a consumer has received is still at its offset, and every commit is stored;
 - the files of all replicas are equal below the high watermark, including `__consumer_offsets`;
-- no server has ended by itself or logged an unhandled error.
+- no server has exited unexpectedly or logged an unhandled error.
 
 A killed process loses nothing that is in the page cache. The simulator tests power failures.
 """

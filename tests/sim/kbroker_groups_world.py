@@ -26,11 +26,7 @@ from unittest import mock
 from duolog_cluster.sim.disk import PowerLoss
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import (
-    BrokerNotAvailableError,
-    DiskFullError,
-    StorageError,
-)
+from duolog_protocol.errors import BrokerNotAvailableError, DiskFullError, StorageError
 from duolog_protocol.types import TopicPartition
 from kbroker.controller.metadata_image import MetadataImage, PartitionImage, TopicImage
 from kbroker.controller.topic_names import CONSUMER_OFFSETS

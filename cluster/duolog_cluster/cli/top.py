@@ -190,7 +190,7 @@ def _screen(
     ]
     left = height - 2 - 2 * len(found)  # without the headers and the empty lines after the tables
     for at, table in enumerate(found):
-        # What a small table does not need is left for the next ones.
+        # Later tables get the rows that a small table does not use.
         rows = min(len(table.rows), max(left // (len(found) - at), 1))
         left -= rows
         head, *lines = text_of(table, width, rows)

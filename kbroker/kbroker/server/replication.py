@@ -52,9 +52,9 @@ _FINAL: Final = (
     KafkaErrorCode.INVALID_UPDATE_VERSION,
     KafkaErrorCode.FENCED_LEADER_EPOCH,
 )
-"""Errors after which a write is not repeated: newer metadata ends the change.
+"""Errors after which an ISR write is not retried.
 
-No error ends a change by itself, because an earlier attempt may have succeeded.
+The change stays pending until newer metadata arrives: an earlier attempt may have succeeded.
 """
 
 
