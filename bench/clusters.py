@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final, Self
 
 from duolog import Producer
-from duolog_protocol.broker_messages import METADATA, MetadataRequest, MetadataResponse
+from duolog_protocol.broker.broker_messages import METADATA, MetadataRequest, MetadataResponse
 
 from .ensembles import NOT_SERVING, Ensemble, Glance, Place, Server, free_places, zkserver_maker
 from .native import NativeClient

@@ -13,13 +13,13 @@ from collections import deque
 from types import TracebackType
 from typing import Any, Final, Self
 
-from duolog_protocol import broker_messages as kb
 from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest, read_response
+from duolog_protocol.batches.records import BatchBuilder
+from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.codec import Piece, cursor_of
 from duolog_protocol.connection import ClientConnection, Push
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.frames import Frame, FrameDecoder
-from duolog_protocol.records import BatchBuilder
 
 from .plan import find_correlation_id
 from .processes import NoFigureError

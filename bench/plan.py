@@ -24,10 +24,10 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Final, NamedTuple, Protocol
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest
 from duolog_protocol.preamble import PREAMBLE
 from duolog_protocol.types import Acl
+from duolog_protocol.zk import zk_messages as zk
 
 _U32: Final = struct.Struct(">I")
 _OP: Final = struct.Struct(">BII")

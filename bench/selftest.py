@@ -15,7 +15,6 @@ import sys
 import time
 from typing import Final, NamedTuple, Protocol
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.apis import (
     API_VERSIONS,
     ApiVersionsResponse,
@@ -29,6 +28,7 @@ from duolog_protocol.apis import (
 from duolog_protocol.connection import ServerConnection
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.types import Stat
+from duolog_protocol.zk import zk_messages as zk
 
 from . import generator
 from .generator import GeneratorError

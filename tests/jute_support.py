@@ -237,7 +237,7 @@ _ENCODE: Final[dict[str, Callable[[Any], bytes]]] = {
 
 
 def encode(xid: int, code: int, message: Any) -> bytes:
-    """Return the frame of a request from a message of `duolog_protocol.zk_messages`.
+    """Return the frame of a request from a message of `duolog_protocol.zk.zk_messages`.
 
     The fields of these messages have the order of the layouts. Additional fields are not encoded.
     """

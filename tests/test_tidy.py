@@ -34,7 +34,7 @@ IMPURE_STORAGE = {"asyncio", "selectors", "select", "socket", "subprocess", "tim
 # Pure folders receive everything that they need from outside as an argument.
 PURE = {
     *("core", "zab", "tree", "access"),  # `core` exists in client too
-    *("partitions", "groups", "transactions", "controller"),
+    *("partitions", "groups", "transactions", "controller", "coordination"),
 }
 ZKSERVER_MODULES = {"config", "metrics", "security"}
 """Modules of zkserver outside its folders that `server` may import."""
@@ -50,19 +50,27 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
     },
     "kbroker": {
         "partitions": set(),
-        "groups": {"partitions"},
-        "transactions": {"groups"},
+        "coordination": set(),
+        "groups": {"partitions", "coordination"},
+        "transactions": {"coordination"},
         "controller": {"partitions"},
         "storage": set(),
         "server": {
-            *("partitions", "groups", "transactions", "controller"),
+            *("partitions", "groups", "transactions", "controller", "coordination"),
             "storage",
             "config",
-            "metrics",
         },
     },
 }
 """Folder of a daemon -> folders and modules of the same package that it may import."""
+FOLDER_ORDER = {
+    "kbroker.server": (
+        *("network", "logs", "control", "replication", "coordinators", "apis", "metrics"),
+        "broker",
+    ),
+    "duolog_protocol": ("zk", "quorum", "batches", "broker", "kafka"),
+}
+"""A folder imports only those before it. Modules that are not listed come first."""
 COORDINATION_CLIENT = {"duolog", "duolog.zk", "duolog.core"}
 TEST_DATA = ROOT / "tests" / "data"
 LAZY = {"structlog", "rich", "cramjam", "prometheus_client", "argparse", "difflib"}
@@ -174,6 +182,20 @@ def test_folders_import_only_allowed_folders(package: str) -> None:
         if here == "storage":
             impure = {name.split(".")[0] for name in imports(path)} & IMPURE_STORAGE
             assert not impure, f"{where} imports {sorted(impure)}"
+
+
+@pytest.mark.parametrize("parent", FOLDER_ORDER)
+def test_folders_import_only_earlier_folders(parent: str) -> None:
+    folders = [f"{parent}.{each}" for each in FOLDER_ORDER[parent]]
+
+    def rank(name: str) -> int:
+        return next((at for at, each in enumerate(folders) if is_below(name, each)), -1)
+
+    for path in sources(parent.partition(".")[0]):
+        module = ".".join(path.relative_to(ROOT).with_suffix("").parts[1:])
+        if is_below(module, parent):
+            later = sorted(name for name in imports(path) if rank(name) > rank(module))
+            assert not later, f"{module} imports {later}"
 
 
 def test_the_daemon_does_not_import_the_offline_tools() -> None:

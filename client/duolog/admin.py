@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from duolog_protocol import broker_messages as kb
+from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import (
     Error,

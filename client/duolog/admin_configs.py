@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from duolog_protocol import admin_messages as am
+from duolog_protocol.broker import admin_messages as am
 
 from .admin_connection import AdminConnection
 from .arguments import entries
@@ -18,7 +18,7 @@ ALL_BROKERS: Final = ""
 
 
 class ConfigOperations(AdminConnection):
-    """See the module."""
+    """The methods of `Admin` that describe and change settings."""
 
     async def alter_configs(
         self,

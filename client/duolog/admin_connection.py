@@ -11,11 +11,11 @@ from collections.abc import Iterable
 from types import TracebackType
 from typing import Any, Self
 
-from duolog_protocol.admin_messages import ADMIN_APIS
-from duolog_protocol.broker_messages import BROKER_APIS
+from duolog_protocol.broker.admin_messages import ADMIN_APIS
+from duolog_protocol.broker.broker_messages import BROKER_APIS
+from duolog_protocol.broker.group_messages import GROUP_APIS
+from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS
 from duolog_protocol.errors import BrokerNotAvailableError
-from duolog_protocol.group_messages import GROUP_APIS
-from duolog_protocol.transaction_messages import TRANSACTION_APIS
 
 from .arguments import several
 from .clock import Clock, SystemClock
@@ -24,7 +24,7 @@ from .settings import addresses, cluster_settings, random_source
 
 
 class AdminConnection:
-    """See the module."""
+    """The connection to the cluster that all methods of `Admin` share."""
 
     def __init__(
         self,

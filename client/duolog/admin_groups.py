@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from duolog_protocol import group_messages as gm
-from duolog_protocol.broker_messages import LATEST_TIMESTAMP
+from duolog_protocol.broker import group_messages as gm
+from duolog_protocol.broker.broker_messages import LATEST_TIMESTAMP
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DecodeError
 from duolog_protocol.types import TopicPartition
@@ -31,7 +31,7 @@ REMOVED: Final = "removed by an administrator"
 
 
 class GroupOperations(AdminConnection):
-    """See the module."""
+    """The methods of `Admin` for consumer groups and their offsets."""
 
     _known_coordinators: Coordinators | None = None
 

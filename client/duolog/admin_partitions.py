@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from duolog_protocol import admin_messages as am
+from duolog_protocol.broker import admin_messages as am
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.types import TopicPartition
 
@@ -21,7 +21,7 @@ UNCLEAN: Final = 1
 
 
 class PartitionOperations(AdminConnection):
-    """See the module."""
+    """The methods of `Admin` for partitions, their replicas and their leaders."""
 
     async def create_partitions(
         self,

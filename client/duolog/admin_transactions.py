@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from duolog_protocol import transaction_messages as tm
-from duolog_protocol.broker_messages import INIT_PRODUCER_ID, InitProducerIdRequest
+from duolog_protocol.broker import transaction_messages as tm
+from duolog_protocol.broker.broker_messages import INIT_PRODUCER_ID, InitProducerIdRequest
+from duolog_protocol.broker.group_messages import TRANSACTION_KEY_TYPE, TopicPartitionName
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import InvalidRequestError
-from duolog_protocol.group_messages import TRANSACTION_KEY_TYPE, TopicPartitionName
 from duolog_protocol.types import TopicPartition
 
 from .admin_connection import AdminConnection
@@ -24,7 +24,7 @@ OPEN_STATES = ("Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence")
 
 
 class TransactionOperations(AdminConnection):
-    """See the module."""
+    """The methods of `Admin` for transactions and producers."""
 
     async def list_transactions(
         self,

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
 from duolog_protocol.apis import AnyApi
-from duolog_protocol.broker_messages import (
+from duolog_protocol.broker.broker_messages import (
     BROKER_APIS,
     MAX_TOPICS_PER_REQUEST,
     METADATA,

@@ -17,7 +17,7 @@ from enum import Enum
 from typing import Any, Final
 
 from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest, ApiVersionsResponse
-from duolog_protocol.broker_messages import BROKER_APIS, MAX_FRAME_BYTES
+from duolog_protocol.broker.broker_messages import BROKER_APIS, MAX_FRAME_BYTES
 from duolog_protocol.connection import Push
 from duolog_protocol.errors import (
     ConnectionClosedError,

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from duolog_protocol.broker_messages import BROKER_APIS
+from duolog_protocol.broker.broker_messages import BROKER_APIS
 from duolog_protocol.errors import ConnectionClosedError
 from duolog_protocol.types import TopicPartition
 
@@ -225,7 +225,7 @@ class Consumer(ConsumerRecords):
         self._progress = asyncio.Event()
         apis = BROKER_APIS
         if self._group_id is not None:
-            from duolog_protocol.group_messages import GROUP_APIS
+            from duolog_protocol.broker.group_messages import GROUP_APIS
 
             apis = apis | GROUP_APIS
         self._cluster = ClusterClient(

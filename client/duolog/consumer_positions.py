@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
-from duolog_protocol.broker_messages import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP
+from duolog_protocol.broker.broker_messages import EARLIEST_TIMESTAMP, LATEST_TIMESTAMP
 from duolog_protocol.errors import ConnectionClosedError, RequestTimeoutError
 from duolog_protocol.types import TopicPartition
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class ConsumerPositions:
-    """See the module. `Consumer` sets the attributes."""
+    """The methods of a consumer that read and move positions. `Consumer` sets the attributes."""
 
     _assigned: dict[TopicPartition, PartitionPosition]
     _clock: Clock

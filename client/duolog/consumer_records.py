@@ -18,7 +18,7 @@ MAX_RECORDS_WITHOUT_YIELD: Final = 2000
 
 
 class ConsumerRecords(ConsumerPositions):
-    """See the module. `Consumer` sets the attributes."""
+    """The methods of a consumer that return records. `Consumer` sets the attributes."""
 
     _decoder: Decoder
     _max_poll_records: int

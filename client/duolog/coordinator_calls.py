@@ -13,14 +13,14 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
 from duolog_protocol.apis import AnyApi
-from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import Error, RequestTimeoutError
-from duolog_protocol.group_messages import (
+from duolog_protocol.broker.group_messages import (
     FIND_COORDINATOR,
     GROUP_KEY_TYPE,
     FindCoordinatorRequest,
     FindCoordinatorResponse,
 )
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import Error, RequestTimeoutError
 
 from .cluster_client import ClusterClient
 from .connection import Address, Purpose

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from duolog_protocol.apis import error_message
-from duolog_protocol.broker_messages import (
+from duolog_protocol.broker.broker_messages import (
     FETCH,
     MAX_PARTITIONS_PER_REQUEST,
     FetchPartition,

@@ -14,9 +14,9 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
-from duolog_protocol import group_messages as gm
 from duolog_protocol.apis import AnyApi
-from duolog_protocol.broker_messages import MAX_TOPICS_PER_REQUEST
+from duolog_protocol.broker import group_messages as gm
+from duolog_protocol.broker.broker_messages import MAX_TOPICS_PER_REQUEST
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import Error, RequestTimeoutError
 from duolog_protocol.types import TopicPartition

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from duolog_protocol.broker_messages import (
+from duolog_protocol.broker.broker_messages import (
     LIST_OFFSETS,
     MAX_PARTITIONS_PER_REQUEST,
     ListOffsetsPartition,

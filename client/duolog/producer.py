@@ -14,14 +14,14 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
-from duolog_protocol.broker_messages import BROKER_APIS
+from duolog_protocol.broker.broker_messages import BROKER_APIS
+from duolog_protocol.broker.partitioning import partition_for_key
 from duolog_protocol.errors import (
     ConfigError,
     ConnectionClosedError,
     MessageTooLargeError,
     RequestTimeoutError,
 )
-from duolog_protocol.partitioning import partition_for_key
 
 from .arguments import Headers, header_pairs, one_name, whole_number
 from .clock import Clock, SystemClock
@@ -209,8 +209,8 @@ class Producer(ProducerTransactions):
         self._create_future = asyncio.get_running_loop().create_future
         transactional_id, apis = self._sender_settings.transactional_id, BROKER_APIS
         if transactional_id is not None:
-            from duolog_protocol.group_messages import GROUP_APIS
-            from duolog_protocol.transaction_messages import TRANSACTION_APIS
+            from duolog_protocol.broker.group_messages import GROUP_APIS
+            from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS
 
             apis = apis | GROUP_APIS | TRANSACTION_APIS
         self._cluster = ClusterClient(

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class ProducerTransactions:
-    """See the module. `Producer` sets the attributes.
+    """The transactional methods of a producer. `Producer` sets the attributes.
 
     Each `timeout` is in seconds; the default is `max_block_ms`.
     """

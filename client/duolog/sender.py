@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, cast
 
 from duolog_protocol.apis import error_message
-from duolog_protocol.broker_messages import (
+from duolog_protocol.broker.broker_messages import (
     INIT_PRODUCER_ID,
     PRODUCE,
     InitProducerIdRequest,

@@ -24,20 +24,20 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any, Final
 
-from duolog_protocol import transaction_messages as tm
 from duolog_protocol.apis import AnyApi
-from duolog_protocol.broker_messages import (
+from duolog_protocol.broker import transaction_messages as tm
+from duolog_protocol.broker.broker_messages import (
     INIT_PRODUCER_ID,
     MAX_PARTITIONS_PER_REQUEST,
     InitProducerIdRequest,
 )
-from duolog_protocol.error_codes import KafkaErrorCode as Code
-from duolog_protocol.errors import BrokerError, Error, RequestTimeoutError
-from duolog_protocol.group_messages import (
+from duolog_protocol.broker.group_messages import (
     TRANSACTION_KEY_TYPE,
     OffsetCommitPartition,
     TopicPartitionName,
 )
+from duolog_protocol.error_codes import KafkaErrorCode as Code
+from duolog_protocol.errors import BrokerError, Error, RequestTimeoutError
 
 from .cluster_client import ClusterClient
 from .connection import Purpose

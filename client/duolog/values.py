@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Mapping
 from typing import NamedTuple
 
+from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.errors import Error
-from duolog_protocol.record_decoding import Record
 from duolog_protocol.types import TopicPartition
 
 

@@ -10,7 +10,6 @@ from collections import deque
 from functools import partial
 from typing import Final, Self
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.errors import (
     AuthFailedError,
     Error,
@@ -18,6 +17,7 @@ from duolog_protocol.errors import (
     WatchOverflowError,
 )
 from duolog_protocol.types import AddWatchMode, EventType, KeeperState, WatcherType
+from duolog_protocol.zk import zk_messages as zk
 
 from .core.zk_watches import PersistentWatch, WatchedEvent
 from .zk_keeper import SessionKeeper

@@ -14,7 +14,6 @@ import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, Protocol, TypeVar
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.apis import (
     API_VERSIONS,
     AnyApi,
@@ -37,6 +36,7 @@ from duolog_protocol.errors import (
 )
 from duolog_protocol.frames import MAX_HEADER_BYTES
 from duolog_protocol.types import EventType, KeeperState
+from duolog_protocol.zk import zk_messages as zk
 from duolog_runtime.connection import ClientLink, connect, describe_os_error
 from duolog_runtime.version import VERSION
 

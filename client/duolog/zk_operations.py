@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import (
@@ -19,9 +18,10 @@ from duolog_protocol.errors import (
     NotEmptyError,
     NoWatcherError,
 )
-from duolog_protocol.paths import parent_of
 from duolog_protocol.types import Acl, Stat, WatcherType
-from duolog_protocol.zk_messages import ClientIdentity
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.paths import parent_of
+from duolog_protocol.zk.zk_messages import ClientIdentity
 
 from .arguments import Acls, Names, acl_entries, comma_separated
 from .core.zk_request_check import check_data

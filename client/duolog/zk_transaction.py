@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final, Self
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import RolledBackError, ZkError, zk_error
 from duolog_protocol.types import OPEN_ACL_UNSAFE, CreateMode
+from duolog_protocol.zk import zk_messages as zk
 
 from .arguments import Acls, acl_entries
 from .core.zk_request_check import check_data

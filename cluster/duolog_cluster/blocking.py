@@ -31,7 +31,7 @@ _REPORTED_PARTITIONS: Final = 20
 
 
 class BlockingCluster:
-    """See the module. The arguments are those of `Cluster`, except `threads`.
+    """A cluster for synchronous code. The arguments are those of `Cluster`, except `threads`.
 
     With three or more brokers, all topics have three replicas by default.
     """

@@ -12,13 +12,13 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import Any, Final
 
-from duolog_protocol.admin_messages import ADMIN_APIS
-from duolog_protocol.broker_messages import BROKER_APIS, FetchRequest
+from duolog_protocol.broker.admin_messages import ADMIN_APIS
+from duolog_protocol.broker.broker_messages import BROKER_APIS, FetchRequest
+from duolog_protocol.broker.group_messages import GROUP_APIS
+from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS, AddPartitionsToTxnRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError, broker_error
-from duolog_protocol.group_messages import GROUP_APIS
-from duolog_protocol.transaction_messages import TRANSACTION_APIS, AddPartitionsToTxnRequest
-from kbroker.server.requests import Handler, RequestContext
+from kbroker.server.network.requests import Handler, RequestContext
 
 _APIS: Final = BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS
 _KEYS: Final = {api.name.lower(): key for key, api in _APIS.items()}

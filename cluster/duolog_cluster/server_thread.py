@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 class ServerThread:
-    """See the module. All methods are for other threads."""
+    """A thread with an event loop for servers. All methods are for other threads."""
 
     def __init__(self, name: str) -> None:
         self.loop = loop_factory("auto")()

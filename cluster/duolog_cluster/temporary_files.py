@@ -39,7 +39,7 @@ class TemporaryFile(RealFile):
 
 
 class TemporaryFiles(RealFiles):
-    """See the module."""
+    """The files of a cluster whose data is deleted when the cluster stops."""
 
     file_type = TemporaryFile
 

@@ -3,3 +3,9 @@
 No module here opens a socket, reads a clock or draws a random number. `WIRE.md` beside this package
 specifies the protocol; the modules implement it.
 """
+
+import sys
+
+from .moved import MovedModules
+
+sys.meta_path.append(MovedModules())

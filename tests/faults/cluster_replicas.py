@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from itertools import zip_longest
 from pathlib import Path
 
-from duolog_protocol.records import HEADER_BYTES, read_header
+from duolog_protocol.batches.records import HEADER_BYTES, read_header
 
 Batches = list[tuple[int, bytes]]
 """End offset and bytes of each batch."""

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from duolog_protocol.records import BatchBuilder
+from duolog_protocol.batches.records import BatchBuilder
 
 from .cluster_replicas import differences, read_replica
 

@@ -18,7 +18,9 @@ import pytest
 from duolog import ZkClient
 from duolog_cluster.cluster import Cluster
 from duolog_cluster.sim.disk import DiskFaults, SimDisk
-from duolog_protocol.broker_messages import (
+from duolog_protocol.batches.record_decoding import decode_records
+from duolog_protocol.batches.records import BatchBuilder, iter_headers
+from duolog_protocol.broker.broker_messages import (
     FetchPartition,
     NewTopicRequest,
     ProducePartition,
@@ -26,14 +28,12 @@ from duolog_protocol.broker_messages import (
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DiskFullError, StorageError
-from duolog_protocol.record_decoding import decode_records
-from duolog_protocol.records import BatchBuilder, iter_headers
 from duolog_runtime.clocks import RealClock
 from duolog_runtime.disk import InlineDisk
 from duolog_runtime.logs import RecordingLogger
 from kbroker.config import BrokerConfig
-from kbroker.server import controller_link
 from kbroker.server.broker import Broker
+from kbroker.server.control import controller_link
 from tests.support import until
 
 RECORDS = 12

@@ -17,11 +17,11 @@ import sys
 import tracemalloc
 from collections import Counter
 
-from duolog_protocol.jute_codec import JuteCodec
-from duolog_protocol.jute_decoder import JuteDecoder, JuteRequest
-from duolog_protocol.zk_codec import REFUSED, Refusal
+from duolog_protocol.zk.jute_codec import JuteCodec
+from duolog_protocol.zk.jute_decoder import JuteDecoder, JuteRequest
+from duolog_protocol.zk.zk_codec import REFUSED, Refusal
 from tests.jute_support import connect_request, encode, request
-from tests.unit.protocol.jute_samples import SAMPLES
+from tests.unit.protocol.zk.jute_samples import SAMPLES
 from zkserver.core.config import CoreConfig
 from zkserver.core.connection import Connection
 from zkserver.core.core import ZkCore

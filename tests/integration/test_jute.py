@@ -9,8 +9,8 @@ import pytest
 
 from duolog import ZkClient
 from duolog_cluster.cluster import Cluster
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.types import OPEN_ACL_UNSAFE
+from duolog_protocol.zk import zk_messages as zk
 from tests.jute_support import (
     JuteClient,
     Reader,

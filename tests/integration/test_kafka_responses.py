@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from duolog_cluster.cluster import Cluster
-from duolog_protocol.admin_messages import ConfigSource
+from duolog_protocol.batches.records import BatchBuilder
+from duolog_protocol.broker.admin_messages import ConfigSource
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.records import BatchBuilder
 from tests.integration.test_malformed_requests import connection
-from tests.unit.kbroker.server.test_kafka_connections import Client, produce
+from tests.unit.kbroker.server.network.test_kafka_connections import Client, produce
 from tests.unit.protocol.kafka.oracle import Codec
 
 FAR_AHEAD_MS = 1 << 50

@@ -16,9 +16,9 @@ import pytest
 
 from duolog_cluster.cluster import Cluster
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.server.limited_log import MAX_LINES
+from kbroker.server.network.limited_log import MAX_LINES
 from tests.support import until
-from tests.unit.kbroker.server.test_kafka_connections import (
+from tests.unit.kbroker.server.network.test_kafka_connections import (
     API_VERSIONS,
     FETCH,
     HELLO,

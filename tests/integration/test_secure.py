@@ -11,12 +11,12 @@ import pytest
 
 from duolog import ZkClient
 from duolog_cluster.cluster import Cluster
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.errors import (
     ConfigError,
     RequestTimeoutError,
 )
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl
+from duolog_protocol.zk import zk_messages as zk
 from tests.jute_support import JuteClient, Reader, ReplyFrame, encode, request
 from tests.sasl_support import respond
 from tests.tls_files import client_context, copy_tls_files

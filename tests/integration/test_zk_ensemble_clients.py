@@ -11,10 +11,10 @@ import pytest
 
 from duolog import Consumer, Producer, SessionState, TopicPartition, WatchedEvent, ZkClient
 from duolog_cluster.cluster import Cluster, Member
-from duolog_protocol import zk_messages
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import ConfigError, ConnectionLostError, NodeExistsError
 from duolog_protocol.types import OPEN_ACL_UNSAFE
+from duolog_protocol.zk import zk_messages
 from tests.jute_support import JuteClient, Reader
 from tests.support import until
 

@@ -16,7 +16,7 @@ from duolog_cluster.__main__ import main
 from duolog_cluster.cli.zk_status import look
 from duolog_cluster.cluster import Cluster
 from duolog_cluster.zk_words import Reach, state_of
-from duolog_protocol.txns import LEVEL_LAST
+from duolog_protocol.zk.txns import LEVEL_LAST
 from tests.compat import servers
 from tests.support import until
 

@@ -34,7 +34,7 @@ CONNECTION: Final[dict[str, Any]] = {
 
 
 class Clients:
-    """See the module. The clients run on the story's machine."""
+    """The load of a simulated cluster. The clients run on the story's machine."""
 
     def __init__(self, stage: Stage) -> None:
         self._stage = stage

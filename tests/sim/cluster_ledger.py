@@ -25,11 +25,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from duolog_protocol.broker_messages import LATEST_TIMESTAMP, ListOffsetsPartition
-from duolog_protocol.record_decoding import decode_records
-from duolog_protocol.records import BatchHeader, iter_headers
+from duolog_protocol.batches.record_decoding import decode_records
+from duolog_protocol.batches.records import BatchHeader, iter_headers
+from duolog_protocol.broker.broker_messages import LATEST_TIMESTAMP, ListOffsetsPartition
 from duolog_protocol.types import TopicPartition
-from kbroker.server.replica import Replica
+from kbroker.server.replication.replica import Replica
 from kbroker.storage.log import Log
 
 from .violation import Violation

@@ -19,15 +19,16 @@ from typing import Final
 from kbroker.controller import leader_election, planning, reassignment
 from kbroker.controller.metadata_image import BrokerInfo
 from kbroker.partitions.partition import Partition
-from kbroker.server import replica, znode_writer
-from kbroker.server.follower_fetches import FollowerFetches
-from kbroker.server.isr_writer import IsrWriter
-from kbroker.server.log_manager import LogManager
-from kbroker.server.replica import Replica
-from kbroker.server.replica_fetcher import ReplicaFetcher
-from kbroker.server.replica_manager import ReplicaManager
-from kbroker.server.topic_changes import TopicChanges
-from kbroker.server.znode_writer import ZnodeWriter
+from kbroker.server.control import znode_writer
+from kbroker.server.control.isr_writer import IsrWriter
+from kbroker.server.control.topic_changes import TopicChanges
+from kbroker.server.control.znode_writer import ZnodeWriter
+from kbroker.server.logs.log_manager import LogManager
+from kbroker.server.replication import replica
+from kbroker.server.replication.follower_fetches import FollowerFetches
+from kbroker.server.replication.replica import Replica
+from kbroker.server.replication.replica_fetcher import ReplicaFetcher
+from kbroker.server.replication.replica_manager import ReplicaManager
 
 from . import cluster_scenarios as scenarios
 from .cluster_scenarios import Scenario, Scene

@@ -14,14 +14,14 @@ from functools import partial
 
 from duolog_cluster.sim.cluster import SimCluster, SimMember
 from duolog_protocol.types import TopicPartition
-from kbroker.server.replica import Replica
+from kbroker.server.replication.replica import Replica
 from zkserver.tree.datatree import Node
 
 from .cluster_ledger import Ledger, State
 
 
 class Observer:
-    """See the module."""
+    """Checks the invariants of a simulated cluster while the cluster runs."""
 
     def __init__(self, cluster: SimCluster, note: Callable[..., None]) -> None:
         self._note = note

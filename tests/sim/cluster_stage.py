@@ -24,7 +24,7 @@ from duolog import Admin, Error, NewTopic, TopicPartition
 from duolog_cluster.sim import SimCluster, SimMachine, SimWorld
 from duolog_cluster.sim.cluster import SimMember
 from duolog_runtime.logs import RecordingLogger
-from kbroker.server.replica import Replica
+from kbroker.server.replication.replica import Replica
 
 from .cluster_clients import CONNECTION, Clients
 from .cluster_ledger import Ledger, batches_of
@@ -79,7 +79,7 @@ class _BrokerLog(RecordingLogger):
 
 
 class Stage:
-    """See the module. Brokers are named by their ids."""
+    """A simulated cluster that a scenario controls. Brokers are named by their ids."""
 
     def __init__(self, seed: int) -> None:
         self.world = SimWorld(seed)

@@ -45,7 +45,7 @@ class Result(NamedTuple):
 
 
 class ClusterWorld:
-    """See the module."""
+    """One seeded history of a cluster with random faults."""
 
     def __init__(self, seed: int) -> None:
         self.seed = seed

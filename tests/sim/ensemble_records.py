@@ -10,8 +10,8 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Sequence
 
-from duolog_protocol.txns import zxid_of
 from duolog_protocol.types import counter_of, epoch_of, make_zxid
+from duolog_protocol.zk.txns import zxid_of
 
 
 def make_record(zxid: int, server_id: int, epoch: int, number: int) -> bytes:

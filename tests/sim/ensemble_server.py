@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from duolog_cluster.sim.disk import PowerLoss
 from duolog_cluster.sim.network import Link
 from duolog_cluster.sim.process_parts import SimExecutor
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.quorum_messages import (
     Ack,
     AckEpoch,
     LeaderInfo,
@@ -25,8 +25,8 @@ from duolog_protocol.quorum_messages import (
     Proposal,
     UpToDate,
 )
-from duolog_protocol.txns import zxid_of
 from duolog_protocol.types import epoch_of, make_zxid
+from duolog_protocol.zk.txns import zxid_of
 from zkserver.server.peer_disk import PeerDisk
 from zkserver.server.snapshot_taker import SnapshotTaker
 from zkserver.storage.recovery import DataDirectory

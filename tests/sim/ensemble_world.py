@@ -27,7 +27,7 @@ from duolog_cluster.sim.disk import DiskFaults, PowerLoss
 from duolog_cluster.sim.network import Network, NetworkFaults
 from duolog_cluster.sim.scheduler import Scheduler
 from duolog_protocol.errors import DiskFullError, StorageError
-from duolog_protocol.txns import zxid_of
+from duolog_protocol.zk.txns import zxid_of
 from zkserver.zab.peer_config import PeerConfig
 
 from .checks import Checks

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from duolog_protocol.record_decoding import decode_columns
-from duolog_protocol.records import iter_headers
+from duolog_protocol.batches.record_decoding import decode_columns
+from duolog_protocol.batches.records import iter_headers
 from kbroker.groups.group import Group
 from kbroker.groups.offsets_topic_records import (
     GroupKey,
@@ -28,7 +28,7 @@ State = tuple[Any, ...]
 
 
 class Journal:
-    """See the module. Offsets are the indexes of `entries`."""
+    """The records that the coordinator has written. Offsets are the indexes of `entries`."""
 
     def __init__(self, is_synced: bool) -> None:
         """`is_synced`: acknowledged records are synced (durability=fsync)."""

@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 from kbroker.groups.group import Group
 from kbroker.groups.membership import Membership
 from kbroker.groups.replay import Replay
-from kbroker.server import internal_topic
-from kbroker.server.group_coordinator import GroupCoordinator
+from kbroker.server.coordinators import internal_topic
+from kbroker.server.coordinators.group_coordinator import GroupCoordinator
 from kbroker.storage.offset_map import OffsetMap
 
 from .core_mutants import CoreMutant, Edit

@@ -32,10 +32,10 @@ from kbroker.controller.metadata_image import MetadataImage, PartitionImage, Top
 from kbroker.controller.topic_names import CONSUMER_OFFSETS
 from kbroker.groups.coordinator import PartitionCoordinator
 from kbroker.groups.settings import GroupSettings
-from kbroker.server.addresses import Addresses
-from kbroker.server.group_apis import GroupApis
-from kbroker.server.group_coordinator import GroupCoordinator
-from kbroker.server.internal_topic import InternalTopic
+from kbroker.server.apis.group_apis import GroupApis
+from kbroker.server.coordinators.group_coordinator import GroupCoordinator
+from kbroker.server.coordinators.internal_topic import InternalTopic
+from kbroker.server.network.addresses import Addresses
 
 from .kbroker_group_journal import Journal, state_of
 from .kbroker_group_members import PARTITIONS, TOPIC, GroupRecord, Member, Request
@@ -94,7 +94,7 @@ class _RecordedTopic(InternalTopic):
 
 
 class GroupWorld(BrokerLives):
-    """See the module."""
+    """One seeded history of consumer groups with random faults."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)

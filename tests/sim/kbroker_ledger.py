@@ -16,10 +16,10 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from duolog_protocol.record_decoding import decode_records
-from duolog_protocol.records import BatchBuilder, iter_headers
+from duolog_protocol.batches.record_decoding import decode_records
+from duolog_protocol.batches.records import BatchBuilder, iter_headers
 from duolog_protocol.types import TopicPartition
-from kbroker.server.replica import Appended
+from kbroker.server.replication.replica import Appended
 from kbroker.storage.log import Log
 
 from .violation import Violation
@@ -49,7 +49,7 @@ class Batch:
 
 @dataclass
 class Ledger:
-    """See the module. Offsets are the indexes of `entries`."""
+    """The expected records and their outcomes. Offsets are the indexes of `entries`."""
 
     key: TopicPartition
     is_synced: bool

@@ -30,9 +30,9 @@ from kbroker.controller.metadata_image import (
 )
 from kbroker.partitions.purgatory import Purgatory
 from kbroker.partitions.topic_config import TopicConfig
-from kbroker.server.log_cleaner import LogCleaner
-from kbroker.server.log_manager import FAILED_SYNC_FILE, LogManager
-from kbroker.server.replica_manager import ReplicaManager
+from kbroker.server.logs.log_cleaner import LogCleaner
+from kbroker.server.logs.log_manager import FAILED_SYNC_FILE, LogManager
+from kbroker.server.replication.replica_manager import ReplicaManager
 
 from .violation import Violation
 

@@ -25,15 +25,15 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from duolog_cluster.sim.disk import DiskFaults, PowerLoss, SimDisk
-from duolog_protocol.broker_messages import (
+from duolog_protocol.batches.record_decoding import decode_records
+from duolog_protocol.batches.records import BatchBuilder, iter_headers
+from duolog_protocol.broker.broker_messages import (
     FetchPartition,
     FetchRequest,
     ProducePartition,
     ProduceRequest,
 )
 from duolog_protocol.errors import BrokerError
-from duolog_protocol.record_decoding import decode_records
-from duolog_protocol.records import BatchBuilder, iter_headers
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.disk import InlineDisk
@@ -50,11 +50,11 @@ from kbroker.controller.planning import StateChange, apply_states, elections
 from kbroker.partitions.partition import IsrChange
 from kbroker.partitions.purgatory import Purgatory
 from kbroker.partitions.topic_config import TopicConfig
-from kbroker.server.data_apis import DataApis
-from kbroker.server.log_manager import LogManager
-from kbroker.server.replica import Replica
-from kbroker.server.replica_fetcher import FetchLimits, ReplicaFetcher
-from kbroker.server.replica_manager import ReplicaManager
+from kbroker.server.apis.data_apis import DataApis
+from kbroker.server.logs.log_manager import LogManager
+from kbroker.server.replication.replica import Replica
+from kbroker.server.replication.replica_fetcher import FetchLimits, ReplicaFetcher
+from kbroker.server.replication.replica_manager import ReplicaManager
 
 from .violation import Violation
 
@@ -151,6 +151,7 @@ class Machine:
             self.world,  # type: ignore[arg-type]  # only its image is used
             self.purgatory,
             self.work,
+            None,  # no request has a transactional id
             arm_timer=lambda: None,
             clock=self.clock,
             max_fetch_bytes=1 << 20,
@@ -242,7 +243,7 @@ class Machine:
 
 
 class ReplicasWorld:
-    """See the module."""
+    """One seeded history of replicas with random faults."""
 
     def __init__(self, seed: int) -> None:
         self.seed = seed

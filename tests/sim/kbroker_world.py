@@ -17,13 +17,13 @@ import base64
 from collections.abc import Callable
 from typing import Any, Final
 
-from duolog_protocol.broker_messages import FetchPartition, ProducePartition
+from duolog_protocol.broker.broker_messages import FetchPartition, ProducePartition
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DiskFullError, StorageError
 from duolog_protocol.types import TopicPartition
 from kbroker.config import BrokerConfig
-from kbroker.server.broker_settings import BrokerSettings
-from kbroker.server.partition_logs import PartitionLogs
+from kbroker.server.apis.partition_logs import PartitionLogs
+from kbroker.server.control.broker_settings import BrokerSettings
 from kbroker.storage.log import Log
 
 from .kbroker_ledger import READ_BYTES, TOMBSTONE, Batch, Entry, Ledger, decode, encode, read_all
@@ -44,7 +44,7 @@ TOPICS: Final = {
 
 
 class BrokerWorld(BrokerLives):
-    """See the module."""
+    """One seeded history of a single broker with random faults."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)

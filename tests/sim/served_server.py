@@ -15,14 +15,14 @@ from duolog_cluster.sim.network import Link
 from duolog_cluster.sim.process_parts import SimClock, SimExecutor
 from duolog_protocol.codec import Piece
 from duolog_protocol.frames import frame_at
-from duolog_protocol.quorum_codec import (
+from duolog_protocol.quorum.quorum_codec import (
     MAX_PEER_FRAME_BYTES,
     MAX_SMALL_FRAME_BYTES,
     decode_message,
     encode_message,
 )
-from duolog_protocol.quorum_messages import PEER_VERSION, Notification, PeerMessage
-from duolog_protocol.txns import LEVEL_LAST
+from duolog_protocol.quorum.quorum_messages import PEER_VERSION, Notification, PeerMessage
+from duolog_protocol.zk.txns import LEVEL_LAST
 from duolog_runtime.logs import RecordingLogger
 from zkserver.core.config import CoreConfig
 from zkserver.core.connection import Connection

@@ -26,14 +26,14 @@ from duolog_cluster.sim.disk import DiskFaults
 from duolog_cluster.sim.network import Network
 from duolog_cluster.sim.process_parts import DiskPace
 from duolog_cluster.sim.scheduler import Scheduler
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import DiskFullError
-from duolog_protocol.jute_codec import JuteCodec
-from duolog_protocol.jute_decoder import JuteDecoder
-from duolog_protocol.quorum_messages import PEER_VERSION
-from duolog_protocol.txns import LEVEL_LAST, TxnKind, decode_txn, is_of_the_ensemble, zxid_of
+from duolog_protocol.quorum.quorum_messages import PEER_VERSION
 from duolog_protocol.types import ZXID_COUNTER_LAST
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.jute_codec import JuteCodec
+from duolog_protocol.zk.jute_decoder import JuteDecoder
+from duolog_protocol.zk.txns import LEVEL_LAST, TxnKind, decode_txn, is_of_the_ensemble, zxid_of
 from tests.oracle.workload import Workload
 from zkserver.core.connection import Connection
 from zkserver.core.events import ConnectionLost, Received

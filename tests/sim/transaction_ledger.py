@@ -53,7 +53,7 @@ def require(holds: object, invariant: str, *details: object) -> None:
 
 
 class Ledger:
-    """See the module."""
+    """The expected records and their outcomes."""
 
     def __init__(self) -> None:
         self.attempts: list[Attempt] = []

@@ -17,8 +17,8 @@ from kbroker.groups.coordinator import PartitionCoordinator
 from kbroker.groups.pending_values import PendingValues
 from kbroker.groups.replay import Replay
 from kbroker.partitions.producer_state import ProducerStates
-from kbroker.server.replica import Replica
-from kbroker.server.transaction_verifier import TransactionVerifier
+from kbroker.server.coordinators.transaction_verifier import TransactionVerifier
+from kbroker.server.replication.replica import Replica
 from kbroker.storage import recovery
 from kbroker.storage.transactions import TransactionScan
 from kbroker.transactions import transitions

@@ -40,7 +40,7 @@ class Request(NamedTuple):
 
 
 class Wire:
-    """See the module."""
+    """Intercepts the requests of simulated transactional clients."""
 
     def __init__(self) -> None:
         self.decide: Callable[[Request], Fate] = lambda _request: Fate.DELIVERED

@@ -38,7 +38,7 @@ from duolog import (
 from duolog_cluster.sim import SimCluster, SimMachine, SimWorld
 from duolog_cluster.sim.cluster import SimMember
 from duolog_runtime.logs import RecordingLogger
-from kbroker.server.replica import Replica
+from kbroker.server.replication.replica import Replica
 
 from .transaction_ledger import OUTPUTS, Attempt, Input, Ledger, key_of, require
 from .transaction_wire import Answered, Fate, Request, Wire
@@ -111,7 +111,7 @@ class _BrokerLog(RecordingLogger):
 
 
 class TransactionWorld:
-    """See the module."""
+    """One seeded history of transactions with random faults."""
 
     def __init__(self, seed: int) -> None:
         rng = self.rng = random.Random(f"{seed} history")

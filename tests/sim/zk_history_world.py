@@ -10,9 +10,9 @@ from __future__ import annotations
 import random
 from typing import Final
 
-from duolog_protocol.jute_codec import JuteCodec
-from duolog_protocol.jute_decoder import JuteDecoder
-from duolog_protocol.txns import TxnKind, decode_txn
+from duolog_protocol.zk.jute_codec import JuteCodec
+from duolog_protocol.zk.jute_decoder import JuteDecoder
+from duolog_protocol.zk.txns import TxnKind, decode_txn
 from tests import jute_support as jute
 from tests.oracle.tape import Tape
 from tests.oracle.workload import Workload

@@ -21,15 +21,15 @@ import random
 from typing import Any, Final
 
 from duolog_cluster.sim.disk import DiskFaults, PowerLoss, SimDisk
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.apis import read_response
 from duolog_protocol.codec import Piece, cursor_of
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import StorageError
 from duolog_protocol.frames import FrameDecoder
 from duolog_protocol.types import OPEN_ACL_UNSAFE
-from duolog_protocol.zk_codec import NativeCodec
-from duolog_protocol.zk_decoder import NativeDecoder
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.zk_codec import NativeCodec
+from duolog_protocol.zk.zk_decoder import NativeDecoder
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.disk import InlineDisk
 from duolog_runtime.logs import RecordingLogger

@@ -1,6 +1,7 @@
-"""Test that programs, scripts and configurations written for commit 54fd6df still work.
+"""Test that programs, scripts and configurations written for a release still work.
 
-`tests/golden/public-surface.txt` lists the public names of that commit. This file wrote it:
+`tests/golden/public-surface.txt` lists the public names of commit 54fd6df, and
+`public-surface-24301de.txt` the lines that 24301de added. This file wrote them:
 
     git worktree add /tmp/released 54fd6df
     cd /tmp/released
@@ -57,7 +58,10 @@ def python_surface() -> Iterator[str]:
     for module in public_modules(duolog):
         exported = [name for name in public_names(module) if name in duolog.__all__]
         yield from (f"{module.__name__}.{name}" for name in exported)
-    for module_name in ("duolog_protocol.errors", "duolog_cluster.cluster", "duolog_cluster.sim"):
+    for module_name in (
+        *("duolog_protocol.errors", "kbroker.config", "kbroker.server.broker"),
+        *("duolog_cluster.blocking", "duolog_cluster.cluster", "duolog_cluster.sim"),
+    ):
         module = import_module(module_name)
         for name in public_names(module):
             yield from describe(f"{module_name}.{name}", getattr(module, name))
@@ -296,6 +300,7 @@ def arguments_of(line: str) -> tuple[ast.arguments, dict[str, str]]:
 
 def test_all_released_names_still_exist() -> None:
     released = GOLDEN.read_text().splitlines()
+    released += GOLDEN.with_stem("public-surface-24301de").read_text().splitlines()
     assert len(released) > 500
     assert problems(released, [*python_surface(), *command_surface()]) == []
 

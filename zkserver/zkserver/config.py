@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, fields
 from typing import Final, Literal
 
 from duolog_protocol.errors import ConfigError
-from duolog_protocol.zk_messages import MAX_DATA_BYTES
+from duolog_protocol.zk.zk_messages import MAX_DATA_BYTES
 from duolog_runtime.config import is_loopback, require
 
 from .access.distinguished_name import is_name

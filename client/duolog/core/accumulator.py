@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from duolog_protocol.broker_messages import MAX_PARTITIONS_PER_REQUEST
+from duolog_protocol.broker.broker_messages import MAX_PARTITIONS_PER_REQUEST
 from duolog_protocol.errors import Error
 
 from .partition_queue import Failed, PartitionQueue

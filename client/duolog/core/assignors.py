@@ -73,7 +73,7 @@ class Assignor(Protocol):
 
 
 class RangeAssignor:
-    """See the module."""
+    """Gives each member a consecutive range of the partitions of each topic."""
 
     name = "range"
     is_cooperative = False
@@ -96,7 +96,7 @@ class RangeAssignor:
 
 
 class RoundRobinAssignor:
-    """See the module."""
+    """Deals the partitions of all topics to the members in turn."""
 
     name = "roundrobin"
     is_cooperative = False
@@ -120,7 +120,7 @@ class RoundRobinAssignor:
 
 
 class StickyAssignor:
-    """See the module."""
+    """Balances the partitions, and moves as few of them as possible."""
 
     name = "sticky"
     is_cooperative = False
@@ -138,7 +138,7 @@ class StickyAssignor:
 
 
 class CooperativeStickyAssignor:
-    """See the module."""
+    """A sticky assignor whose members keep their other partitions during a rebalance."""
 
     name = "cooperative-sticky"
     is_cooperative = True

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from duolog_protocol.broker_messages import BrokerMetadata, MetadataResponse
+from duolog_protocol.broker.broker_messages import BrokerMetadata, MetadataResponse
 from duolog_protocol.types import TopicPartition
 
 NO_LEADER = -1

@@ -20,7 +20,9 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple
 
-from duolog_protocol.broker_messages import (
+from duolog_protocol.batches.record_decoding import control_type, decode_records
+from duolog_protocol.batches.records import CorruptBatchError, iter_headers, read_header
+from duolog_protocol.broker.broker_messages import (
     EARLIEST_TIMESTAMP,
     LATEST_TIMESTAMP,
     AbortedTransaction,
@@ -29,8 +31,6 @@ from duolog_protocol.broker_messages import (
 )
 from duolog_protocol.codec import Piece
 from duolog_protocol.errors import Error, OffsetOutOfRangeError
-from duolog_protocol.record_decoding import control_type, decode_records
-from duolog_protocol.records import CorruptBatchError, iter_headers, read_header
 from duolog_protocol.types import TopicPartition
 
 from .delivery_errors import LogTruncationError, NoOffsetForPartitionError, RecordDecodeError

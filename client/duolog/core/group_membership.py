@@ -26,9 +26,7 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
-from duolog_protocol.error_codes import KafkaErrorCode as Code
-from duolog_protocol.errors import DecodeError, Error
-from duolog_protocol.group_messages import (
+from duolog_protocol.broker.group_messages import (
     HeartbeatRequest,
     JoinGroupProtocol,
     JoinGroupRequest,
@@ -39,6 +37,8 @@ from duolog_protocol.group_messages import (
     SyncGroupRequest,
     SyncGroupResponse,
 )
+from duolog_protocol.error_codes import KafkaErrorCode as Code
+from duolog_protocol.errors import DecodeError, Error
 from duolog_protocol.types import TopicPartition
 
 from ..errors import group_error

@@ -1,16 +1,16 @@
 """Encodes all records of a closed batch in one pass.
 
-The result is identical to that of `duolog_protocol.records.BatchBuilder`, in two thirds of the
-time, because the pieces of all records are joined once.
+The result is identical to that of `duolog_protocol.batches.records.BatchBuilder`, in two thirds of
+the time, because the pieces of all records are joined once.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from duolog_protocol.compression import Codec, compress
-from duolog_protocol.records import TRANSACTIONAL_BIT, encode_batch_header
-from duolog_protocol.varints import TABLE_END, VARINT, encode_varint
+from duolog_protocol.batches.compression import Codec, compress
+from duolog_protocol.batches.records import TRANSACTIONAL_BIT, encode_batch_header
+from duolog_protocol.batches.varints import TABLE_END, VARINT, encode_varint
 
 from .producer_batch import Header, ProducerBatch
 

@@ -20,8 +20,8 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from duolog_protocol.errors import ConfigError
-from duolog_protocol.paths import path_problem
-from duolog_protocol.zk_messages import PASSWORD_BYTES, ConnectRequest, ConnectResponse
+from duolog_protocol.zk.paths import path_problem
+from duolog_protocol.zk.zk_messages import PASSWORD_BYTES, ConnectRequest, ConnectResponse
 
 from .backoff import Backoff
 

@@ -14,7 +14,7 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from duolog_protocol.types import EventType, KeeperState, WatcherType
-from duolog_protocol.zk_messages import SetWatchesRequest
+from duolog_protocol.zk.zk_messages import SetWatchesRequest
 
 from .zk_resume import Position
 

@@ -24,8 +24,8 @@ from duolog_protocol.errors import (
     SessionExpiredError,
     WatchOverflowError,
 )
-from duolog_protocol.paths import name_of, parent_of
 from duolog_protocol.types import EventType, Stat
+from duolog_protocol.zk.paths import name_of, parent_of
 
 from .claims import Pauses
 

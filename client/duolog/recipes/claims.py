@@ -22,8 +22,8 @@ from duolog_protocol.errors import (
     NoNodeError,
     SessionExpiredError,
 )
-from duolog_protocol.paths import name_of
 from duolog_protocol.types import EventType
+from duolog_protocol.zk.paths import name_of
 
 PAUSE_FIRST_MS: Final = 10
 PAUSE_LAST_MS: Final = 1_000

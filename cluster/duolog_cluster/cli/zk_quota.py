@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from duolog import ZkClient
 from duolog_protocol.errors import ConfigError, Error, NodeExistsError, NoNodeError, NotEmptyError
-from duolog_protocol.paths import parent_of
+from duolog_protocol.zk.paths import parent_of
 
 from .zk_verbs import show
 

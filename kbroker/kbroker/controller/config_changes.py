@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from duolog_protocol.admin_messages import ConfigChange, ConfigOperation, ConfigType
+from duolog_protocol.broker.admin_messages import ConfigChange, ConfigOperation, ConfigType
 from duolog_protocol.errors import InvalidConfigError, InvalidRequestError
 
 from ..partitions.setting_types import elements

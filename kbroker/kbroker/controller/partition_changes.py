@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-from duolog_protocol.admin_messages import NewPartitions
+from duolog_protocol.broker.admin_messages import NewPartitions
 from duolog_protocol.error_codes import KafkaErrorCode
 
 from .leader_election import Election, next_election, steady_members

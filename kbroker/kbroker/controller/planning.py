@@ -15,7 +15,7 @@ import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, TypeVar
 
-from duolog_protocol.broker_messages import NewTopicRequest
+from duolog_protocol.broker.broker_messages import NewTopicRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError
 

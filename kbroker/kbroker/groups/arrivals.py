@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import Final
 
-from .timers import Clock
+from ..coordination.timers import Clock
 
 CLIENT_WAIT_MS: Final = 1_000
 """Maximum time from FindCoordinator to JoinGroup, for the first connection of a client id."""
@@ -28,7 +28,7 @@ MAX_CONNECTIONS: Final = 1_000
 
 
 class Arrivals:
-    """See the module."""
+    """Tracks the clients that are about to join a group."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from duolog_protocol.broker.group_messages import UNKNOWN_OFFSET, CommittedOffset
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.group_messages import UNKNOWN_OFFSET, CommittedOffset
 
 from .offsets_topic_records import NO_LEADER_EPOCH, OffsetValue
 
@@ -21,7 +21,7 @@ PartitionName = tuple[str, int]
 
 
 class CommittedOffsets:
-    """See the module."""
+    """The committed offsets of one group."""
 
     __slots__ = ("_pending", "_values")
 

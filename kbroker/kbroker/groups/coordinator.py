@@ -14,8 +14,8 @@ from collections.abc import Callable, Iterable, Sequence
 from struct import error as StructError
 from typing import Final
 
-from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.group_messages import (
+from duolog_protocol.batches.markers import Marker
+from duolog_protocol.broker.group_messages import (
     DescribedGroup,
     HeartbeatRequest,
     JoinGroupRequest,
@@ -33,11 +33,15 @@ from duolog_protocol.group_messages import (
     PartitionResult,
     SyncGroupRequest,
 )
-from duolog_protocol.markers import Marker
+from duolog_protocol.error_codes import KafkaErrorCode
 
+from ..coordination.append_errors import commit_error
+from ..coordination.event_log import EventLog
+from ..coordination.record_writer import InTransaction, RecordWriter
+from ..coordination.timers import Clock, Timers
 from .arrivals import Arrivals
 from .committed_offsets import PartitionName, no_offset
-from .errors import commit_error, join_error, sync_error
+from .errors import join_error, sync_error
 from .group import Group
 from .hashing import utf16_length
 from .members import Client, JoinReply, SyncReply
@@ -51,11 +55,9 @@ from .offsets_topic_records import (
     encode_record,
 )
 from .pending_values import PendingValues
-from .record_writer import InTransaction, RecordWriter
 from .settings import MAX_TIMEOUT_MS, GroupSettings
 from .subscriptions import CONSUMER_PROTOCOL_TYPE
-from .surroundings import EventLog, Surroundings
-from .timers import Clock, Timers
+from .surroundings import Surroundings
 
 MAX_NAME_LENGTH: Final = 8_000
 """Maximum length of names that clients choose, in characters. A member id contains such a name and
@@ -65,7 +67,7 @@ OK: Final = KafkaErrorCode.NONE
 
 
 class PartitionCoordinator:
-    """See the module."""
+    """Coordinates the groups of one partition of `__consumer_offsets`."""
 
     def __init__(
         self,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from duolog_protocol.group_messages import DescribedGroup, DescribedMember, ListedGroup
+from duolog_protocol.broker.group_messages import DescribedGroup, DescribedMember, ListedGroup
 
 from .committed_offsets import CommittedOffsets, PartitionName
 from .membership import GroupState, Membership
@@ -17,7 +17,7 @@ from .surroundings import Surroundings
 
 
 class Group:
-    """See the module."""
+    """One consumer group: its membership and its offsets."""
 
     __slots__ = ("group_id", "membership", "offsets")
 

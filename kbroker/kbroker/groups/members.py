@@ -10,14 +10,14 @@ from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple
 
-from duolog_protocol.group_messages import (
+from duolog_protocol.broker.group_messages import (
     JoinGroupMember,
     JoinGroupProtocol,
     JoinGroupResponse,
     SyncGroupResponse,
 )
 
-from .timers import Timer
+from ..coordination.timers import Timer
 
 JoinReply = Callable[[JoinGroupResponse], None]
 SyncReply = Callable[[SyncGroupResponse], None]

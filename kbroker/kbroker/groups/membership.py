@@ -22,8 +22,7 @@ from enum import StrEnum
 from functools import partial
 from typing import Final
 
-from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.group_messages import (
+from duolog_protocol.broker.group_messages import (
     HeartbeatRequest,
     JoinGroupProtocol,
     JoinGroupRequest,
@@ -35,13 +34,15 @@ from duolog_protocol.group_messages import (
     SyncGroupRequest,
     SyncGroupResponse,
 )
+from duolog_protocol.error_codes import KafkaErrorCode
 
-from .errors import join_error, store_error, sync_error
+from ..coordination.append_errors import store_error
+from ..coordination.timers import Timer
+from .errors import join_error, sync_error
 from .members import Client, JoinReply, Member, Members, SyncReply
 from .offsets_topic_records import GroupKey, GroupValue, StoredMember
 from .subscriptions import CONSUMER_PROTOCOL_TYPE, subscribed_topics
 from .surroundings import Surroundings
-from .timers import Timer
 
 NEW_MEMBER_JOIN_TIMEOUT_MS: Final = 5 * 60_000
 """Maximum wait of a new member's JoinGroup request. The member sends no heartbeats yet, so only
@@ -70,7 +71,7 @@ class GroupState(StrEnum):
 
 
 class Membership:
-    """See the module."""
+    """The state machine of the members and generations of one group."""
 
     __slots__ = (
         "_around",

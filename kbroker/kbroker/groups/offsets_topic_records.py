@@ -24,7 +24,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final, NamedTuple
 
-from .record_fields import FieldReader, encode_string
+from ..coordination.record_fields import FieldReader, encode_string
 
 NO_TIMESTAMP: Final = -1
 NO_LEADER_EPOCH: Final = -1

@@ -16,7 +16,7 @@ V = TypeVar("V")
 
 
 class PendingValues(Generic[K, V]):
-    """See the module. The methods must be called in the order of the log."""
+    """Values of open transactions. The methods must be called in the order of the log."""
 
     __slots__ = ("_keys", "_values")
 

@@ -14,18 +14,18 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from typing import Any
 
-from duolog_protocol.markers import decode_marker
-from duolog_protocol.record_decoding import decode_columns
-from duolog_protocol.records import NO_PRODUCER_ID, iter_headers
+from duolog_protocol.batches.markers import decode_marker
+from duolog_protocol.batches.record_decoding import decode_columns
+from duolog_protocol.batches.records import NO_PRODUCER_ID, iter_headers
 
+from ..coordination.record_fields import UnreadableRecordError
+from ..coordination.record_writer import InTransaction
 from .offsets_topic_records import decode_record
 from .pending_values import PendingValues
-from .record_fields import UnreadableRecordError
-from .record_writer import InTransaction
 
 
 class Replay:
-    """See the module."""
+    """Rebuilds groups and offsets from the records of one partition."""
 
     def __init__(
         self, apply: Callable[[Any], None], decode: Callable[[bytes, bytes], Any] = decode_record

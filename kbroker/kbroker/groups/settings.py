@@ -7,7 +7,7 @@ from typing import Final
 
 from duolog_protocol.errors import ConfigError
 
-from .record_fields import MAX_STRING_BYTES
+from ..coordination.record_fields import MAX_STRING_BYTES
 
 MAX_METADATA_LIMIT: Final = MAX_STRING_BYTES // 3
 """A UTF-16 unit takes up to three bytes of UTF-8."""

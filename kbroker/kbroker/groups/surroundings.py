@@ -3,25 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple
 
+from ..coordination.event_log import EventLog
+from ..coordination.record_writer import RecordWriter
+from ..coordination.timers import Clock, Timers
 from .arrivals import Arrivals
 from .offsets_topic_records import Record
-from .record_writer import RecordWriter
 from .settings import GroupSettings
-from .timers import Clock, Timers
-
-
-class EventLog(Protocol):
-    """The broker's log of events."""
-
-    def info(self, event: str, /, **values: Any) -> None:
-        """Log a change of a group or its members."""
-        ...
 
 
 class Surroundings(NamedTuple):
-    """See the module."""
+    """The settings, writer, timers and clock that the groups of a partition share."""
 
     settings: GroupSettings
     writer: RecordWriter[Record]

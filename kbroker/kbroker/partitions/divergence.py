@@ -9,7 +9,7 @@ Source: KIP-101, KIP-279, KIP-595; Kafka `AbstractFetcherThread.getOffsetTruncat
 
 from __future__ import annotations
 
-from duolog_protocol.broker_messages import EpochEndOffset
+from duolog_protocol.broker.broker_messages import EpochEndOffset
 
 UNDEFINED = -1
 

@@ -18,9 +18,9 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from duolog_protocol.batches.markers import Marker
+from duolog_protocol.batches.records import CONTROL_BIT, TRANSACTIONAL_BIT, BatchHeader
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.markers import Marker
-from duolog_protocol.records import CONTROL_BIT, TRANSACTIONAL_BIT, BatchHeader
 
 REMEMBERED_BATCHES = 5
 SEQUENCE_MODULUS = 2**31

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from duolog_protocol.batches.record_decoding import decode_columns
+from duolog_protocol.batches.records import NO_TIMESTAMP, CorruptBatchError, read_header
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.kafka.conversions import RecordError
-from duolog_protocol.record_decoding import decode_columns
-from duolog_protocol.records import NO_TIMESTAMP, CorruptBatchError, read_header
 from duolog_protocol.types import TopicPartition
 
 from .topic_config import TimestampType, TopicConfig

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from duolog_protocol.admin_messages import ConfigType
+from duolog_protocol.broker.admin_messages import ConfigType
 from duolog_protocol.errors import ConfigError
 
 INT32_MAX: Final = (1 << 31) - 1

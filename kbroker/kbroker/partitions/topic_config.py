@@ -13,7 +13,7 @@ from enum import Enum
 from functools import cache
 from typing import Any, Final
 
-from duolog_protocol.admin_messages import ConfigType
+from duolog_protocol.broker.admin_messages import ConfigType
 
 from .setting_types import (
     INT64_MAX,

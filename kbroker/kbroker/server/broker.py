@@ -20,7 +20,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from duolog.zk import SessionState, ZkClient
-from duolog_protocol.broker_messages import MAX_FRAME_BYTES
+from duolog_protocol.broker.broker_messages import MAX_FRAME_BYTES
 from duolog_protocol.errors import (
     ConfigError,
     DiskFullError,
@@ -40,33 +40,33 @@ from duolog_runtime.tasks import first_of
 from ..config import BrokerConfig
 from ..controller.listeners import Listener
 from ..controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
-from ..metrics import metrics_endpoint
 from ..partitions.purgatory import Purgatory
 from ..storage.checkpoints import MetaProperties, write_atomically
 from ..storage.continuity import Continuity
 from ..storage.log_types import NO_ROOM
-from .addresses import Addresses
-from .admin_apis import AdminApis
-from .apis import Apis
-from .broker_settings import BrokerSettings
-from .cluster_control import ClusterControl
-from .config_apis import ConfigApis
-from .connections import Connections, Limits
-from .controller_link import ControllerLink
-from .data_apis import MAX_WAIT_MS, DataApis
-from .group_apis import GroupApis
-from .group_coordinator import GroupCoordinator
-from .internal_topic import InternalTopic
-from .log_cleaner import LogCleaner
-from .log_manager import LogManager
-from .partition_logs import PartitionLogs
-from .registration import Registration
-from .replica_fetcher import FetchLimits
-from .replica_manager import ReplicaManager
-from .replication import ReplicationLinks
-from .topic_apis import TopicApis
-from .topic_creation import TopicCreation
-from .transaction_apis import TransactionApis
+from .apis.admin_apis import AdminApis
+from .apis.config_apis import ConfigApis
+from .apis.data_apis import MAX_WAIT_MS, DataApis
+from .apis.group_apis import GroupApis
+from .apis.partition_logs import PartitionLogs
+from .apis.topic_apis import TopicApis
+from .apis.transaction_apis import TransactionApis
+from .control.broker_settings import BrokerSettings
+from .control.cluster_control import ClusterControl
+from .control.controller_link import ControllerLink
+from .control.registration import Registration
+from .control.topic_creation import TopicCreation
+from .coordinators.group_coordinator import GroupCoordinator
+from .coordinators.internal_topic import InternalTopic
+from .logs.log_cleaner import LogCleaner
+from .logs.log_manager import LogManager
+from .metrics.values import metrics_endpoint
+from .network.addresses import Addresses
+from .network.api_table import Apis
+from .network.connections import Connections, Limits
+from .replication.links import ReplicationLinks
+from .replication.replica_fetcher import FetchLimits
+from .replication.replica_manager import ReplicaManager
 
 SESSION_FILE: Final = "zookeeper-session"
 STOP_SECONDS: Final = 5.0
@@ -386,16 +386,6 @@ class Broker:
             ),
             lag_check_seconds=config.replica_lag_time_max_ms / 2000,
         )
-        data_apis = DataApis(
-            self.replicas,
-            self.control,
-            self._purgatory,
-            self._disk,
-            arm_timer=self._arm_timer,
-            clock=self._clock,
-            max_fetch_bytes=config.fetch_max_bytes,
-            response_memory=connections.response_memory,
-        )
         topic_creation = TopicCreation(control, config)
         config_apis = ConfigApis(control, control, settings, self._addresses)
         topic_apis = TopicApis(
@@ -411,8 +401,19 @@ class Broker:
         states = self._internal_topic(
             control, topic_creation, TRANSACTION_STATE, config.transaction_state_log_num_partitions
         )
-        transactions = self.transactions = data_apis.transactions = TransactionApis(
+        transactions = self.transactions = TransactionApis(
             self.replicas, states, groups, config, clock=self._clock, log=self._log
+        )
+        data_apis = DataApis(
+            self.replicas,
+            self.control,
+            self._purgatory,
+            self._disk,
+            transactions,
+            arm_timer=self._arm_timer,
+            clock=self._clock,
+            max_fetch_bytes=config.fetch_max_bytes,
+            response_memory=connections.response_memory,
         )
         group_apis = GroupApis(groups, control, self._addresses, transactions.coordinator)
         families = (data_apis, topic_apis, config_apis, admin_apis, group_apis, transactions)

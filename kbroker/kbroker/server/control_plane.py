@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from duolog_protocol.admin_messages import (
+from duolog_protocol.broker.admin_messages import (
     AlterConfigsResult,
     AlteredResource,
     ElectionPartition,
@@ -17,7 +17,7 @@ from duolog_protocol.admin_messages import (
     NewReplicas,
     TopicResult,
 )
-from duolog_protocol.broker_messages import (
+from duolog_protocol.broker.broker_messages import (
     CreateTopicResponse,
     DeleteTopicResponse,
     NewTopicRequest,

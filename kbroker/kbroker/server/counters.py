@@ -1,7 +1,7 @@
 """Counters of requests and durations, as plain integers.
 
-The code that serves requests only adds to them. `kbroker.metrics` computes everything else when the
-metrics are requested.
+The code that serves requests only adds to them. `kbroker.server.metrics.values` computes everything
+else when the metrics are requested.
 """
 
 from __future__ import annotations

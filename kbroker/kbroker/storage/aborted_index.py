@@ -14,7 +14,7 @@ from bisect import bisect_left
 from struct import Struct
 from typing import Final
 
-from duolog_protocol.broker_messages import AbortedTransaction
+from duolog_protocol.broker.broker_messages import AbortedTransaction
 from duolog_protocol.checksums import crc32c
 from duolog_runtime.files import Files
 from kbroker.storage.checkpoints import write_atomically
@@ -29,7 +29,7 @@ _BLOCK_BYTES: Final = 256 * _ENTRY.size
 
 
 class AbortedIndex:
-    """See the module. The entries are in the order of their markers."""
+    """The aborted transactions of a log. The entries are in the order of their markers."""
 
     __slots__ = ("_directory", "_entries", "_files", "_is_saved", "_lowest")
 

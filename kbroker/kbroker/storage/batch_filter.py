@@ -14,14 +14,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from duolog_protocol.batch_rewriting import (
+from duolog_protocol.batches.batch_rewriting import (
     delete_horizon_ms,
     empty_batch,
     read_keys,
     retain_records,
 )
-from duolog_protocol.record_decoding import control_type
-from duolog_protocol.records import BatchHeader, CorruptBatchError
+from duolog_protocol.batches.record_decoding import control_type
+from duolog_protocol.batches.records import BatchHeader, CorruptBatchError
 from kbroker.storage.offset_map import OffsetMap
 from kbroker.storage.transactions import TransactionTracker
 

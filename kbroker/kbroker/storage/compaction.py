@@ -18,10 +18,10 @@ import threading
 from collections.abc import Generator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from duolog_protocol.batch_rewriting import read_keys
+from duolog_protocol.batches.batch_rewriting import read_keys
+from duolog_protocol.batches.record_decoding import control_type
+from duolog_protocol.batches.records import BatchHeader, CorruptBatchError, read_header
 from duolog_protocol.errors import CorruptRecordError
-from duolog_protocol.record_decoding import control_type
-from duolog_protocol.records import BatchHeader, CorruptBatchError, read_header
 from duolog_runtime.files import Files
 from kbroker.storage.batch_filter import BatchFilter
 from kbroker.storage.compaction_plan import CompactionPlan, group_segments

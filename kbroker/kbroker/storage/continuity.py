@@ -26,7 +26,7 @@ _MAX_LOST_LOGS: Final = 2_000
 
 
 class Continuity:
-    """See the module; `BrokerInfo` describes the epochs. All methods block."""
+    """Tracks losses of records; `BrokerInfo` describes the epochs. All methods block."""
 
     def __init__(
         self,

@@ -16,7 +16,8 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from contextlib import closing, suppress
 
-from duolog_protocol.broker_messages import (
+from duolog_protocol.batches.records import CONTROL_BIT, NO_TIMESTAMP, BatchHeader
+from duolog_protocol.broker.broker_messages import (
     EARLIEST_TIMESTAMP,
     LATEST_TIMESTAMP,
     MAX_TIMESTAMP,
@@ -27,7 +28,6 @@ from duolog_protocol.errors import (
     OffsetOutOfRangeError,
     StorageError,
 )
-from duolog_protocol.records import CONTROL_BIT, NO_TIMESTAMP, BatchHeader
 from duolog_runtime.files import Buffer, Files
 from kbroker.storage import producer_snapshot
 from kbroker.storage.aborted_index import AbortedIndex

@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
+from duolog_protocol.batches.records import BatchHeader
 from duolog_protocol.errors import StorageError
-from duolog_protocol.records import BatchHeader
 from duolog_runtime.files import Buffer, File
 from kbroker.storage.compaction_plan import CompactionConfig
 from kbroker.storage.producer_snapshot import ProducerEntry

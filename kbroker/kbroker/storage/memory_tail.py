@@ -10,7 +10,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from duolog_protocol.records import BatchHeader
+from duolog_protocol.batches.records import BatchHeader
 from duolog_runtime.files import Buffer
 
 _COMPACT_AT = 256

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from duolog_protocol.batches.markers import decode_marker
+from duolog_protocol.batches.records import BatchHeader, CorruptBatchError, check_batch
 from duolog_protocol.errors import CorruptRecordError
-from duolog_protocol.markers import decode_marker
-from duolog_protocol.records import BatchHeader, CorruptBatchError, check_batch
 from duolog_runtime.files import Buffer, Files
 from kbroker.storage import producer_snapshot
 from kbroker.storage.aborted_index import AbortedIndex

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from duolog_protocol.records import (
+from duolog_protocol.batches.records import (
     HEADER_BYTES,
     BatchHeader,
     CorruptBatchError,

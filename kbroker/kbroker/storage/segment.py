@@ -12,9 +12,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from duolog_protocol.batches.records import (
+    HEADER_BYTES,
+    BatchHeader,
+    CorruptBatchError,
+    read_header,
+)
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import CorruptRecordError
-from duolog_protocol.records import HEADER_BYTES, BatchHeader, CorruptBatchError, read_header
 from duolog_runtime.files import Buffer, File, Files
 from kbroker.storage.index import (
     MAX_RELATIVE_OFFSET,

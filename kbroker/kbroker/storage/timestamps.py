@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from duolog_protocol.batches.record_decoding import decode_records
+from duolog_protocol.batches.records import BatchHeader, CorruptBatchError
 from duolog_protocol.checksums import Buffer
-from duolog_protocol.record_decoding import decode_records
-from duolog_protocol.records import BatchHeader, CorruptBatchError
 from kbroker.storage.reader import SegmentReader
 from kbroker.storage.segment import NO_TIMESTAMP, Segment
 

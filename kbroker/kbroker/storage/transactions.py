@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from duolog_protocol.records import BatchHeader
+from duolog_protocol.batches.records import BatchHeader
 
 ABORT: Final = 0
 COMMIT: Final = 1

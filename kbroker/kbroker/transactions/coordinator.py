@@ -17,15 +17,15 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Final
 
-from duolog_protocol.broker_messages import InitProducerIdRequest
+from duolog_protocol.batches.markers import MAX_PRODUCER_EPOCH
+from duolog_protocol.broker.broker_messages import InitProducerIdRequest
+from duolog_protocol.broker.group_messages import TopicPartitionName
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.group_messages import TopicPartitionName
-from duolog_protocol.markers import MAX_PRODUCER_EPOCH
 
-from ..groups.errors import store_error
-from ..groups.record_writer import RecordWriter
-from ..groups.surroundings import EventLog
-from ..groups.timers import Clock, Timer, Timers
+from ..coordination.append_errors import store_error
+from ..coordination.event_log import EventLog
+from ..coordination.record_writer import RecordWriter
+from ..coordination.timers import Clock, Timer, Timers
 from . import transitions
 from .state_records import Record, State, Transaction, encode_record
 from .transitions import OK, OPEN, PREPARED, Producer
@@ -53,7 +53,7 @@ class _Waiting:
 
 
 class PartitionTransactions:
-    """See the module."""
+    """Coordinates the transactional ids of one partition of `__transaction_state`."""
 
     def __init__(
         self,

@@ -18,10 +18,10 @@ from enum import IntEnum
 from struct import Struct, pack
 from typing import Final, NamedTuple
 
-from duolog_protocol.group_messages import TopicPartitionName
+from duolog_protocol.broker.group_messages import TopicPartitionName
 from duolog_protocol.kafka.wire import LENGTHS, pack_integers, tagged
 
-from ..groups.record_fields import FieldReader, UnreadableRecordError, encode_string
+from ..coordination.record_fields import FieldReader, UnreadableRecordError, encode_string
 
 _START: Final = Struct(">hqhib")
 _END: Final = Struct(">qq")

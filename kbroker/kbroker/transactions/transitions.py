@@ -17,9 +17,9 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from duolog_protocol.batches.markers import MAX_PRODUCER_EPOCH
+from duolog_protocol.broker.group_messages import TopicPartitionName
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.group_messages import TopicPartitionName
-from duolog_protocol.markers import MAX_PRODUCER_EPOCH
 
 from .state_records import State, Transaction
 

@@ -13,20 +13,20 @@ import struct
 from collections.abc import Callable, Collection
 from typing import Any, Final, NamedTuple, NoReturn
 
-from ..admin_messages import ADMIN_APIS
 from ..apis import API_VERSIONS, AnyApi, ApiVersionRange
-from ..broker_messages import BROKER_APIS, FETCH, INIT_PRODUCER_ID, PRODUCE
-from ..codec import Piece
-from ..error_codes import KafkaErrorCode
-from ..errors import DecodeError, LocalProtocolError
-from ..group_messages import GROUP_APIS
-from ..sasl_messages import (
+from ..broker.admin_messages import ADMIN_APIS
+from ..broker.broker_messages import BROKER_APIS, FETCH, INIT_PRODUCER_ID, PRODUCE
+from ..broker.group_messages import GROUP_APIS
+from ..broker.sasl_messages import (
     SASL_APIS,
     SASL_AUTHENTICATE,
     SaslAuthenticateRequest,
     SaslAuthenticateResponse,
 )
-from ..transaction_messages import TRANSACTION_APIS
+from ..broker.transaction_messages import TRANSACTION_APIS
+from ..codec import Piece
+from ..error_codes import KafkaErrorCode
+from ..errors import DecodeError, LocalProtocolError
 from .conversions import (
     CONVERSIONS,
     FIRST_FETCH_WITH_ZSTD,

@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, Self
 
-from .. import admin_messages as admin
-from .. import broker_messages as broker
-from .. import group_messages as group
-from .. import transaction_messages as txn
 from ..apis import ApiVersionRange
+from ..batches.compression import Codec
+from ..batches.old_message_sets import MAGIC_AT, from_batches, to_batch
+from ..batches.records import CODEC_MASK, MAGIC, CorruptBatchError, iter_headers
+from ..broker import admin_messages as admin
+from ..broker import broker_messages as broker
+from ..broker import group_messages as group
+from ..broker import transaction_messages as txn
 from ..codec import Piece
-from ..compression import Codec
 from ..error_codes import KafkaErrorCode
 from ..errors import BrokerError, DecodeError
-from ..old_message_sets import MAGIC_AT, from_batches, to_batch
-from ..records import CODEC_MASK, MAGIC, CorruptBatchError, iter_headers
 from .error_responses import retriable_code
 from .layout import LAST_VERSION
 from .wire import UNKNOWN_ID_MARK, RequestTopics

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from .. import admin_messages as admin
-from .. import broker_messages as broker
-from .. import group_messages as group
-from .. import sasl_messages as sasl
-from .. import transaction_messages as txn
+from ..broker import admin_messages as admin
+from ..broker import broker_messages as broker
+from ..broker import group_messages as group
+from ..broker import sasl_messages as sasl
+from ..broker import transaction_messages as txn
 from ..error_codes import KafkaErrorCode
 
 _UNREGISTERED: Final[dict[int, int]] = {

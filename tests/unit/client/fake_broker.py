@@ -12,7 +12,6 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from duolog_protocol import broker_messages as m
 from duolog_protocol.apis import (
     API_VERSIONS,
     AnyApi,
@@ -22,10 +21,11 @@ from duolog_protocol.apis import (
     read_message,
     read_request,
 )
+from duolog_protocol.batches.record_decoding import decode_records
+from duolog_protocol.batches.records import BatchHeader, check_batch, stamp
+from duolog_protocol.broker import broker_messages as m
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.frames import Frame
-from duolog_protocol.record_decoding import decode_records
-from duolog_protocol.records import BatchHeader, check_batch, stamp
 from duolog_runtime.connection import ServerLink
 
 

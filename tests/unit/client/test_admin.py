@@ -9,7 +9,7 @@ import pytest
 
 from duolog.admin import TOPICS_PER_REQUEST, Admin
 from duolog.values import NewTopic, OffsetSpec
-from duolog_protocol import broker_messages as m
+from duolog_protocol.broker import broker_messages as m
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import (
     ConnectionClosedError,

@@ -12,8 +12,8 @@ from duolog import WrongServerError
 from duolog.clock import SystemClock
 from duolog.cluster_client import ClusterClient, ClusterSettings
 from duolog.connection import parse_servers
-from duolog_protocol import broker_messages as m
 from duolog_protocol.apis import API_VERSIONS, ApiVersionsResponse
+from duolog_protocol.broker import broker_messages as m
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import (
     ConnectionClosedError,

@@ -11,7 +11,8 @@ import pytest
 from duolog.consumer import Consumer
 from duolog.core.delivery_errors import NoOffsetForPartitionError, RecordDecodeError
 from duolog.values import ConsumerRecord, OffsetAndTimestamp
-from duolog_protocol import broker_messages as m
+from duolog_protocol.batches.records import BatchBuilder
+from duolog_protocol.broker import broker_messages as m
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import (
     ConfigError,
@@ -23,7 +24,6 @@ from duolog_protocol.errors import (
     RequestTimeoutError,
     UnknownTopicOrPartitionError,
 )
-from duolog_protocol.records import BatchBuilder
 from duolog_protocol.types import TopicPartition
 from tests.support import until
 from tests.unit.client.fake_broker import Call, FakeCluster, FakePartition

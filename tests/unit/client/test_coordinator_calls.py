@@ -9,7 +9,7 @@ import pytest
 
 from duolog.coordinator_calls import Coordinators
 from duolog.errors import CoordinatorNotAvailableError
-from duolog_protocol.group_messages import HEARTBEAT, Coordinator, FindCoordinatorResponse
+from duolog_protocol.broker.group_messages import HEARTBEAT, Coordinator, FindCoordinatorResponse
 
 
 class Cluster:

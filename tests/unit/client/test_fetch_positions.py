@@ -10,13 +10,13 @@ import pytest
 from duolog.core.delivery_errors import NoOffsetForPartitionError, RecordDecodeError
 from duolog.core.fetch_positions import Decoder, PartitionPosition
 from duolog.values import ConsumerRecord
-from duolog_protocol.broker_messages import (
+from duolog_protocol.batches.records import BatchBuilder
+from duolog_protocol.broker.broker_messages import (
     EARLIEST_TIMESTAMP,
     AbortedTransaction,
     FetchPartitionResponse,
 )
 from duolog_protocol.errors import OffsetOutOfRangeError
-from duolog_protocol.records import BatchBuilder
 
 TRANSACTIONAL, CONTROL = 0x10, 0x20
 PLAIN = Decoder(ConsumerRecord, True, False, None)

@@ -10,7 +10,8 @@ import pytest
 
 from duolog.core.delivery_errors import BufferFullError, DeliveryUnknownError
 from duolog.producer import Producer
-from duolog_protocol import broker_messages as m
+from duolog_protocol.broker import broker_messages as m
+from duolog_protocol.broker.partitioning import partition_for_key
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import (
     ConfigError,
@@ -22,7 +23,6 @@ from duolog_protocol.errors import (
     TransportError,
     UnknownTopicOrPartitionError,
 )
-from duolog_protocol.partitioning import partition_for_key
 from tests.support import until
 from tests.unit.client.fake_broker import Call, FakeCluster
 

@@ -23,9 +23,9 @@ from duolog import (
     ShallowParty,
     ZkClient,
 )
-from duolog_protocol import zk_messages as zkm
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.errors import ConnectionLostError, LockTimeoutError
+from duolog_protocol.zk import zk_messages as zkm
 
 from .zk_support import FaultyConnect, Zk, fault_at, no_faults
 

@@ -8,9 +8,9 @@ import pytest
 
 from duolog.core.producer_batch import ProducerBatch
 from duolog.core.record_encoding import BatchEncoder
-from duolog_protocol.compression import Codec
-from duolog_protocol.record_decoding import decode_records
-from duolog_protocol.records import BatchBuilder
+from duolog_protocol.batches.compression import Codec
+from duolog_protocol.batches.record_decoding import decode_records
+from duolog_protocol.batches.records import BatchBuilder
 
 
 def random_bytes(rng: random.Random) -> bytes | None:

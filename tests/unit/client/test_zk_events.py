@@ -9,9 +9,9 @@ import pytest
 
 from duolog import SessionState, ZkClient
 from duolog.zk import WatchedEvent
-from duolog_protocol import zk_messages as zkm
 from duolog_protocol.errors import SessionExpiredError, WatchOverflowError
 from duolog_protocol.types import EventType, WatcherType
+from duolog_protocol.zk import zk_messages as zkm
 
 from .zk_support import FaultyConnect, Zk, no_faults
 

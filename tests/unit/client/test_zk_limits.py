@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from duolog import Lock, Retry, SessionState, ZkClient, make_digest_acl
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.errors import BadArgumentsError, RequestTooLargeError, ZkError
+from duolog_protocol.zk import zk_messages as zk
 
 from .zk_support import Zk
 

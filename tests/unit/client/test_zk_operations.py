@@ -29,7 +29,7 @@ from duolog_protocol.errors import (
     RolledBackError,
 )
 from duolog_protocol.types import EventType, KeeperState
-from duolog_protocol.zk_messages import ClientIdentity
+from duolog_protocol.zk.zk_messages import ClientIdentity
 
 from .zk_support import Zk
 

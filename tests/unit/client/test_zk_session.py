@@ -8,7 +8,7 @@ import pytest
 
 from duolog.core.zk_session import Hosts, Session, SessionState, parse_hosts
 from duolog_protocol.errors import ConfigError
-from duolog_protocol.zk_messages import ConnectResponse
+from duolog_protocol.zk.zk_messages import ConnectResponse
 
 ACCEPTED = ConnectResponse(9_000, 77, b"p" * 16, False, 1)
 

@@ -9,10 +9,10 @@ from typing import Any
 
 from duolog import ZkClient
 from duolog_cluster.cluster import Cluster
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest
 from duolog_protocol.connection import Push, Response
 from duolog_protocol.errors import ConnectionLostError, zk_error
+from duolog_protocol.zk import zk_messages as zk
 from duolog_runtime.connection import ClientLink, connect
 
 HANDSHAKE = {API_VERSIONS.key, zk.CONNECT.key, zk.PING.key, zk.SET_WATCHES.key, zk.AUTH.key}

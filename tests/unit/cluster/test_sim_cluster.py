@@ -17,7 +17,7 @@ import pytest
 from duolog import NewTopic, TopicPartition, ZkClient
 from duolog_cluster.sim import NetworkFaults, SimCluster, SimMember, SimWorld
 from duolog_protocol.errors import ConnectionClosedError, Error, ReconfigDisabledError
-from duolog_protocol.txns import LEVEL_LAST
+from duolog_protocol.zk.txns import LEVEL_LAST
 from zkserver.server import zk_server
 from zkserver.zab.peer_config import PeerConfig
 

@@ -10,8 +10,8 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from duolog_protocol.apis import AnyApi
+from duolog_protocol.batches.records import read_header, stamp
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.records import read_header, stamp
 from duolog_runtime.clocks import Clock, RealClock
 from duolog_runtime.logs import RecordingLogger
 from kbroker.controller.metadata_image import (
@@ -22,10 +22,10 @@ from kbroker.controller.metadata_image import (
     TopicImage,
 )
 from kbroker.groups.settings import GroupSettings
-from kbroker.server.addresses import Addresses
-from kbroker.server.group_apis import GroupApis
-from kbroker.server.group_coordinator import GroupCoordinator
-from kbroker.server.requests import Address
+from kbroker.server.apis.group_apis import GroupApis
+from kbroker.server.coordinators.group_coordinator import GroupCoordinator
+from kbroker.server.network.addresses import Addresses
+from kbroker.server.network.requests import Address
 
 NODE = (1, "127.0.0.1", 9092)
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 import itertools
 from typing import Generic, TypeVar
 
-from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.group_messages import (
+from duolog_protocol.broker.group_messages import (
     HeartbeatRequest,
     JoinGroupProtocol,
     JoinGroupRequest,
@@ -21,13 +20,14 @@ from duolog_protocol.group_messages import (
     SyncGroupRequest,
     SyncGroupResponse,
 )
+from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
+from kbroker.coordination.timers import Timers
 from kbroker.groups.coordinator import PartitionCoordinator
 from kbroker.groups.members import Client
 from kbroker.groups.replay import Replay
 from kbroker.groups.settings import GroupSettings
-from kbroker.groups.timers import Timers
 
 OK = KafkaErrorCode.NONE
 SESSION_MS = 10_000

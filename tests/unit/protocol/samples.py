@@ -4,10 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-from duolog_protocol import broker_messages as kb
-from duolog_protocol import quorum_messages as quorum
-from duolog_protocol import zk_messages as zk
-from duolog_protocol.admin_messages import ADMIN_APIS
 from duolog_protocol.apis import (
     AnyApi,
     ApiVersionRange,
@@ -15,13 +11,20 @@ from duolog_protocol.apis import (
     ApiVersionsResponse,
     Feature,
 )
-from duolog_protocol.group_messages import GROUP_APIS
-from duolog_protocol.long_requests import encode_fields
-from duolog_protocol.transaction_messages import TRANSACTION_APIS
+from duolog_protocol.broker import broker_messages as kb
+from duolog_protocol.broker.admin_messages import ADMIN_APIS
+from duolog_protocol.broker.group_messages import GROUP_APIS
+from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS
+from duolog_protocol.quorum import quorum_messages as quorum
+from duolog_protocol.quorum.long_requests import encode_fields
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, Stat
-from tests.unit.protocol.admin_samples import ADMIN_REQUESTS, ADMIN_RESPONSES
-from tests.unit.protocol.group_samples import GROUP_REQUESTS, GROUP_RESPONSES
-from tests.unit.protocol.transaction_samples import TRANSACTION_REQUESTS, TRANSACTION_RESPONSES
+from duolog_protocol.zk import zk_messages as zk
+from tests.unit.protocol.broker.admin_samples import ADMIN_REQUESTS, ADMIN_RESPONSES
+from tests.unit.protocol.broker.group_samples import GROUP_REQUESTS, GROUP_RESPONSES
+from tests.unit.protocol.broker.transaction_samples import (
+    TRANSACTION_REQUESTS,
+    TRANSACTION_RESPONSES,
+)
 
 STAT = Stat(
     czxid=(1 << 32) + 5,

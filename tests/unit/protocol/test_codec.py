@@ -9,8 +9,6 @@ from typing import Any, NamedTuple
 import msgpack
 import pytest
 
-from duolog_protocol import broker_messages as kb
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.apis import (
     Api,
     encode_error,
@@ -20,6 +18,7 @@ from duolog_protocol.apis import (
     read_request,
     read_response,
 )
+from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.codec import (
     INT32,
     Cursor,
@@ -33,6 +32,7 @@ from duolog_protocol.codec import (
 from duolog_protocol.errors import DecodeError, Error, LocalProtocolError
 from duolog_protocol.frames import Frame, FrameDecoder
 from duolog_protocol.types import Acl
+from duolog_protocol.zk import zk_messages as zk
 from tests.unit.protocol.samples import ALL_APIS, NATIVE_APIS, REQUESTS, RESPONSES
 
 

@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.connection import ServerConnection, ServerState
 from duolog_protocol.frames import FrameDecoder
-from duolog_protocol.jute_decoder import JuteDecoder
 from duolog_protocol.preamble import PREAMBLE, Caller
-from duolog_protocol.zk_decoder import NativeDecoder
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.jute_decoder import JuteDecoder
+from duolog_protocol.zk.zk_decoder import NativeDecoder
 from tests.jute_support import connect_request, encode, i32
 
 

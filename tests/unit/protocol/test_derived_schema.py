@@ -4,12 +4,12 @@ from typing import NamedTuple, get_args, get_origin, get_type_hints
 
 import pytest
 
-from duolog_protocol.admin_messages import ADMIN_APIS
 from duolog_protocol.apis import read_message, read_request, read_response
+from duolog_protocol.broker.admin_messages import ADMIN_APIS
+from duolog_protocol.broker.group_messages import GROUP_APIS
 from duolog_protocol.codec import cursor_of
 from duolog_protocol.derived_schema import schema_of
 from duolog_protocol.frames import FrameDecoder
-from duolog_protocol.group_messages import GROUP_APIS
 
 APIS = (GROUP_APIS | ADMIN_APIS).values()
 

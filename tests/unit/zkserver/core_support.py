@@ -10,13 +10,13 @@ from __future__ import annotations
 import random
 from typing import Any, NamedTuple
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.apis import AnyApi, read_response
 from duolog_protocol.codec import cursor_of
 from duolog_protocol.frames import FrameDecoder
 from duolog_protocol.types import OPEN_ACL_UNSAFE, EventType
-from duolog_protocol.zk_codec import NativeCodec
-from duolog_protocol.zk_decoder import NativeDecoder
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.zk_codec import NativeCodec
+from duolog_protocol.zk.zk_decoder import NativeDecoder
 from zkserver.core.config import CoreConfig
 from zkserver.core.connection import Connection
 from zkserver.core.core import ZkCore

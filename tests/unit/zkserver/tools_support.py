@@ -7,8 +7,8 @@ import random
 import shutil
 from pathlib import Path
 
-from duolog_protocol.txns import Body, TxnKind, decode_txn, encode_txn
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, make_zxid
+from duolog_protocol.zk.txns import Body, TxnKind, decode_txn, encode_txn
 from duolog_runtime.files import RealFiles
 from zkserver.storage.recovery import DataDirectory
 from zkserver.storage.snapshot import SnapshotWriter

@@ -12,7 +12,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
-    from duolog_protocol.zk_codec import ZnodeView
+    from duolog_protocol.zk.zk_codec import ZnodeView
 
     from ..access.sasl_digest import DigestExchange
     from ..tree.session_tracker import Session

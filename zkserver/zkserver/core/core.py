@@ -24,13 +24,13 @@ import random
 from collections.abc import Iterable
 from typing import Any, Final
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.apis import API_VERSIONS
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import DecodeError, StorageError
-from duolog_protocol.txns import Body, TxnKind, decode_txn
 from duolog_protocol.types import epoch_of, make_zxid
-from duolog_protocol.zk_codec import REFUSED, Refusal
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.txns import Body, TxnKind, decode_txn
+from duolog_protocol.zk.zk_codec import REFUSED, Refusal
 
 from ..access.auth import AuthProviders
 from ..tree.history import History

@@ -12,10 +12,10 @@ from __future__ import annotations
 from random import Random
 from typing import Final
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.apis import API_VERSIONS
 from duolog_protocol.error_codes import ZkErrorCode
-from duolog_protocol.zk_codec import REFUSED, Refusal
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.zk_codec import REFUSED, Refusal
 
 from ..access.auth import AuthFailed, AuthProviders, SaslFailure
 from ..access.sasl_digest import ExchangeState, SaslFailed

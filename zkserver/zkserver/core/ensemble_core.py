@@ -21,12 +21,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import RemoteProtocolError
-from duolog_protocol.quorum_messages import MAX_SESSIONS_HEARD, SessionsHeard
-from duolog_protocol.txns import Body, TxnKind
-from duolog_protocol.zk_codec import REFUSED, Refusal
+from duolog_protocol.quorum.quorum_messages import MAX_SESSIONS_HEARD, SessionsHeard
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.txns import Body, TxnKind
+from duolog_protocol.zk.zk_codec import REFUSED, Refusal
 
 from ..access.auth import AuthProviders
 from ..tree.datatree import CONFIG_PATH

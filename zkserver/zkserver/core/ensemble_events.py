@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.quorum_messages import (
     Answers,
     LeaderService,
     LearnerService,

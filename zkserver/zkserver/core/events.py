@@ -12,7 +12,7 @@ from typing import Any
 from .connection import Connection
 
 Request = tuple[int, int, Any]
-"""(api_key, correlation_id, message), as `duolog_protocol.zk_decoder` and `jute_decoder` return
+"""(api_key, correlation_id, message), as `duolog_protocol.zk.zk_decoder` and `jute_decoder` return
 them."""
 
 

@@ -21,9 +21,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from duolog_protocol import zk_messages as zk
-from duolog_protocol.long_requests import encode_fields, is_long_for_level_1, is_short
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.long_requests import encode_fields, is_long_for_level_1, is_short
+from duolog_protocol.quorum.quorum_messages import (
     MAX_LONG_REQUEST_BYTES,
     MAX_REQUESTS,
     MAX_REQUESTS_BYTES,
@@ -33,8 +32,9 @@ from duolog_protocol.quorum_messages import (
     RequestFailure,
     Requests,
 )
-from duolog_protocol.txns import TxnKind, decode_txn
-from duolog_protocol.zk_codec import Refusal
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.txns import TxnKind, decode_txn
+from duolog_protocol.zk.zk_codec import Refusal
 
 from ..tree.state import ReplicatedState
 from .connection import Connection

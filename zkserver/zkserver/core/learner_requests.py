@@ -14,11 +14,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import DecodeError, Error, RemoteProtocolError
-from duolog_protocol.long_requests import decode_fields
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.long_requests import decode_fields
+from duolog_protocol.quorum.quorum_messages import (
     MAX_FAILURE_BYTES,
     MAX_FAILURES,
     Answers,
@@ -27,10 +26,11 @@ from duolog_protocol.quorum_messages import (
     Requests,
     SessionTaken,
 )
-from duolog_protocol.txns import CloseReason
-from duolog_protocol.zk_codec import REFUSED, Refusal
-from duolog_protocol.zk_decoder import NativeDecoder
-from duolog_protocol.zk_messages import MAX_FRAME_BYTES
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.txns import CloseReason
+from duolog_protocol.zk.zk_codec import REFUSED, Refusal
+from duolog_protocol.zk.zk_decoder import NativeDecoder
+from duolog_protocol.zk.zk_messages import MAX_FRAME_BYTES
 
 from ..tree.session_tracker import Session
 from ..tree.state import ReplicatedState

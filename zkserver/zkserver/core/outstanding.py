@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from duolog_protocol.paths import parent_of
-from duolog_protocol.txns import Body, TxnKind, close_session_path_bytes
+from duolog_protocol.zk.paths import parent_of
+from duolog_protocol.zk.txns import Body, TxnKind, close_session_path_bytes
 
 from ..tree.datatree import Node, world_perms
 from ..tree.quota import Usage, quota_problem

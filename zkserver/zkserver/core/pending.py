@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.error_codes import ZkErrorCode
-from duolog_protocol.txns import Body
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.txns import Body
 
 from .connection import Codec, Connection
 

@@ -13,8 +13,9 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from duolog_protocol.error_codes import ZkErrorCode
-from duolog_protocol.paths import parent_of, path_problem
-from duolog_protocol.txns import (
+from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, CreateMode
+from duolog_protocol.zk.paths import parent_of, path_problem
+from duolog_protocol.zk.txns import (
     CLOSE_SESSION_BYTES,
     ESCAPE,
     HEADER_BYTES,
@@ -26,9 +27,8 @@ from duolog_protocol.txns import (
     encode_acl,
     encode_body,
 )
-from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, CreateMode
-from duolog_protocol.zk_codec import MAX_ERROR_CHARS
-from duolog_protocol.zk_messages import MultiKind, MultiOp
+from duolog_protocol.zk.zk_codec import MAX_ERROR_CHARS
+from duolog_protocol.zk.zk_messages import MultiKind, MultiOp
 
 from ..access.auth import InvalidAcl, acl_allows, resolve_acl
 from ..tree.datatree import (

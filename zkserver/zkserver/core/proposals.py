@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections import deque
 from typing import Any, Final
 
-from duolog_protocol.txns import Body, TxnKind, encode_set, encode_txn
 from duolog_protocol.types import ZXID_COUNTER_LAST, ZXID_EPOCH_LAST, epoch_of, make_zxid
-from duolog_protocol.zk_messages import SET_DATA
+from duolog_protocol.zk.txns import Body, TxnKind, encode_set, encode_txn
+from duolog_protocol.zk.zk_messages import SET_DATA
 
 from .config import CoreConfig
 from .connection import Connection

@@ -9,12 +9,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.apis import API_VERSIONS, ApiVersionsResponse, api_ranges
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import LocalProtocolError
-from duolog_protocol.paths import path_problem
 from duolog_protocol.types import AddWatchMode, EventType, WatcherType
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.paths import path_problem
 
 from ..access.auth import acl_allows, mask_digests, without_secrets
 from ..tree.datatree import ADMIN, READ, Node

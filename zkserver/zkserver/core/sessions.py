@@ -17,10 +17,10 @@ import hmac
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.error_codes import ZkErrorCode
-from duolog_protocol.txns import CloseReason, TxnKind
-from duolog_protocol.zk_codec import Refusal
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.txns import CloseReason, TxnKind
+from duolog_protocol.zk.zk_codec import Refusal
 
 from ..tree.session_tracker import Session, SessionTracker, session_password
 from ..tree.state import ReplicatedState

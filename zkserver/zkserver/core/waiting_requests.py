@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from duolog_protocol import zk_messages as zk
-from duolog_protocol.zk_codec import REFUSED
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.zk_codec import REFUSED
 
 from .connection import Connection
 from .events import Request

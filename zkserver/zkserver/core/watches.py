@@ -17,8 +17,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from duolog_protocol.paths import parent_of
 from duolog_protocol.types import EventType
+from duolog_protocol.zk.paths import parent_of
 
 from ..access.auth import acl_allows
 from ..tree.datatree import READ

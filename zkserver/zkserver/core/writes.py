@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.error_codes import ZkErrorCode
-from duolog_protocol.txns import Body, TxnKind
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.txns import Body, TxnKind
 
 from .connection import Connection
 from .pending import Failure

@@ -13,12 +13,12 @@ from typing import Final, NamedTuple, Protocol
 from duolog_protocol.codec import Piece
 from duolog_protocol.connection import MAX_FRAME_BYTES_UNKNOWN_PEER
 from duolog_protocol.errors import DecodeError, RemoteProtocolError
-from duolog_protocol.jute_codec import JuteCodec
-from duolog_protocol.jute_decoder import MAX_FRAME_BYTES_WITHOUT_SESSION, JuteDecoder
 from duolog_protocol.preamble import Caller
-from duolog_protocol.recent_reads import RecentReads
-from duolog_protocol.zk_codec import NativeCodec
-from duolog_protocol.zk_decoder import NativeDecoder
+from duolog_protocol.zk.jute_codec import JuteCodec
+from duolog_protocol.zk.jute_decoder import MAX_FRAME_BYTES_WITHOUT_SESSION, JuteDecoder
+from duolog_protocol.zk.recent_reads import RecentReads
+from duolog_protocol.zk.zk_codec import NativeCodec
+from duolog_protocol.zk.zk_decoder import NativeDecoder
 from duolog_runtime.clocks import Clock
 from duolog_runtime.connection import ServerLink
 from duolog_runtime.logs import Logger

@@ -24,8 +24,8 @@ from random import Random
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from duolog_protocol.errors import DiskFullError
-from duolog_protocol.txns import zxid_of
 from duolog_protocol.types import epoch_of
+from duolog_protocol.zk.txns import zxid_of
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskClosedError, DiskExecutor, DiskQueueFullError
 from duolog_runtime.logs import Logger

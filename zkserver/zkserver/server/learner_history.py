@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import StorageError
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.quorum_messages import (
     LeaderMessage,
     SnapshotBegin,
     SnapshotChunk,

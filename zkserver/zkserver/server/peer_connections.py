@@ -20,11 +20,11 @@ from typing import Final, Protocol
 
 from duolog_protocol.codec import Piece
 from duolog_protocol.errors import RemoteProtocolError
-from duolog_protocol.peer_decoder import Received
-from duolog_protocol.peer_handshake import answer_hello
 from duolog_protocol.preamble import Caller
-from duolog_protocol.quorum_codec import MAX_PEER_FRAME_BYTES, encode_message
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.peer_decoder import Received
+from duolog_protocol.quorum.peer_handshake import answer_hello
+from duolog_protocol.quorum.quorum_codec import MAX_PEER_FRAME_BYTES, encode_message
+from duolog_protocol.quorum.quorum_messages import (
     PEER_VERSION,
     Notification,
     PeerHello,

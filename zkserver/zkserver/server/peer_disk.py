@@ -26,7 +26,7 @@ from typing import Any, Final, Protocol
 
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import DiskFullError, StorageError
-from duolog_protocol.quorum_messages import LeaderMessage
+from duolog_protocol.quorum.quorum_messages import LeaderMessage
 from duolog_runtime.disk import DiskClosedError, DiskExecutor, DiskQueueFullError
 from zkserver.storage.epoch_files import NO_SPACE
 from zkserver.storage.recovery import DataDirectory

@@ -19,11 +19,11 @@ from typing import Any, NamedTuple
 
 from duolog_protocol.connection import ServerState
 from duolog_protocol.errors import ConnectionLostError, Error, RemoteProtocolError
-from duolog_protocol.peer_decoder import PeerDecoder, PeerStage, Received
-from duolog_protocol.peer_handshake import check_answer, refuse_invalid_hello
 from duolog_protocol.preamble import PREAMBLE
-from duolog_protocol.quorum_codec import encode_message
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.peer_decoder import PeerDecoder, PeerStage, Received
+from duolog_protocol.quorum.peer_handshake import check_answer, refuse_invalid_hello
+from duolog_protocol.quorum.quorum_codec import encode_message
+from duolog_protocol.quorum.quorum_messages import (
     HANDSHAKE_VERSION,
     PeerHello,
     PeerPurpose,

@@ -17,8 +17,8 @@ from random import Random
 from typing import Any, Final, Protocol
 
 from duolog_protocol.errors import DataDirectoryError, StorageError
-from duolog_protocol.quorum_codec import proposals_of
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.quorum_codec import proposals_of
+from duolog_protocol.quorum.quorum_messages import (
     Answers,
     LeaderMessage,
     LeaderService,
@@ -33,7 +33,7 @@ from duolog_protocol.quorum_messages import (
     SessionsHeard,
     SessionTaken,
 )
-from duolog_protocol.txns import zxid_of
+from duolog_protocol.zk.txns import zxid_of
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskExecutor
 from duolog_runtime.logs import Logger

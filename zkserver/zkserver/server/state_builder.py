@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from duolog_protocol.errors import StorageError
-from duolog_protocol.txns import decode_txn
+from duolog_protocol.zk.txns import decode_txn
 from zkserver.storage.recovery import DataDirectory
 from zkserver.tree.datatree import CONFIG_PATH
 from zkserver.tree.snapshot_loading import load_snapshot

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.codec import Piece
 from duolog_protocol.errors import ConfigError, DataDirectoryError, LogOfflineError
-from duolog_protocol.recent_reads import RecentReads
+from duolog_protocol.zk.recent_reads import RecentReads
 from duolog_runtime.clocks import Clock
 from duolog_runtime.connection import ServerLink, new_scratch
 from duolog_runtime.disk import DiskExecutor, run_on_disk
@@ -255,7 +255,7 @@ class ZkServer:
 
     async def _open_peer_connections(self, replica: Replica) -> PeerConnections:
         """Listen for the other servers. Raises ConfigError."""
-        from duolog_protocol.quorum_codec import peer_frame_limit
+        from duolog_protocol.quorum.quorum_codec import peer_frame_limit
 
         from .peer_connections import PeerConnections
 

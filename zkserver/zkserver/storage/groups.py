@@ -18,7 +18,7 @@ from typing import Final
 
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import CorruptRecordError
-from duolog_protocol.txns import zxid_of
+from duolog_protocol.zk.txns import zxid_of
 from duolog_runtime.files import File
 
 from .file_header import HEADER_BYTES, MARKER_BYTES

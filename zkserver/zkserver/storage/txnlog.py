@@ -20,7 +20,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from duolog_protocol.errors import CorruptRecordError, DiskFullError, LogOfflineError
-from duolog_protocol.txns import zxid_of
+from duolog_protocol.zk.txns import zxid_of
 from duolog_runtime.files import File, Files
 
 from .epoch_files import NO_SPACE

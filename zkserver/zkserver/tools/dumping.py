@@ -11,8 +11,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError
-from duolog_protocol.txns import Body, CloseReason, Txn, TxnKind
 from duolog_protocol.types import Acl
+from duolog_protocol.zk.txns import Body, CloseReason, Txn, TxnKind
 from duolog_runtime.files import Files
 from zkserver.storage.file_header import Identity, read_header
 from zkserver.storage.snapshot import SNAPSHOT_MAGIC, newest_valid, snapshot_name

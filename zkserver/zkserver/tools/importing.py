@@ -15,8 +15,8 @@ from random import Random
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError, StorageError
-from duolog_protocol.txns import CloseReason, TxnKind
 from duolog_protocol.types import counter_of, epoch_of
+from duolog_protocol.zk.txns import CloseReason, TxnKind
 from duolog_runtime.files import Files
 from zkserver.storage.file_header import Identity
 from zkserver.storage.recovery import DataDirectory

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from duolog_protocol.errors import CorruptRecordError
-from duolog_protocol.txns import zxid_of
+from duolog_protocol.zk.txns import zxid_of
 from duolog_runtime.files import Files
 
 from ..storage.file_header import HEADER_BYTES, Identity, read_header

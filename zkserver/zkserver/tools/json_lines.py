@@ -19,9 +19,9 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from duolog_protocol.errors import StorageError
-from duolog_protocol.paths import parent_of
-from duolog_protocol.txns import MAX_TTL_MS
 from duolog_protocol.types import Acl
+from duolog_protocol.zk.paths import parent_of
+from duolog_protocol.zk.txns import MAX_TTL_MS
 from zkserver.tree.datatree import CONTAINER_TTL, SYSTEM_PATHS, DataTree, Node
 from zkserver.tree.quota import Quotas
 from zkserver.tree.session_tracker import Session

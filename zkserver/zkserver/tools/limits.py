@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from duolog_protocol.paths import path_problem
 from duolog_protocol.types import Acl
-from duolog_protocol.zk_messages import MAX_DATA_BYTES
+from duolog_protocol.zk.paths import path_problem
+from duolog_protocol.zk.zk_messages import MAX_DATA_BYTES
 from zkserver.core.config import MAX_PATH_BYTES
 
 MAX_ACL_ENTRIES: Final = 255

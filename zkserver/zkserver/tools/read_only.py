@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError, DecodeError, StorageError
-from duolog_protocol.txns import Txn, decode_txn, zxid_of
+from duolog_protocol.zk.txns import Txn, decode_txn, zxid_of
 from duolog_runtime.files import DirectoryLockedError, Files, RealFile, RealFiles
 from zkserver.storage.epoch_files import IDENTITY, read_identity
 from zkserver.storage.file_header import Identity

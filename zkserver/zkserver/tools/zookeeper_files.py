@@ -17,7 +17,7 @@ import zlib
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from duolog_protocol.compression import Codec, DecompressionError, decompress
+from duolog_protocol.batches.compression import Codec, DecompressionError, decompress
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError
 from duolog_runtime.files import File, Files
 

@@ -15,8 +15,8 @@ from struct import Struct
 from typing import Final
 
 from duolog_protocol.errors import StorageError
-from duolog_protocol.paths import parent_of, path_problem
 from duolog_protocol.types import Acl, counter_of, epoch_of
+from duolog_protocol.zk.paths import parent_of, path_problem
 from zkserver.tools.zookeeper_format import (
     Create,
     Delete,

@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from duolog_protocol.paths import parent_of
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, Perms, Stat
+from duolog_protocol.zk.paths import parent_of
 
 if TYPE_CHECKING:
     from .snapshot import Snapshot

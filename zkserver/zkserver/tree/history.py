@@ -12,8 +12,8 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final
 
-from duolog_protocol.paths import parent_of
 from duolog_protocol.types import EventType
+from duolog_protocol.zk.paths import parent_of
 
 from .state import AclList, Change
 

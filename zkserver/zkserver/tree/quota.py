@@ -16,7 +16,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from duolog_protocol.paths import parent_of
+from duolog_protocol.zk.paths import parent_of
 
 from .datatree import DataTree, Node
 

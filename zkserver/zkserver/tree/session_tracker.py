@@ -20,7 +20,7 @@ from __future__ import annotations
 import hmac
 from typing import Any, Final
 
-from duolog_protocol.zk_messages import PASSWORD_BYTES
+from duolog_protocol.zk.zk_messages import PASSWORD_BYTES
 
 CLOCK_CHECKS_PER_TICK: Final = 2
 

@@ -26,8 +26,8 @@ import struct
 from collections.abc import Iterator
 from typing import Any, Final
 
-from duolog_protocol.txns import encode_acl, escape
 from duolog_protocol.types import MAX_CHUNK_BYTES
+from duolog_protocol.zk.txns import encode_acl, escape
 
 from .datatree import Node
 from .state import ReplicatedState

@@ -12,9 +12,9 @@ from collections import Counter
 from typing import Any, Final, NamedTuple
 
 from duolog_protocol.errors import StorageError
-from duolog_protocol.paths import parent_of, path_problem
-from duolog_protocol.txns import Body, Txn, TxnKind, close_session_path_bytes
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, EventType, Stat, counter_of, epoch_of
+from duolog_protocol.zk.paths import parent_of, path_problem
+from duolog_protocol.zk.txns import Body, Txn, TxnKind, close_session_path_bytes
 
 from .datatree import (
     CONFIG_PATH,

@@ -20,7 +20,7 @@ from enum import IntEnum
 from typing import Any, Final
 
 from duolog_protocol.errors import RemoteProtocolError
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.quorum_messages import (
     Ack,
     AckEpoch,
     ChunkStored,

@@ -36,7 +36,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from duolog_protocol.quorum_messages import Notification, PeerState, Vote
+from duolog_protocol.quorum.quorum_messages import Notification, PeerState, Vote
 
 from .membership import Membership
 from .peer_config import PeerConfig

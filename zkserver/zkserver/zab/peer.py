@@ -22,7 +22,7 @@ from __future__ import annotations
 import random
 from typing import Any, Final
 
-from duolog_protocol.quorum_messages import Notification, PeerState, Vote
+from duolog_protocol.quorum.quorum_messages import Notification, PeerState, Vote
 
 from .epoch_ends import EpochEnds
 from .follower import Follower

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from duolog_protocol.txns import LEVEL_LAST
+from duolog_protocol.zk.txns import LEVEL_LAST
 
 MAX_QUEUED_BYTES: Final = 128 * 1024 * 1024
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from duolog_protocol.quorum_messages import LeaderMessage, LearnerMessage, Notification
+from duolog_protocol.quorum.quorum_messages import LeaderMessage, LearnerMessage, Notification
 
 from .membership import Membership
 

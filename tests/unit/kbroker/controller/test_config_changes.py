@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from duolog_protocol.admin_messages import ConfigChange, ConfigOperation, ConfigType
+from duolog_protocol.broker.admin_messages import ConfigChange, ConfigOperation, ConfigType
 from duolog_protocol.errors import InvalidConfigError, InvalidRequestError
 from kbroker.controller.config_changes import changed_settings
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from duolog_protocol.admin_messages import NewPartitionReplicas, NewPartitions
+from duolog_protocol.broker.admin_messages import NewPartitionReplicas, NewPartitions
 from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.controller.metadata_image import (
     EMPTY_IMAGE,

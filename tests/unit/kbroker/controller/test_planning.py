@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from duolog_protocol.broker_messages import NewTopicRequest, ReplicaAssignment, TopicConfig
+from duolog_protocol.broker.broker_messages import NewTopicRequest, ReplicaAssignment, TopicConfig
 from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.controller import znodes
 from kbroker.controller.metadata_image import (
@@ -205,8 +205,8 @@ def test_settings_refuse_what_their_documentation_excludes() -> None:
 
 def test_the_largest_topic_is_written_in_transactions_that_fit_their_frames() -> None:
     """A topic of the longest name with all its partitions: bounded by bytes, not by number."""
-    from duolog_protocol import zk_messages as zk
     from duolog_protocol.types import OPEN_ACL_UNSAFE
+    from duolog_protocol.zk import zk_messages as zk
 
     name = "n" * 249
     made = plan(topic(name, 10_000))

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.group_messages import (
+from duolog_protocol.broker.group_messages import (
     DescribedMember,
     OffsetDeleteRequest,
     OffsetDeleteResponse,
     TopicPartitionName,
 )
+from duolog_protocol.error_codes import KafkaErrorCode
 
 from ..groups_support import Groups, Reply, subscription
 

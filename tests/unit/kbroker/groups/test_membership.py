@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from duolog_protocol.broker.group_messages import JoinGroupMember, JoinGroupResponse
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.group_messages import JoinGroupMember, JoinGroupResponse
 
 from ..groups_support import REBALANCE_MS, SESSION_MS, Groups, subscription
 

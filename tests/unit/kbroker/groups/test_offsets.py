@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.group_messages import (
+from duolog_protocol.broker.group_messages import (
     CommittedOffset,
     OffsetCommitPartition,
     OffsetCommitRequest,
@@ -11,6 +10,7 @@ from duolog_protocol.group_messages import (
     OffsetFetchGroup,
     TopicPartitionName,
 )
+from duolog_protocol.error_codes import KafkaErrorCode
 
 from ..groups_support import OK, Groups, Reply
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from kbroker.coordination.record_fields import UnreadableRecordError
 from kbroker.groups.offsets_topic_records import (
     GroupKey,
     GroupValue,
@@ -18,7 +19,6 @@ from kbroker.groups.offsets_topic_records import (
     encode_offset_key,
     encode_offset_value,
 )
-from kbroker.groups.record_fields import UnreadableRecordError
 
 MEMBER = StoredMember("m-1", "i", "c", "/127.0.0.1", 300_000, 45_000, b"sub", b"as")
 GROUP = GroupValue("consumer", 7, "range", "m-1", 1_700_000_000_000, (MEMBER,))

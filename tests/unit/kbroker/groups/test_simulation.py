@@ -15,16 +15,16 @@ from typing import Any
 
 import pytest
 
-from duolog_protocol import group_messages as gm
+from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
+from kbroker.coordination.record_writer import Batch
+from kbroker.coordination.timers import Timers
 from kbroker.groups.coordinator import PartitionCoordinator
 from kbroker.groups.members import Client
-from kbroker.groups.record_writer import Batch
 from kbroker.groups.replay import Replay
 from kbroker.groups.settings import GroupSettings
-from kbroker.groups.timers import Timers
 
 SEEDS = 60
 STEPS = 400

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from duolog_protocol.batches.records import BatchHeader
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.records import BatchHeader
 from kbroker.partitions.producer_state import Duplicate, ProducerStates, next_sequence
 from tests.unit.kbroker.storage_support import batch, header_of
 

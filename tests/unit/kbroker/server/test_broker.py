@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 
 from duolog_cluster.cluster import Cluster
-from duolog_protocol import broker_messages as kb
 from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest
+from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.errors import ConnectionLostError, LogOfflineError
 from duolog_runtime.connection import ClientLink, connect
 from kbroker.server.broker import SESSION_FILE
 from kbroker.storage.flush import FlushTarget
 from tests.support import until
-from tests.unit.kbroker.server.connections_support import ask, no_push
-from tests.unit.kbroker.server.test_connections import fetch, produce
-from tests.unit.kbroker.server.test_kafka_connections import METADATA, Client, metadata
+from tests.unit.kbroker.server.network.connections_support import ask, no_push
+from tests.unit.kbroker.server.network.test_connections import fetch, produce
+from tests.unit.kbroker.server.network.test_kafka_connections import METADATA, Client, metadata
 
 
 async def test_a_session_that_could_not_be_closed_is_left_for_the_next_process(

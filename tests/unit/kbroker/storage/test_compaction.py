@@ -7,9 +7,9 @@ from dataclasses import replace
 
 import pytest
 
+from duolog_protocol.batches.compression import Codec
+from duolog_protocol.batches.records import iter_headers
 from duolog_protocol.checksums import crc32c
-from duolog_protocol.compression import Codec
-from duolog_protocol.records import iter_headers
 from kbroker.storage.compaction import Slice
 from kbroker.storage.log import Log
 from tests.unit.kbroker.storage.compaction_support import (

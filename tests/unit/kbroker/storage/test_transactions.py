@@ -6,8 +6,8 @@ import random
 
 import pytest
 
-from duolog_protocol.record_decoding import control_type
-from duolog_protocol.records import (
+from duolog_protocol.batches.record_decoding import control_type
+from duolog_protocol.batches.records import (
     CONTROL_BIT,
     TRANSACTIONAL_BIT,
     BatchBuilder,

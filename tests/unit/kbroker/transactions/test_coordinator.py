@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from duolog_protocol.broker_messages import InitProducerIdRequest
+from duolog_protocol.broker.broker_messages import InitProducerIdRequest
+from duolog_protocol.broker.group_messages import TopicPartitionName
 from duolog_protocol.error_codes import KafkaErrorCode as Code
-from duolog_protocol.group_messages import TopicPartitionName
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
-from kbroker.groups.record_fields import UnreadableRecordError
+from kbroker.coordination.record_fields import UnreadableRecordError
+from kbroker.coordination.timers import Timers
 from kbroker.groups.replay import Replay
-from kbroker.groups.timers import Timers
 from kbroker.transactions.coordinator import (
     ABORT_RETRY_MS,
     MAX_WAIT_MS,

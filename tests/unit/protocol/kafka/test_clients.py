@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from duolog_protocol.broker_messages import ProduceRequest
+from duolog_protocol.broker.broker_messages import ProduceRequest
 from duolog_protocol.kafka.codec import KafkaCall, KafkaCodec
 from duolog_protocol.kafka.layouts import KAFKA_APIS
 

@@ -7,20 +7,20 @@ from typing import Any
 
 import pytest
 
-from duolog_protocol import admin_messages as admin
-from duolog_protocol import broker_messages as broker
-from duolog_protocol import group_messages as group
-from duolog_protocol import sasl_messages as sasl
-from duolog_protocol.compression import Codec as Compression
+from duolog_protocol.batches.compression import Codec as Compression
+from duolog_protocol.batches.record_decoding import decode_records
+from duolog_protocol.batches.record_validation import check_client_records
+from duolog_protocol.batches.records import BatchBuilder, CorruptBatchError, stamp
+from duolog_protocol.broker import admin_messages as admin
+from duolog_protocol.broker import broker_messages as broker
+from duolog_protocol.broker import group_messages as group
+from duolog_protocol.broker import sasl_messages as sasl
 from duolog_protocol.connection import ServerConnection
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DecodeError, FrameTooLargeError
 from duolog_protocol.kafka.codec import KafkaCall, KafkaCodec
 from duolog_protocol.kafka.stream import MAX_FIRST_FRAME_BYTES, new_kafka_decoder
-from duolog_protocol.record_decoding import decode_records
-from duolog_protocol.record_validation import check_client_records
-from duolog_protocol.records import BatchBuilder, CorruptBatchError, stamp
-from tests.unit.protocol.test_old_message_sets import MAGIC_0, MAGIC_1
+from tests.unit.protocol.batches.test_old_message_sets import MAGIC_0, MAGIC_1
 
 from .oracle import Codec
 

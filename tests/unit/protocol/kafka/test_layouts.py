@@ -12,14 +12,14 @@ from typing import Any, get_args, get_origin, get_type_hints
 
 import pytest
 
-from duolog_protocol.admin_messages import ADMIN_APIS
-from duolog_protocol.broker_messages import BROKER_APIS
+from duolog_protocol.broker.admin_messages import ADMIN_APIS
+from duolog_protocol.broker.broker_messages import BROKER_APIS
+from duolog_protocol.broker.group_messages import GROUP_APIS
+from duolog_protocol.broker.sasl_messages import SASL_APIS
+from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.group_messages import GROUP_APIS
 from duolog_protocol.kafka.codec import KafkaCall, KafkaCodec
 from duolog_protocol.kafka.layouts import KAFKA_APIS
-from duolog_protocol.sasl_messages import SASL_APIS
-from duolog_protocol.transaction_messages import TRANSACTION_APIS
 
 from .oracle import (
     MESSAGES,

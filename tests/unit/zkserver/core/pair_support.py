@@ -12,17 +12,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from duolog_protocol.jute_codec import JuteCodec
-from duolog_protocol.jute_decoder import JuteDecoder
-from duolog_protocol.peer_decoder import PeerDecoder
-from duolog_protocol.quorum_codec import encode_message
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.peer_decoder import PeerDecoder
+from duolog_protocol.quorum.quorum_codec import encode_message
+from duolog_protocol.quorum.quorum_messages import (
     PEER_VERSION,
     Answers,
     PeerHello,
     PeerMessage,
     PeerPurpose,
 )
+from duolog_protocol.zk.jute_codec import JuteCodec
+from duolog_protocol.zk.jute_decoder import JuteDecoder
 from tests.jute_support import (
     Connected,
     ReplyFrame,

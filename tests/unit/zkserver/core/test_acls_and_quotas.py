@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.error_codes import ZkErrorCode as Code
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl
+from duolog_protocol.zk import zk_messages as zk
 from zkserver.core.config import CoreConfig
 from zkserver.tree.quota import QUOTA_ROOT, Limits, parse_limits
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.types import OPEN_ACL_UNSAFE
+from duolog_protocol.zk import zk_messages as zk
 from tests.jute_support import Connected
 from zkserver.core.ensemble_core import EnsembleCore
 from zkserver.core.events import Durable, TimerFired

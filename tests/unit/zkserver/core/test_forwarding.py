@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.error_codes import ZkErrorCode
-from duolog_protocol.quorum_messages import LongRequest, Requests
+from duolog_protocol.quorum.quorum_messages import LongRequest, Requests
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl
+from duolog_protocol.zk import zk_messages as zk
 from tests.jute_support import Reader
 from tests.unit.zkserver.core.pair_support import WALL_MS, JuteClient, Pair
 from zkserver.core import forwarding

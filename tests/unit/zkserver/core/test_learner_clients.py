@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from duolog_protocol import zk_messages as zk
-from duolog_protocol.quorum_messages import Answers
-from duolog_protocol.txns import TxnKind, encode_txn
+from duolog_protocol.quorum.quorum_messages import Answers
 from duolog_protocol.types import make_zxid
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.txns import TxnKind, encode_txn
 from zkserver.core.config import CoreConfig
 from zkserver.core.connection import Connection
 from zkserver.core.ensemble_core import EnsembleCore

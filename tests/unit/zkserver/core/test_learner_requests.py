@@ -5,12 +5,12 @@ from __future__ import annotations
 import random
 from typing import Any
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.error_codes import ZkErrorCode
-from duolog_protocol.long_requests import encode_fields
-from duolog_protocol.quorum_messages import Answers, LongRequest, Requests
+from duolog_protocol.quorum.long_requests import encode_fields
+from duolog_protocol.quorum.quorum_messages import Answers, LongRequest, Requests
 from duolog_protocol.types import Acl
+from duolog_protocol.zk import zk_messages as zk
 from zkserver.core.config import CoreConfig
 from zkserver.core.ensemble_core import EnsembleCore
 from zkserver.core.ensemble_events import DropLearner, RequestsForwarded, SendToLearner

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from duolog_protocol.txns import TxnKind, decode_txn, encode_txn
+from duolog_protocol.zk.txns import TxnKind, decode_txn, encode_txn
 from zkserver.core.config import CoreConfig
 from zkserver.core.ensemble_core import EnsembleCore
 from zkserver.core.events import Append

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.error_codes import ZkErrorCode as Code
 from duolog_protocol.types import Acl, AddWatchMode, EventType, WatcherType
+from duolog_protocol.zk import zk_messages as zk
 from zkserver.core.config import CoreConfig
 
 from ..core_support import CHANGED, CHILD, CREATED, DELETED, Client, Reply, Seen, Server, op

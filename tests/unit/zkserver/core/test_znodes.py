@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from duolog_protocol import zk_messages as zk
 from duolog_protocol.error_codes import ZkErrorCode as Code
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, CreateMode, Stat
+from duolog_protocol.zk import zk_messages as zk
 from zkserver.core.config import CoreConfig
 
 from ..core_support import WALL_MS, Client, Server, op

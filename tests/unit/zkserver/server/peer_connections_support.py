@@ -9,10 +9,10 @@ from random import Random
 from typing import Any
 
 from duolog_protocol.codec import Piece
-from duolog_protocol.peer_decoder import PeerDecoder, Received
 from duolog_protocol.preamble import PREAMBLE
-from duolog_protocol.quorum_codec import encode_message
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.peer_decoder import PeerDecoder, Received
+from duolog_protocol.quorum.quorum_codec import encode_message
+from duolog_protocol.quorum.quorum_messages import (
     PEER_VERSION,
     Notification,
     PeerHello,

@@ -14,4 +14,4 @@ def test_a_standalone_server_imports_neither_the_ensemble_nor_the_tools() -> Non
     assert {"zkserver.server.engine", "zkserver.zab.members"} <= found
     unused = ("zkserver.tools", "zkserver.zab.", "zkserver.server.peer_", "zkserver.server.replica")
     surplus = {each for each in found if each.startswith(unused)} - {"zkserver.zab.members"}
-    assert not surplus | (found & {"duolog_protocol.quorum_messages", "argparse"})
+    assert not surplus | (found & {"duolog_protocol.quorum.quorum_messages", "argparse"})

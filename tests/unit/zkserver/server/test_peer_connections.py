@@ -13,7 +13,7 @@ import pytest
 from duolog_protocol.codec import INT64, Schema, since
 from duolog_protocol.errors import ConfigError
 from duolog_protocol.preamble import PREAMBLE
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.quorum_messages import (
     PEER_MESSAGES,
     PEER_MESSAGES_BY_KEY,
     Ack,

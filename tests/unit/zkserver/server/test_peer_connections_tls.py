@@ -14,7 +14,13 @@ from pathlib import Path
 import pytest
 
 from duolog_protocol.errors import ConfigError
-from duolog_protocol.quorum_messages import FollowerInfo, PeerRefusal, Ping, Proposal, RefusalReason
+from duolog_protocol.quorum.quorum_messages import (
+    FollowerInfo,
+    PeerRefusal,
+    Ping,
+    Proposal,
+    RefusalReason,
+)
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
 from duolog_runtime.tls import TlsLayer

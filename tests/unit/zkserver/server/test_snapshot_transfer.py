@@ -12,7 +12,7 @@ import pytest
 from duolog_cluster.sim.disk import PowerLoss
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import StorageError
-from duolog_protocol.quorum_messages import SnapshotBegin, SnapshotChunk, SnapshotEnd
+from duolog_protocol.quorum.quorum_messages import SnapshotBegin, SnapshotChunk, SnapshotEnd
 from zkserver.server.peer_disk import PeerDisk
 from zkserver.storage.recovery import DataDirectory
 from zkserver.storage.txnlog import LogOptions

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from duolog_protocol.errors import StorageError
-from duolog_protocol.txns import TxnKind, encode_txn
+from duolog_protocol.zk.txns import TxnKind, encode_txn
 from duolog_runtime.files import RealFiles
 from tests.unit.zkserver.tools_support import (
     Maker,

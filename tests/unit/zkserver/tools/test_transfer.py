@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from duolog_protocol.errors import StorageError
-from duolog_protocol.txns import encode_txn
 from duolog_protocol.types import epoch_of
+from duolog_protocol.zk.txns import encode_txn
 from duolog_runtime.files import RealFiles
 from tests.unit.zkserver import zookeeper_support as zk
 from tests.unit.zkserver.tools_support import content, create, make_directory, run

@@ -5,18 +5,18 @@ from __future__ import annotations
 import pytest
 
 from duolog_protocol.errors import DecodeError, StorageError
-from duolog_protocol.txns import (
+from duolog_protocol.types import (
+    MAX_CHUNK_BYTES,
+    OPEN_ACL_UNSAFE,
+    Acl,
+)
+from duolog_protocol.zk.txns import (
     CLOSE_SESSION_BYTES,
     Body,
     TxnKind,
     close_session_path_bytes,
     decode_txn,
     encode_txn,
-)
-from duolog_protocol.types import (
-    MAX_CHUNK_BYTES,
-    OPEN_ACL_UNSAFE,
-    Acl,
 )
 from zkserver.tree.snapshot import Snapshot
 from zkserver.tree.snapshot_loading import load_snapshot

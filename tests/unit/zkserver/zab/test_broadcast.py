@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from duolog_protocol.quorum_messages import Proposal
+from duolog_protocol.quorum.quorum_messages import Proposal
 from duolog_protocol.types import make_zxid
 from zkserver.zab.broadcast import Broadcast
 from zkserver.zab.quorum import Quorums

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.quorum_messages import (
     Ack,
     AckEpoch,
     Commit,

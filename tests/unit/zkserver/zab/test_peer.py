@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.quorum_messages import (
     Ack,
     FollowerInfo,
     LeaderInfo,

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from duolog_protocol.quorum_messages import (
+from duolog_protocol.quorum.quorum_messages import (
     ChunkStored,
     Commit,
     LeaderInfo,

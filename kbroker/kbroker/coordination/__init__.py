@@ -1,0 +1,1 @@
+"""Pure parts that all coordinators use: timers, stored records, their writer."""

@@ -1,0 +1,158 @@
+"""Appends the records of requests to the log, and applies them to the state.
+
+A request results in a decision: records, and a function that sends the response. The records
+change the state after the log has acknowledged them, in the order of the log. A replay of the log
+therefore produces the same state. If an append fails, the state does not change, and the function
+gets the error.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from typing import Any, Final, Generic, NamedTuple, TypeVar
+
+from duolog_protocol.batches.markers import Marker, encode_marker
+from duolog_protocol.batches.records import TRANSACTIONAL_BIT, BatchBuilder, record_size_bytes
+from duolog_protocol.error_codes import KafkaErrorCode
+
+MAX_SHARED_BATCH_BYTES: Final = 64 * 1024
+"""Maximum size of a batch with the records of several decisions. The log refuses a batch as a
+whole. This limit is far below `max.message.bytes`, so that a large commit does not make others
+fail."""
+
+R = TypeVar("R")
+"""A decoded record of the topic."""
+
+
+class InTransaction(NamedTuple):
+    """A record that takes effect if the next marker of its producer is a commit."""
+
+    producer_id: int
+    record: Any
+
+
+class _Decision(NamedTuple):
+    records: Sequence[Any]
+    encoded: Sequence[tuple[bytes, bytes | None]]
+    size_bytes: int
+    on_written: Callable[[KafkaErrorCode], None]
+    transaction: tuple[int, int] | Marker | None
+    """A producer id with its epoch, or a marker. Such a decision has a batch of its own."""
+
+
+class Batch:
+    """Records of one or more decisions, appended as one batch."""
+
+    __slots__ = ("decisions", "encoded", "error_code")
+
+    def __init__(self, decisions: list[_Decision], encoded: bytes) -> None:
+        self.decisions = decisions
+        self.encoded = encoded
+        """The record batch (`duolog_protocol.batches.records`)."""
+        self.error_code: KafkaErrorCode | None = None
+        """Result of the append; None while it is unknown."""
+
+
+class RecordWriter(Generic[R]):
+    """Appends a coordinator's records in batches, and reports their acknowledgements."""
+
+    def __init__(
+        self,
+        apply: Callable[[Any], None],
+        on_decided: Callable[[], None],
+        encode: Callable[[R], tuple[bytes, bytes | None]],
+    ) -> None:
+        """Create a writer.
+
+        `apply` changes the state by one record, `InTransaction` or `Marker`. `on_decided` is called
+        when `take_batch` has a batch to return.
+        """
+        self._apply = apply
+        self._encode = encode
+        self._on_decided = on_decided
+        self._decided: deque[_Decision] = deque()
+        self._appended: deque[Batch] = deque()
+
+    @property
+    def has_decisions(self) -> bool:
+        """Whether `take_batch` returns a batch."""
+        return bool(self._decided)
+
+    def write(
+        self,
+        records: Sequence[R],
+        on_written: Callable[[KafkaErrorCode], None],
+        producer: tuple[int, int] | None = None,
+    ) -> None:
+        """Append the records, apply them, then call `on_written`.
+
+        If `on_written` gets an error code, the records were not applied. With a producer id and its
+        epoch, the records are part of that producer's transaction.
+        """
+        assert records
+        encoded = [self._encode(record) for record in records]
+        size_bytes = sum([record_size_bytes(key, value) for key, value in encoded])
+        applied: Sequence[Any] = records
+        if producer is not None:
+            applied = [InTransaction(producer[0], each) for each in records]
+        self._add(_Decision(applied, encoded, size_bytes, on_written, producer))
+
+    def write_marker(self, marker: Marker, on_written: Callable[[KafkaErrorCode], None]) -> None:
+        """Append a marker, apply it, then call `on_written`."""
+        self._add(_Decision([marker], (), 0, on_written, marker))
+
+    def _add(self, decision: _Decision) -> None:
+        self._decided.append(decision)
+        if len(self._decided) == 1:
+            self._on_decided()
+
+    def take_batch(self, timestamp_ms: int) -> Batch | None:
+        """Return the next batch to append. The caller reports the result to `on_appended`."""
+        if not self._decided:
+            return None
+        builder = BatchBuilder()
+        transaction = self._decided[0].transaction
+        decisions: list[_Decision] = []
+        while self._decided:
+            decision = self._decided[0]
+            is_full = builder.size_bytes + decision.size_bytes > MAX_SHARED_BATCH_BYTES
+            if decisions and (is_full or transaction or decision.transaction):
+                break
+            decisions.append(self._decided.popleft())
+            for key, value in decision.encoded:
+                builder.append(timestamp_ms, key, value)
+        if transaction is None:
+            encoded = builder.build()
+        elif isinstance(transaction, Marker):
+            encoded = encode_marker(transaction, timestamp_ms)
+        else:
+            producer_id, epoch = transaction
+            encoded = builder.build(
+                producer_id=producer_id, producer_epoch=epoch, attributes=TRANSACTIONAL_BIT
+            )
+        batch = Batch(decisions, encoded)
+        self._appended.append(batch)
+        return batch
+
+    def refuse(self, error_code: KafkaErrorCode) -> None:
+        """Fail the decisions that are not in a batch yet: this broker is no coordinator now."""
+        while self._decided:
+            self._decided.popleft().on_written(error_code)
+
+    def on_appended(self, batch: Batch, error_code: KafkaErrorCode) -> None:
+        """Apply a batch that the log has acknowledged, or report the error of one that failed.
+
+        Results may arrive in any order. A batch takes effect once all earlier ones have a result.
+        """
+        assert batch.error_code is None, batch.error_code
+        batch.error_code = error_code
+        appended = self._appended
+        while appended and appended[0].error_code is not None:
+            first = appended.popleft()
+            assert first.error_code is not None
+            for decision in first.decisions:
+                if first.error_code is KafkaErrorCode.NONE:
+                    for record in decision.records:
+                        self._apply(record)
+                decision.on_written(first.error_code)

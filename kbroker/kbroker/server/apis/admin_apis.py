@@ -1,0 +1,185 @@
+"""Handlers of administrative requests: partitions, elections, the cluster, this broker's logs.
+
+Source: Kafka `KafkaApis`.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Protocol
+
+from duolog_protocol.broker.admin_messages import (
+    ALTER_REASSIGNMENTS,
+    CREATE_PARTITIONS,
+    DELETE_RECORDS,
+    DESCRIBE_CLUSTER,
+    DESCRIBE_LOG_DIRS,
+    ELECT_LEADERS,
+    LIST_REASSIGNMENTS,
+    OFFSET_FOR_LEADER_EPOCH,
+    AlterReassignmentsRequest,
+    AlterReassignmentsResponse,
+    ClusterBroker,
+    CreatePartitionsRequest,
+    CreatePartitionsResponse,
+    DeletedRecords,
+    DeleteRecordsRequest,
+    DeleteRecordsResponse,
+    DescribeClusterRequest,
+    DescribeClusterResponse,
+    DescribeLogDirsRequest,
+    DescribeLogDirsResponse,
+    ElectionPartition,
+    ElectLeadersRequest,
+    ElectLeadersResponse,
+    EpochEnd,
+    EpochQuery,
+    ListReassignmentsRequest,
+    ListReassignmentsResponse,
+    LogDir,
+    OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse,
+    PartitionOffset,
+    Reassignment,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
+
+from ...controller.metadata_image import NO_LEADER
+from ..control_plane import Administration, ControlPlane
+from ..network.addresses import Addresses
+from ..network.requests import Handler, RequestContext
+
+BROKERS: Final = 1
+"""`endpoint_type` of a client that is connected to brokers (KIP-919)."""
+CONTROLLERS: Final = 2
+
+
+class Logs(Protocol):
+    """Administrative operations on this broker's logs.
+
+    The methods report invalid requests as error codes and never raise for them.
+    """
+
+    def delete_records(self, partitions: tuple[PartitionOffset, ...]) -> tuple[DeletedRecords, ...]:
+        """Advance the log start offsets, so that consumers cannot read older records.
+
+        The segment files are deleted later.
+        """
+        ...
+
+    async def until_replicated(
+        self, deleted: tuple[DeletedRecords, ...], timeout_ms: int
+    ) -> tuple[DeletedRecords, ...]:
+        """Wait until the followers in sync have deleted the records too; return the results."""
+        ...
+
+    def epoch_ends(self, queries: tuple[EpochQuery, ...]) -> tuple[EpochEnd, ...]:
+        """Return the end offsets of leader epochs (KIP-101)."""
+        ...
+
+    def log_dir(self, partitions: tuple[ElectionPartition, ...] | None) -> LogDir:
+        """Describe the log directory and the given partitions in it; None means all."""
+        ...
+
+
+class AdminApis:
+    """Answers administrative requests about partitions, the cluster and logs."""
+
+    def __init__(
+        self,
+        control: ControlPlane,
+        administration: Administration,
+        logs: Logs,
+        addresses: Addresses,
+    ) -> None:
+        self._control = control
+        self._administration = administration
+        self._logs = logs
+        self._addresses = addresses
+        self.handlers: dict[int, Handler] = {
+            ALTER_REASSIGNMENTS.key: self.on_alter_reassignments,
+            LIST_REASSIGNMENTS.key: self.on_list_reassignments,
+            CREATE_PARTITIONS.key: self.on_create_partitions,
+            DELETE_RECORDS.key: self.on_delete_records,
+            DESCRIBE_CLUSTER.key: self.on_describe_cluster,
+            DESCRIBE_LOG_DIRS.key: self.on_describe_log_dirs,
+            ELECT_LEADERS.key: self.on_elect_leaders,
+            OFFSET_FOR_LEADER_EPOCH.key: self.on_offset_for_leader_epoch,
+        }
+
+    async def on_create_partitions(
+        self, context: RequestContext, request: CreatePartitionsRequest
+    ) -> None:
+        """Add partitions to topics."""
+        made = await self._administration.create_partitions(
+            request.topics, request.timeout_ms, request.validate_only
+        )
+        context.answer(CreatePartitionsResponse(made))
+
+    async def on_elect_leaders(self, context: RequestContext, request: ElectLeadersRequest) -> None:
+        """Elect preferred leaders, or leaders that are not in sync."""
+        elected = await self._administration.elect_leaders(
+            request.partitions, request.election_type, request.timeout_ms
+        )
+        context.answer(ElectLeadersResponse(0, elected))
+
+    async def on_alter_reassignments(
+        self, context: RequestContext, request: AlterReassignmentsRequest
+    ) -> None:
+        """Begin or cancel moves of partitions to other brokers."""
+        results = await self._administration.reassign(request.partitions, request.timeout_ms)
+        context.answer(AlterReassignmentsResponse(0, None, results))
+
+    def on_list_reassignments(
+        self, context: RequestContext, request: ListReassignmentsRequest
+    ) -> None:
+        """Return the reassignments in progress."""
+        wanted = None if request.partitions is None else set(request.partitions)
+        found = [
+            Reassignment(topic.name, number, *each.assignment)
+            for topic in self._control.image.topics.values()
+            for number, each in topic.partitions.items()
+            if each.assignment.is_in_progress and (wanted is None or (topic.name, number) in wanted)
+        ]
+        context.answer(ListReassignmentsResponse(0, None, tuple(found)))
+
+    def on_describe_cluster(self, context: RequestContext, request: DescribeClusterRequest) -> None:
+        """Return the cluster id, the brokers and the controller."""
+        image = self._control.image
+        if request.endpoint_type != BROKERS:
+            code, text = (
+                (KafkaErrorCode.MISMATCHED_ENDPOINT_TYPE, "this endpoint belongs to a broker")
+                if request.endpoint_type == CONTROLLERS
+                else (KafkaErrorCode.UNSUPPORTED_ENDPOINT_TYPE, "unknown endpoint type")
+            )
+            context.answer(DescribeClusterResponse(int(code), text, BROKERS, "", NO_LEADER, ()))
+            return
+        brokers = tuple(
+            [
+                ClusterBroker(each.broker_id, *self._addresses.of(each, context), each.rack)
+                for each in image.brokers.values()
+            ]
+        )
+        controller_id = image.controller_id if image.controller_id in image.brokers else NO_LEADER
+        context.answer(
+            DescribeClusterResponse(0, None, BROKERS, image.cluster_id, controller_id, brokers)
+        )
+
+    def on_describe_log_dirs(
+        self, context: RequestContext, request: DescribeLogDirsRequest
+    ) -> None:
+        """Describe the log directory and the sizes of partitions."""
+        context.answer(DescribeLogDirsResponse(0, (self._logs.log_dir(request.partitions),)))
+
+    async def on_delete_records(
+        self, context: RequestContext, request: DeleteRecordsRequest
+    ) -> None:
+        """Delete the oldest records of partitions."""
+        deleted = self._logs.delete_records(request.partitions)
+        deleted = await self._logs.until_replicated(deleted, request.timeout_ms)
+        context.answer(DeleteRecordsResponse(deleted))
+
+    def on_offset_for_leader_epoch(
+        self, context: RequestContext, request: OffsetForLeaderEpochRequest
+    ) -> None:
+        """Return the end offsets of leader epochs, by which clients detect lost records."""
+        context.answer(OffsetForLeaderEpochResponse(self._logs.epoch_ends(request.partitions)))

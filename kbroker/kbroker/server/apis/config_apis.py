@@ -1,0 +1,230 @@
+"""Handlers that describe and change the settings of topics and of this broker.
+
+Source: Kafka `ConfigHelper`, `ConfigAdminManager`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping
+
+from duolog_protocol.broker.admin_messages import (
+    ALTER_CONFIGS,
+    DESCRIBE_RESOURCES,
+    AlterConfigsRequest,
+    AlterConfigsResponse,
+    AlterConfigsResult,
+    AlteredResource,
+    ConfigResource,
+    ConfigSource,
+    ConfigSynonym,
+    ConfigType,
+    DescribedConfig,
+    DescribedResource,
+    DescribeResourcesRequest,
+    DescribeResourcesResponse,
+    ResourceType,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import BrokerError, InvalidRequestError, UnknownTopicOrPartitionError
+
+from ...config import TOPIC_DEFAULTS
+from ...controller.topic_names import name_problem
+from ...partitions.topic_config import RULES, documentation
+from ..control.broker_settings import DYNAMIC, BrokerSettings, documentation_of_all, type_of
+from ..control_plane import Administration, ControlPlane
+from ..network.addresses import Addresses
+from ..network.requests import Handler, RequestContext
+
+
+class ConfigApis:
+    """Answers the requests that describe and change settings."""
+
+    def __init__(
+        self,
+        control: ControlPlane,
+        administration: Administration,
+        settings: BrokerSettings,
+        addresses: Addresses,
+    ) -> None:
+        """`addresses` has the id of this broker."""
+        self._control = control
+        self._administration = administration
+        self._settings = settings
+        self._addresses = addresses
+        self.handlers: dict[int, Handler] = {
+            DESCRIBE_RESOURCES.key: self.on_describe_resources,
+            ALTER_CONFIGS.key: self.on_alter_configs,
+        }
+
+    # ---- description ---------------------------------------------------------------------------
+
+    def on_describe_resources(
+        self, context: RequestContext, request: DescribeResourcesRequest
+    ) -> None:
+        """Describe settings: values, sources, types and documentation.
+
+        A repeated resource is described once, so that a small request cannot fill the memory.
+        """
+        found: list[DescribedResource] = []
+        for resource in {each[:2]: each for each in reversed(request.resources)}.values():
+            kind, name = resource.resource_type, resource.name
+            try:
+                configs = self._describe(resource, request)
+                found.append(DescribedResource(0, None, kind, name, tuple(configs)))
+            except BrokerError as error:
+                found.append(DescribedResource(int(error.code), str(error), kind, name, ()))
+        context.answer(DescribeResourcesResponse(tuple(found)))
+
+    def _describe(
+        self, resource: ConfigResource, request: DescribeResourcesRequest
+    ) -> Iterable[DescribedConfig]:
+        match resource.resource_type:
+            case ResourceType.TOPIC:
+                return self._describe_topic(resource, request)
+            case ResourceType.BROKER if not resource.name:
+                return self._describe_all_brokers(resource, request)
+            case ResourceType.BROKER:
+                self._check_broker(resource.name)
+                return self._describe_broker(resource, request)
+            case ResourceType.BROKER_LOGGER:
+                self._check_broker(resource.name)
+                return ()  # the log level cannot be changed at run time
+            case other:
+                raise InvalidRequestError(f"Unsupported resource type: {other}")
+
+    def _describe_topic(
+        self, resource: ConfigResource, request: DescribeResourcesRequest
+    ) -> list[DescribedConfig]:
+        problem = name_problem(resource.name)
+        topic = self._control.image.topics.get(resource.name)
+        if topic is None:
+            if problem is not None:
+                raise BrokerError(problem, KafkaErrorCode.INVALID_TOPIC_EXCEPTION)
+            raise UnknownTopicOrPartitionError(f"topic {resource.name!r} does not exist")
+        return self._describe_settings_of(topic.configs, resource, request)
+
+    def describe_topic_settings(self, overrides: Mapping[str, str]) -> tuple[DescribedConfig, ...]:
+        """Return all settings of a topic that overrides the given ones."""
+        resource = ConfigResource(int(ResourceType.TOPIC), "", None)
+        request = DescribeResourcesRequest((), False, False)
+        return tuple(self._describe_settings_of(overrides, resource, request))
+
+    def _describe_settings_of(
+        self,
+        overrides: Mapping[str, str],
+        resource: ConfigResource,
+        request: DescribeResourcesRequest,
+    ) -> list[DescribedConfig]:
+        defaults = self._settings.topic_defaults.as_texts()
+
+        def synonyms(name: str) -> list[ConfigSynonym]:
+            broker_name = TOPIC_DEFAULTS.get(name)
+            found = [] if broker_name is None else self._settings.synonyms(broker_name)
+            if name in overrides:
+                own = ConfigSynonym(name, overrides[name], int(ConfigSource.TOPIC_CONFIG))
+                return [own, *found]
+            return found
+
+        return _described(
+            _wanted(defaults, resource),
+            request,
+            synonyms,
+            default_of=defaults.__getitem__,
+            type_of=lambda name: RULES[name].config_type,
+            is_read_only=lambda _name: False,
+            documents=documentation() if request.include_documentation else {},
+        )
+
+    def _describe_broker(
+        self, resource: ConfigResource, request: DescribeResourcesRequest
+    ) -> list[DescribedConfig]:
+        self._settings.identify(self._addresses.broker_id)
+        return _described(
+            _wanted(self._settings.names, resource),
+            request,
+            self._settings.synonyms,
+            default_of=self._settings.value,
+            type_of=type_of,
+            is_read_only=lambda name: name not in DYNAMIC,
+            documents=documentation_of_all() if request.include_documentation else {},
+        )
+
+    def _describe_all_brokers(
+        self, resource: ConfigResource, request: DescribeResourcesRequest
+    ) -> list[DescribedConfig]:
+        """Describe the dynamic settings of all brokers; Kafka omits all other settings."""
+        texts = self._settings.dynamic_default
+        source = int(ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG)
+        return _described(
+            _wanted(texts, resource),
+            request,
+            lambda name: [ConfigSynonym(name, texts[name], source)],
+            default_of=texts.__getitem__,
+            type_of=type_of,
+            is_read_only=lambda _name: False,
+            documents=documentation_of_all() if request.include_documentation else {},
+        )
+
+    def _check_broker(self, name: str) -> None:
+        broker_id = self._addresses.broker_id
+        if name != str(broker_id):
+            raise InvalidRequestError(
+                f"Unexpected broker id, expected {broker_id} or empty string, but received {name}"
+            )
+
+    # ---- changes -------------------------------------------------------------------------------
+
+    async def on_alter_configs(self, context: RequestContext, request: AlterConfigsRequest) -> None:
+        """Change settings. An error of one resource does not affect the others."""
+        times_named = Counter([each[:2] for each in request.resources])
+        single = tuple([each for each in request.resources if times_named[each[:2]] == 1])
+        altered = await self._administration.alter_configs(
+            single, validate_only=request.validate_only, is_replacing=request.is_replacing
+        )
+        results = {(each.resource_type, each.name): each for each in altered}
+        context.answer(
+            AlterConfigsResponse(
+                tuple([results.get(each[:2]) or _repeated(each) for each in request.resources])
+            )
+        )
+
+
+def _repeated(resource: AlteredResource) -> AlterConfigsResult:
+    code, text = KafkaErrorCode.INVALID_REQUEST, "Each resource must appear at most once."
+    return AlterConfigsResult(int(code), text, resource.resource_type, resource.name)
+
+
+def _wanted(names: Iterable[str], resource: ConfigResource) -> list[str]:
+    """Return the settings that a request names, or all if it names none."""
+    return [name for name in names if not resource.keys or name in resource.keys]
+
+
+def _described(
+    names: list[str],
+    request: DescribeResourcesRequest,
+    synonyms_of: Callable[[str], list[ConfigSynonym]],
+    *,
+    default_of: Callable[[str], str],
+    type_of: Callable[[str], ConfigType],
+    is_read_only: Callable[[str], bool],
+    documents: Mapping[str, str],
+) -> list[DescribedConfig]:
+    found: list[DescribedConfig] = []
+    for name in names:
+        synonyms = synonyms_of(name)
+        value = synonyms[0].value if synonyms else default_of(name)
+        source = synonyms[0].source if synonyms else int(ConfigSource.DEFAULT_CONFIG)
+        found.append(
+            DescribedConfig(
+                name,
+                value,
+                is_read_only(name),
+                source,
+                False,
+                tuple(synonyms) if request.include_synonyms else (),
+                int(type_of(name)),
+                documents.get(name) if request.include_documentation else None,
+            )
+        )
+    return found

@@ -1,0 +1,178 @@
+"""Handlers of Produce, Fetch, ListOffsets and InitProducerId.
+
+Source: Kafka `KafkaApis`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import Final
+
+from duolog_protocol.broker.broker_messages import (
+    FETCH,
+    INIT_PRODUCER_ID,
+    LIST_OFFSETS,
+    PRODUCE,
+    FetchRequest,
+    InitProducerIdRequest,
+    InitProducerIdResponse,
+    ListOffsetsPartitionResponse,
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    ProduceRequest,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import InvalidRequestError, InvalidRequiredAcksError
+from duolog_runtime.clocks import Clock
+from duolog_runtime.disk import DiskExecutor
+
+from ...partitions.purgatory import Purgatory
+from ..control_plane import ControlPlane
+from ..network.requests import Handler, RequestContext
+from ..network.response_memory import ResponseMemory
+from ..replication.delayed import ColdReads, DelayedFetch, DelayedProduce
+from ..replication.follower_fetches import FollowerFetches
+from ..replication.replica import READ_COMMITTED, Appended
+from ..replication.replica_manager import ReplicaManager
+from .transaction_apis import TransactionApis
+
+ACKS: Final = (0, 1, -1)
+_REPEATED: Final = int(KafkaErrorCode.INVALID_REQUEST)
+MAX_WAIT_MS: Final = 300_000
+"""Maximum time that a request waits for data or acknowledgements, even if it allows more."""
+
+
+class DataApis:
+    """Answers the requests that write and read records."""
+
+    def __init__(
+        self,
+        replicas: ReplicaManager,
+        control: ControlPlane,
+        purgatory: Purgatory,
+        disk: DiskExecutor,
+        transactions: TransactionApis,
+        *,
+        arm_timer: Callable[[], None],
+        clock: Clock,
+        max_fetch_bytes: int,
+        response_memory: ResponseMemory | None = None,
+    ) -> None:
+        self._transactions = transactions
+        self._replicas = replicas
+        self._control = control
+        self._purgatory = purgatory
+        self._cold_reads = ColdReads(disk, memory=response_memory)
+        self._arm_timer = arm_timer
+        self._clock = clock
+        self._max_fetch_bytes = max_fetch_bytes
+        self._producer_ids = iter(range(0))
+        self._follower_fetches = FollowerFetches(
+            replicas, self._cold_reads, purgatory, lambda: control.image.brokers, clock
+        )
+        self.handlers: dict[int, Handler] = {
+            PRODUCE.key: self.on_produce,
+            FETCH.key: self.on_fetch,
+            LIST_OFFSETS.key: self.on_list_offsets,
+            INIT_PRODUCER_ID.key: self.on_init_producer_id,
+        }
+
+    def on_produce(
+        self, context: RequestContext, request: ProduceRequest
+    ) -> Awaitable[None] | None:
+        """Append batches. The response follows when they are acknowledged or at the timeout."""
+        acks = request.acks
+        if acks not in ACKS:
+            raise InvalidRequiredAcksError(f"acks is {acks}, must be 0, 1 or -1 (all)")
+        partitions = request.partitions
+        if len(partitions) > 1 and len({each[:2] for each in partitions}) != len(partitions):
+            raise InvalidRequestError("a produce request may contain each partition only once")
+        if request.transactional_id is not None:
+            if acks != -1:
+                raise InvalidRequiredAcksError(f"acks is {acks}, must be -1 (all) in a transaction")
+            return self._transactions.verifier.produce(
+                request, partial(self._acknowledge, context, request)
+            )
+        append = self._replicas.append
+        self._acknowledge(context, request, [append(each, acks) for each in partitions])
+        return None
+
+    def _acknowledge(
+        self, context: RequestContext, request: ProduceRequest, appended: Sequence[Appended]
+    ) -> None:
+        acks, partitions = request.acks, request.partitions
+        if acks == 0:
+            for each in appended:
+                if each.error_code:
+                    self._replicas.append_errors[each.error_code] += 1
+                    context.close(f"produce with acks=0 failed: {each.message}")
+                    return
+            return
+        operation = DelayedProduce(partitions, appended, acks, self._replicas, context.answer)
+        if self._wait_for(context, operation, request.timeout_ms):
+            for partition in partitions:
+                if type(partition.records) is memoryview:
+                    partition.records.release()  # frees the buffer of the request
+
+    def on_fetch(self, context: RequestContext, request: FetchRequest) -> None:
+        """Read batches. The response follows when `min_bytes` are available or at the timeout."""
+        if request.replica_id < -1:
+            raise InvalidRequestError(
+                f"replica_id is {request.replica_id}, must be -1 for a consumer or a broker id"
+            )
+        if request.session_id != 0 and request.replica_id == -1:
+            raise InvalidRequestError(
+                f"session_id is {request.session_id}, must be 0: fetch sessions are not supported"
+            )
+        if request.max_bytes > self._max_fetch_bytes:
+            request = request._replace(max_bytes=self._max_fetch_bytes)
+        if request.replica_id >= 0:
+            operation = self._follower_fetches.begin(request, context.answer)
+        else:
+            operation = DelayedFetch(request, self._replicas, self._cold_reads, context.answer)
+        self._wait_for(context, operation, request.max_wait_ms)
+
+    def _wait_for(
+        self, context: RequestContext, operation: DelayedProduce | DelayedFetch, wait_ms: int
+    ) -> bool:
+        """Answer the request now if possible, else within `wait_ms`. Returns whether it waits.
+
+        If the purgatory is full, the request is answered now as if its time had expired.
+        """
+        if operation.try_complete():
+            return False
+        if wait_ms <= 0 or self._purgatory.is_full:
+            operation.on_expired()
+            return False
+        deadline_ms = self._clock.now_ms() + min(wait_ms, MAX_WAIT_MS)
+        self._purgatory.watch(operation, operation.keys(), deadline_ms)
+        context.on_gone(partial(self._purgatory.forget, operation))
+        self._arm_timer()
+        return True
+
+    def on_list_offsets(self, context: RequestContext, request: ListOffsetsRequest) -> None:
+        """Look up offsets. Repeated partitions get the error INVALID_REQUEST."""
+        partitions = request.partitions
+        counts = Counter([(each.topic, each.partition) for each in partitions])
+        found = [
+            self._replicas.list_offset(each, only_stable=request.isolation_level == READ_COMMITTED)
+            if counts[each.topic, each.partition] == 1
+            else ListOffsetsPartitionResponse(each.topic, each.partition, _REPEATED, -1, -1, -1)
+            for each in partitions
+        ]
+        context.answer(ListOffsetsResponse(tuple(found)))
+
+    async def on_init_producer_id(
+        self, context: RequestContext, request: InitProducerIdRequest
+    ) -> None:
+        """Return a producer id that is unique in the cluster, or that of a transactional id."""
+        producer_id = next(self._producer_ids, None)
+        while producer_id is None:
+            self._producer_ids = iter(await self._control.allocate_producer_ids())
+            producer_id = next(self._producer_ids, None)
+        if request.transactional_id is None:
+            context.answer(InitProducerIdResponse(producer_id, 0))
+        else:
+            context.answer(await self._transactions.init_producer(request, producer_id))

@@ -1,0 +1,345 @@
+"""Handlers of consumer groups: coordinators, membership, committed offsets, administration.
+
+This module finds the coordinator of each group, checks that partitions exist, and combines the
+results of requests that name several groups.
+
+Source: Kafka `KafkaApis`, `GroupCoordinator.validateGroupStatus`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any, Final
+
+from duolog_protocol.broker.group_messages import (
+    DELETE_GROUPS,
+    DESCRIBE_GROUPS,
+    FIND_COORDINATOR,
+    GROUP_KEY_TYPE,
+    HEARTBEAT,
+    JOIN_GROUP,
+    LEAVE_GROUP,
+    LIST_GROUPS,
+    OFFSET_COMMIT,
+    OFFSET_DELETE,
+    OFFSET_FETCH,
+    SYNC_GROUP,
+    TRANSACTION_KEY_TYPE,
+    Coordinator,
+    DeletedGroup,
+    DeleteGroupsRequest,
+    DeleteGroupsResponse,
+    DescribedGroup,
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+    FindCoordinatorRequest,
+    FindCoordinatorResponse,
+    HeartbeatRequest,
+    HeartbeatResponse,
+    JoinGroupRequest,
+    LeaveGroupRequest,
+    LeaveGroupResponse,
+    ListedGroup,
+    ListGroupsRequest,
+    ListGroupsResponse,
+    OffsetCommitPartition,
+    OffsetCommitRequest,
+    OffsetCommitResponse,
+    OffsetDeleteRequest,
+    OffsetDeleteResponse,
+    OffsetFetchGroup,
+    OffsetFetchGroupResponse,
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+    PartitionResult,
+    SyncGroupRequest,
+    TopicPartitionName,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import BrokerError, InvalidRequestError
+
+from ...controller.metadata_image import NO_LEADER
+from ...groups.errors import join_error, sync_error
+from ...groups.members import Client
+from ..control_plane import ControlPlane
+from ..coordinators.coordinator_host import CoordinatorHost, CoordinatorTopic
+from ..coordinators.group_coordinator import GroupCoordinator
+from ..network.addresses import Addresses
+from ..network.requests import Handler, RequestContext
+
+COORDINATOR_WAIT_SECONDS: Final = 5.0
+"""Maximum wait of FindCoordinator for the creation and loading of an internal topic."""
+
+UNKNOWN_PARTITION: Final = int(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+
+
+class GroupApis:
+    """Passes each request of a consumer group to the coordinator of its partition."""
+
+    def __init__(
+        self,
+        coordinator: GroupCoordinator,
+        control: ControlPlane,
+        addresses: Addresses,
+        transactions: CoordinatorHost[Any] | None = None,
+    ) -> None:
+        """FindCoordinator needs `transactions` for transactional ids."""
+        self._by_key_type: dict[int, CoordinatorHost[Any] | None] = {
+            GROUP_KEY_TYPE: coordinator,
+            TRANSACTION_KEY_TYPE: transactions,
+        }
+        self._coordinator = coordinator
+        self._control = control
+        self._addresses = addresses
+        self.handlers: dict[int, Handler] = {
+            OFFSET_COMMIT.key: self.on_offset_commit,
+            OFFSET_FETCH.key: self.on_offset_fetch,
+            FIND_COORDINATOR.key: self.on_find_coordinator,
+            JOIN_GROUP.key: self.on_join_group,
+            HEARTBEAT.key: self.on_heartbeat,
+            LEAVE_GROUP.key: self.on_leave_group,
+            SYNC_GROUP.key: self.on_sync_group,
+            DESCRIBE_GROUPS.key: self.on_describe_groups,
+            LIST_GROUPS.key: self.on_list_groups,
+            DELETE_GROUPS.key: self.on_delete_groups,
+            OFFSET_DELETE.key: self.on_offset_delete,
+        }
+
+    # ---- coordinators --------------------------------------------------------------------------
+
+    async def on_find_coordinator(
+        self, context: RequestContext, request: FindCoordinatorRequest
+    ) -> None:
+        """Find the brokers that coordinate groups or transactional ids.
+
+        The first request creates the internal topic and waits for it: a client that got
+        COORDINATOR_NOT_AVAILABLE would retry only after its back-off time.
+        """
+        host = self._by_key_type.get(request.key_type)
+        if host is None:
+            raise InvalidRequestError(
+                f"key_type is {request.key_type}, must be {GROUP_KEY_TYPE} (group) or "
+                f"{TRANSACTION_KEY_TYPE} (transaction)"
+            )
+        partitions = [host.partition_of(each) for each in request.keys]
+        try:
+            async with asyncio.timeout(COORDINATOR_WAIT_SECONDS):
+                if any(host.topic.coordinator_of(each) is None for each in partitions):
+                    await host.topic.ensure_exists()
+                    partitions = [host.partition_of(each) for each in request.keys]
+                for each in partitions:
+                    await host.wait_until_loaded(each)
+        except (BrokerError, TimeoutError):
+            pass  # the response reports COORDINATOR_NOT_AVAILABLE for each key
+        for key in request.keys if host is self._coordinator else ():
+            coordinator = self._coordinator.find(key)
+            if not isinstance(coordinator, KafkaErrorCode):
+                coordinator.arrivals.on_asked(key, context.peer, context.client_id)
+        found = [
+            self._find_coordinator(context, host.topic, key, partition)
+            for key, partition in zip(request.keys, partitions, strict=True)
+        ]
+        context.answer(FindCoordinatorResponse(tuple(found)))
+
+    def _find_coordinator(
+        self, context: RequestContext, topic: CoordinatorTopic, key: str, partition: int
+    ) -> Coordinator:
+        found = topic.coordinator_of(partition)
+        if found is None:
+            code = KafkaErrorCode.COORDINATOR_NOT_AVAILABLE
+            message = f"partition {partition} of {topic.name} has no leader"
+            return Coordinator(key, NO_LEADER, "", -1, int(code), message)
+        node_id, host, port = found
+        broker = self._control.image.brokers.get(node_id)
+        if broker is not None:
+            host, port = self._addresses.of(broker, context)
+        return Coordinator(key, node_id, host, port, 0, None)
+
+    # ---- members -------------------------------------------------------------------------------
+
+    def on_join_group(self, context: RequestContext, request: JoinGroupRequest) -> None:
+        """Add a member to a group. The response follows when the next generation begins."""
+        coordinator = self._coordinator.find(request.group_id)
+        if isinstance(coordinator, KafkaErrorCode):
+            context.answer(join_error(coordinator, request.member_id))
+            return
+        client = Client(context.client_id, "/" + context.peer.rpartition(":")[0])
+        coordinator.join(request, client, _reply_while_connected(context))
+
+    def on_sync_group(self, context: RequestContext, request: SyncGroupRequest) -> None:
+        """Return a member's assignment once the assignments of the leader are stored."""
+        coordinator = self._coordinator.find(request.group_id)
+        if coordinator is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
+            # An unfinished rebalance does not survive a change of the coordinator.
+            context.answer(sync_error(KafkaErrorCode.REBALANCE_IN_PROGRESS))
+        elif isinstance(coordinator, KafkaErrorCode):
+            context.answer(sync_error(coordinator))
+        else:
+            coordinator.sync(request, _reply_while_connected(context))
+
+    def on_heartbeat(self, context: RequestContext, request: HeartbeatRequest) -> None:
+        """Extend the session of a member."""
+        coordinator = self._coordinator.find(request.group_id)
+        if coordinator is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
+            code = KafkaErrorCode.NONE  # the session starts when the group is loaded
+        elif isinstance(coordinator, KafkaErrorCode):
+            code = coordinator
+        else:
+            code = coordinator.heartbeat(request)
+        context.answer(HeartbeatResponse(int(code)))
+
+    def on_leave_group(self, context: RequestContext, request: LeaveGroupRequest) -> None:
+        """Remove members from a group."""
+        coordinator = self._coordinator.find(request.group_id)
+        if isinstance(coordinator, KafkaErrorCode):
+            context.answer(LeaveGroupResponse(int(coordinator), ()))
+        else:
+            context.answer(coordinator.leave(request))
+
+    # ---- offsets -------------------------------------------------------------------------------
+
+    def on_offset_commit(self, context: RequestContext, request: OffsetCommitRequest) -> None:
+        """Commit offsets of existing partitions. The response follows when they are stored."""
+        image = self._control.image
+        known = tuple(
+            [each for each in request.partitions if image.partition(each.topic, each.partition)]
+        )
+        reply: Callable[[OffsetCommitResponse], None] = context.answer
+        if len(known) < len(request.partitions):
+            all_partitions = request.partitions
+
+            def reply(response: OffsetCommitResponse) -> None:
+                results = with_unknown(all_partitions, response.partitions)
+                context.answer(OffsetCommitResponse(results))
+
+            if not known:
+                reply(OffsetCommitResponse(()))
+                return
+            request = request._replace(partitions=known)
+        coordinator = self._coordinator.find(request.group_id, may_be_unnamed=True)
+        if isinstance(coordinator, KafkaErrorCode):
+            code = int(coordinator)
+            refused = [PartitionResult(each.topic, each.partition, code) for each in known]
+            reply(OffsetCommitResponse(tuple(refused)))
+        else:
+            coordinator.commit_offsets(request, reply)
+
+    def on_offset_fetch(self, context: RequestContext, request: OffsetFetchRequest) -> None:
+        """Read the committed offsets of groups."""
+        found = [self._fetch_offsets(each, request.require_stable) for each in request.groups]
+        context.answer(OffsetFetchResponse(tuple(found)))
+
+    def _fetch_offsets(
+        self, group: OffsetFetchGroup, require_stable: bool
+    ) -> OffsetFetchGroupResponse:
+        coordinator = self._coordinator.find(group.group_id, may_be_unnamed=True)
+        if isinstance(coordinator, KafkaErrorCode):
+            return OffsetFetchGroupResponse(group.group_id, int(coordinator), ())
+        return coordinator.fetch_offsets(group, require_stable=require_stable)
+
+    def on_offset_delete(self, context: RequestContext, request: OffsetDeleteRequest) -> None:
+        """Delete committed offsets."""
+        coordinator = self._coordinator.find(request.group_id)
+        if isinstance(coordinator, KafkaErrorCode):
+            context.answer(OffsetDeleteResponse(int(coordinator), ()))
+            return
+        image = self._control.image
+        known = tuple(
+            [each for each in request.partitions if image.partition(each.topic, each.partition)]
+        )
+
+        def reply(response: OffsetDeleteResponse) -> None:
+            if not response.error_code:
+                results = with_unknown(request.partitions, response.partitions)
+                response = response._replace(partitions=results)
+            context.answer(response)
+
+        coordinator.delete_offsets(request._replace(partitions=known), reply)
+
+    # ---- administration ------------------------------------------------------------------------
+
+    def on_describe_groups(self, context: RequestContext, request: DescribeGroupsRequest) -> None:
+        """Describe groups with their members."""
+        found = [self._describe(each) for each in request.groups]
+        context.answer(DescribeGroupsResponse(tuple(found)))
+
+    def _describe(self, group_id: str) -> DescribedGroup:
+        coordinator = self._coordinator.find(group_id, may_be_unnamed=True)
+        if isinstance(coordinator, KafkaErrorCode):
+            return DescribedGroup(int(coordinator), None, group_id, "", "", "", ())
+        return coordinator.describe_group(group_id)
+
+    def on_list_groups(self, context: RequestContext, request: ListGroupsRequest) -> None:
+        """List the groups that this broker coordinates."""
+        states = {each.lower() for each in request.states}
+        types = {each.lower() for each in request.types}
+        listed: list[ListedGroup] = []
+        for coordinator in self._coordinator.coordinators:
+            listed += [
+                each
+                for each in coordinator.list_groups()
+                if (not states or each.state.lower() in states)
+                and (not types or each.group_type in types)
+            ]
+        code = self._coordinator.listing_problem
+        context.answer(ListGroupsResponse(int(code), tuple(listed)))
+
+    def on_delete_groups(self, context: RequestContext, request: DeleteGroupsRequest) -> None:
+        """Delete groups, each independently. The response follows when all results are known."""
+        group_ids = list(dict.fromkeys(request.groups))
+        results: dict[str, int] = {}
+
+        def finish(group_id: str, error_code: KafkaErrorCode) -> None:
+            results[group_id] = int(error_code)
+            if len(results) == len(group_ids):
+                deleted = [DeletedGroup(each, results[each]) for each in group_ids]
+                context.answer(DeleteGroupsResponse(tuple(deleted)))
+
+        if not group_ids:
+            context.answer(DeleteGroupsResponse(()))
+        for group_id in group_ids:
+            coordinator = self._coordinator.find(group_id, may_be_unnamed=True)
+            if isinstance(coordinator, KafkaErrorCode):
+                finish(group_id, coordinator)
+            else:
+                coordinator.delete_group(group_id, partial(finish, group_id))
+
+
+def with_unknown(
+    wanted: Iterable[OffsetCommitPartition | TopicPartitionName],
+    results: tuple[PartitionResult, ...],
+) -> tuple[PartitionResult, ...]:
+    """Return a result for each wanted partition. Those without a result do not exist."""
+    codes = {(each.topic, each.partition): each.error_code for each in results}
+    return tuple(
+        [
+            PartitionResult(
+                each.topic,
+                each.partition,
+                codes.get((each.topic, each.partition), UNKNOWN_PARTITION),
+            )
+            for each in wanted
+        ]
+    )
+
+
+def _reply_while_connected(context: RequestContext) -> Callable[[Any], None]:
+    """Return a reply function for a request that may wait for minutes.
+
+    When the connection ends, the function releases it. The member stays in its group, as in Kafka:
+    the client may reconnect before the session expires.
+    """
+    answer: Callable[[Any], None] | None = context.answer
+
+    def forget() -> None:
+        nonlocal answer
+        answer = None
+
+    def reply(message: Any) -> None:
+        if answer is not None:
+            answer(message)
+
+    context.on_gone(forget)
+    return reply

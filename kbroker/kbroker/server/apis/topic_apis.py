@@ -1,0 +1,187 @@
+"""Handlers of topics: metadata, creation, deletion, settings.
+
+Source: Kafka `KafkaApis`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+
+from duolog_protocol.broker.admin_messages import DescribedConfig
+from duolog_protocol.broker.broker_messages import (
+    CREATE_TOPICS,
+    DELETE_TOPICS,
+    DESCRIBE_CONFIGS,
+    METADATA,
+    BrokerMetadata,
+    ConfigEntry,
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+    DeleteTopicsRequest,
+    DeleteTopicsResponse,
+    DescribeConfigsRequest,
+    DescribeConfigsResponse,
+    DescribeConfigsResult,
+    MetadataRequest,
+    MetadataResponse,
+    PartitionMetadata,
+    TopicMetadata,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import ConfigError
+from duolog_protocol.kafka.conversions import CreatedTopics
+
+from ...controller.metadata_image import NO_LEADER, MetadataImage, TopicImage
+from ...controller.topic_names import INTERNAL_TOPICS, name_problem
+from ...partitions.topic_config import TopicConfig, documentation
+from ..control.topic_creation import TopicCreation
+from ..control_plane import ControlPlane
+from ..network.addresses import Addresses
+from ..network.requests import Handler, RequestContext
+
+
+class TopicApis:
+    """Answers the requests that list, create and delete topics."""
+
+    def __init__(
+        self,
+        control: ControlPlane,
+        addresses: Addresses,
+        *,
+        creation: TopicCreation | None,
+        topic_defaults: Callable[[], TopicConfig],
+        describe_settings: Callable[[Mapping[str, str]], tuple[DescribedConfig, ...]] | None = None,
+    ) -> None:
+        """`creation` creates missing topics on first use; None disables that.
+
+        `describe_settings` returns all settings of a topic that overrides the given ones.
+        """
+        self._describe_settings = describe_settings
+        self._control = control
+        self._addresses = addresses
+        self._creation = creation
+        self._topic_defaults = topic_defaults
+        self.handlers: dict[int, Handler] = {
+            METADATA.key: self.on_metadata,
+            CREATE_TOPICS.key: self.on_create_topics,
+            DELETE_TOPICS.key: self.on_delete_topics,
+            DESCRIBE_CONFIGS.key: self.on_describe_configs,
+        }
+
+    async def on_metadata(self, context: RequestContext, request: MetadataRequest) -> None:
+        """Describe the cluster. Creates missing topics if client and broker allow it."""
+        names = request.topics
+        errors: dict[str, int] = {}
+        if names and request.allow_auto_topic_creation and self._creation is not None:
+            topics = self._control.image.topics
+            missing = [
+                name
+                for name in dict.fromkeys(names)
+                if name not in topics and name_problem(name) is None
+            ]
+            if missing:
+                errors = await self._creation.create_on_first_use(missing)
+        context.answer(self._describe(context, self._control.image, names, errors))
+
+    def _describe(
+        self,
+        context: RequestContext,
+        image: MetadataImage,
+        names: tuple[str, ...] | None,
+        errors: Mapping[str, int],
+    ) -> MetadataResponse:
+        """Return the response. `errors` has the error codes of topics that were not created."""
+        topics: list[TopicMetadata] = []
+        partitions: list[PartitionMetadata] = []
+        for name in image.topics if names is None else dict.fromkeys(names):
+            topic = image.topics.get(name)
+            if topic is None:
+                code = errors.get(name, KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+                if name_problem(name) is not None:
+                    code = KafkaErrorCode.INVALID_TOPIC_EXCEPTION
+                topics.append(TopicMetadata(int(code), name, "", name in INTERNAL_TOPICS))
+                continue
+            partitions += self._describe_partitions(len(topics), topic, image)
+            topics.append(TopicMetadata(0, name, topic.topic_id, name in INTERNAL_TOPICS))
+        return MetadataResponse(
+            image.cluster_id,
+            image.controller_id,
+            [
+                BrokerMetadata(each.broker_id, *self._addresses.of(each, context), each.rack)
+                for each in image.brokers.values()
+            ],
+            topics,
+            partitions,
+        )
+
+    def _describe_partitions(
+        self, topic_index: int, topic: TopicImage, image: MetadataImage
+    ) -> list[PartitionMetadata]:
+        return [
+            PartitionMetadata(
+                topic_index,
+                0
+                if partition.leader_id in image.brokers
+                else int(KafkaErrorCode.LEADER_NOT_AVAILABLE),
+                number,
+                partition.leader_id if partition.leader_id in image.brokers else NO_LEADER,
+                partition.leader_epoch,
+                partition.replicas,
+                partition.isr,
+                tuple([each for each in partition.replicas if each not in image.brokers]),
+            )
+            for number, partition in topic.partitions.items()
+        ]
+
+    async def on_create_topics(self, context: RequestContext, request: CreateTopicsRequest) -> None:
+        """Create topics. An error of one topic does not affect the others."""
+        made = await self._control.create_topics(
+            tuple(request.topics), request.timeout_ms, request.validate_only
+        )
+        if request.validate_only:
+            made = tuple([each._replace(topic_id="") for each in made])
+        if self._describe_settings is None:
+            context.answer(CreateTopicsResponse(made))
+            return
+        overrides = {
+            topic.name: {each.name: each.value for each in topic.configs if each.value is not None}
+            for topic in request.topics
+        }
+        described = {
+            each.name: self._describe_settings(overrides[each.name])
+            for each in made
+            if not each.error_code
+        }
+        context.answer(CreatedTopics(made, described))
+
+    async def on_delete_topics(self, context: RequestContext, request: DeleteTopicsRequest) -> None:
+        """Delete topics. An error of one topic does not affect the others."""
+        gone = await self._control.delete_topics(request.names, request.timeout_ms)
+        context.answer(DeleteTopicsResponse(gone))
+
+    def on_describe_configs(self, context: RequestContext, request: DescribeConfigsRequest) -> None:
+        """Return the effective settings of topics."""
+        documents = documentation()
+        results: list[DescribeConfigsResult] = []
+        for name in request.topics:
+            topic = self._control.image.topics.get(name)
+            if topic is None:
+                code = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+                results.append(
+                    DescribeConfigsResult(name, int(code), f"topic {name!r} does not exist", ())
+                )
+                continue
+            try:
+                settings = self._topic_defaults().with_overrides(topic.configs).as_texts()
+            except ConfigError as error:  # another tool has written invalid settings
+                code = KafkaErrorCode.INVALID_CONFIG
+                results.append(DescribeConfigsResult(name, int(code), str(error), ()))
+                continue
+            entries = tuple(
+                [
+                    ConfigEntry(each, value, each not in topic.configs, documents.get(each, ""))
+                    for each, value in settings.items()
+                ]
+            )
+            results.append(DescribeConfigsResult(name, 0, None, entries))
+        context.answer(DescribeConfigsResponse(results))

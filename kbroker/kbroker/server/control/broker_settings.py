@@ -1,0 +1,176 @@
+"""The settings of this broker by Kafka's names, with all values of each setting.
+
+The effective value is the first of: the dynamic setting of this broker, the dynamic setting of all
+brokers, the static setting (flag, environment, file), the built-in default. This module does not
+read znodes.
+
+Source: Kafka `DynamicBrokerConfig`, `ConfigHelper`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import fields
+from functools import cache
+from typing import Final
+
+from duolog_protocol.broker.admin_messages import ConfigSource, ConfigSynonym, ConfigType
+from duolog_protocol.errors import ConfigError
+from duolog_runtime.config import field_docs
+
+from ...config import TOPIC_DEFAULTS, BrokerConfig, field_of
+from ...partitions.setting_types import (
+    InvalidSettingError,
+    Rule,
+    UnknownSettingError,
+    nearest_name,
+    text_of,
+)
+from ...partitions.throttle import Throttle
+from ...partitions.topic_config import RULES, TopicConfig, documentation
+
+_LISTENERS: Final = ("host", "port", "advertised_host")
+_RENAMED: Final = {"data": "log.dirs", "rack": "broker.rack", "zookeeper": "zookeeper.connect"}
+_RATES: Final = ("leader.replication.throttled.rate", "follower.replication.throttled.rate")
+_TYPES: Final = {
+    **dict.fromkeys(_RATES, ConfigType.LONG),
+    "connections.max.idle.ms": ConfigType.LONG,
+    "log.cleaner.backoff.ms": ConfigType.LONG,
+    "log.cleaner.dedupe.buffer.size": ConfigType.LONG,
+    "log.retention.check.interval.ms": ConfigType.LONG,
+    "offsets.retention.check.interval.ms": ConfigType.LONG,
+    "offsets.topic.replication.factor": ConfigType.SHORT,
+    "replica.lag.time.max.ms": ConfigType.LONG,
+    "transaction.state.log.replication.factor": ConfigType.SHORT,
+}
+"""Types of whole numbers other than `INT`."""
+_TOPIC_SETTINGS: Final = {broker: topic for topic, broker in TOPIC_DEFAULTS.items()}
+DYNAMIC: Final = frozenset([*TOPIC_DEFAULTS.values(), *_RATES]) - {"log.message.format.version"}
+"""Settings that can be changed at run time: the defaults of topics, and the throttles."""
+
+
+class BrokerSettings:
+    """The static and dynamic settings of this broker."""
+
+    def __init__(self, config: BrokerConfig, throttles: tuple[Throttle, ...] = ()) -> None:
+        """`throttles`: those of the leaders and of the followers, which get their rates here."""
+        self._throttles = throttles
+        self._topic_defaults = config.topic_defaults()
+        self._built_in = {**_texts(BrokerConfig(data=config.data)), "log.dirs": ""}
+        self._static = {
+            name: text for name, text in _texts(config).items() if text != self._built_in[name]
+        }
+        self._dynamic: dict[str, str] = {}
+        self._dynamic_default: dict[str, str] = {}
+
+    def identify(self, broker_id: int) -> None:
+        """Set the id of this broker, which may come from zkserver instead of the settings."""
+        self._static["broker.id"] = str(broker_id)
+
+    @property
+    def names(self) -> list[str]:
+        """Kafka's names of all settings."""
+        return sorted(self._built_in)
+
+    @property
+    def dynamic_default(self) -> Mapping[str, str]:
+        """Dynamic settings of all brokers."""
+        return self._dynamic_default
+
+    def value(self, name: str) -> str:
+        """Return the effective value of a setting."""
+        return self.synonyms(name)[0].value or ""
+
+    def synonyms(self, name: str) -> list[ConfigSynonym]:
+        """Return all values of a setting with their sources; the first one is effective."""
+        places = (
+            (self._dynamic, ConfigSource.DYNAMIC_BROKER_CONFIG),
+            (self._dynamic_default, ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG),
+            (self._static, ConfigSource.STATIC_BROKER_CONFIG),
+            (self._built_in, ConfigSource.DEFAULT_CONFIG),
+        )
+        return [ConfigSynonym(name, texts[name], int(at)) for texts, at in places if name in texts]
+
+    def set_dynamic(self, own: Mapping[str, str], default: Mapping[str, str]) -> list[ConfigError]:
+        """Replace the dynamic settings of this broker and of all brokers.
+
+        Returns an error for each invalid setting, which is ignored. Other tools can write such
+        settings.
+        """
+        problems: list[ConfigError] = []
+        self._dynamic = _legal(own, problems)
+        self._dynamic_default = _legal(default, problems)
+        for throttle, name in zip(self._throttles, _RATES, strict=False):
+            throttle.rate = int(self.value(name))
+        return problems
+
+    def dynamic_topic_defaults(self) -> dict[str, str]:
+        """Return the dynamic settings under the names of the topic settings they apply to."""
+        found = self._dynamic_default | self._dynamic
+        return {_TOPIC_SETTINGS[name]: text for name, text in found.items() if name not in _RATES}
+
+    @property
+    def topic_defaults(self) -> TopicConfig:
+        """Effective settings of a topic that overrides none."""
+        return self._topic_defaults.with_values(self.dynamic_topic_defaults())
+
+
+def check_dynamic(texts: Mapping[str, str]) -> None:
+    """Raise ConfigError unless all settings can be changed at run time and have legal values."""
+    for name, text in texts.items():
+        if name not in DYNAMIC:
+            known = _built_in_names()
+            if name not in known:
+                raise UnknownSettingError("broker", name, nearest_name(name, known))
+            raise InvalidSettingError(name, text, "Cannot update this config dynamically")
+        rule = Rule(ConfigType.LONG, 1) if name in _RATES else RULES[_TOPIC_SETTINGS[name]]
+        rule.parse(name, text)
+
+
+def _legal(texts: Mapping[str, str], problems: list[ConfigError]) -> dict[str, str]:
+    found: dict[str, str] = {}
+    for name, text in texts.items():
+        try:
+            check_dynamic({name: text})
+            found[name] = text
+        except ConfigError as error:
+            problems.append(error)
+    return found
+
+
+def type_of(name: str) -> ConfigType:
+    """Return the type of a setting."""
+    if name in _TOPIC_SETTINGS:
+        return RULES[_TOPIC_SETTINGS[name]].config_type
+    if name in _TYPES:
+        return _TYPES[name]
+    annotation = BrokerConfig.__dataclass_fields__.get(field_of(name))
+    by_annotation = {"int": ConfigType.INT, "bool": ConfigType.BOOLEAN, "float": ConfigType.DOUBLE}
+    return by_annotation.get(str(annotation.type) if annotation else "", ConfigType.STRING)
+
+
+@cache
+def documentation_of_all() -> Mapping[str, str]:
+    """Map Kafka's name of each setting to its description."""
+    docs = {name: " ".join(text.split()) for name, text in field_docs(BrokerConfig).items()}
+    found = {_RENAMED.get(name, name.replace("_", ".")): text for name, text in docs.items()}
+    topics = documentation()
+    return {broker: topics[topic] for broker, topic in _TOPIC_SETTINGS.items()} | found
+
+
+@cache
+def _built_in_names() -> list[str]:
+    return list(_texts(BrokerConfig(data="/")))
+
+
+def _texts(config: BrokerConfig) -> dict[str, str]:
+    """Return all settings of a configuration as text, by Kafka's names."""
+    topics = config.topic_defaults().as_texts()
+    found = {broker: topics[topic] for broker, topic in _TOPIC_SETTINGS.items()}
+    for field in fields(config):
+        if field.name not in _LISTENERS:
+            name = _RENAMED.get(field.name, field.name.replace("_", "."))
+            found[name] = text_of(getattr(config, field.name))
+    found["listeners"] = ",".join(map(str, config.opened_listeners().values()))
+    found["advertised.listeners"] = ",".join(map(str, config.advertised().values()))
+    return found

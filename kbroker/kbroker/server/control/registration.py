@@ -1,0 +1,35 @@
+"""The data with which a broker registers in zkserver."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ...controller import znodes
+from ...controller.listeners import Listener
+from ...storage.continuity import Continuity
+
+
+class Registration(NamedTuple):
+    """Id, addresses and rack of this broker; `BrokerInfo` describes the fields."""
+
+    broker_id: int
+    """-1 means that zkserver generates the id: 1001 or higher, as in Kafka."""
+    host: str
+    port: int
+    rack: str | None
+    listeners: tuple[Listener, ...] = ()
+    continuity: Continuity | None = None
+
+    def encode(self, wall_ms: int, *, is_stopping: bool = False) -> bytes:
+        """Return the data of the znode."""
+        logs = self.continuity
+        return znodes.encode_broker(
+            self.host,
+            self.port,
+            self.rack,
+            wall_ms,
+            is_stopping=is_stopping,
+            listeners=self.listeners,
+            log_epochs=None if logs is None else (logs.directory_epoch, logs.crash_epoch),
+            lost_logs=None if logs is None else logs.log_epochs,
+        )

@@ -1,0 +1,194 @@
+"""Reads brokers, topics and partition states from zkserver, as parts of a `MetadataImage`.
+
+Invalid znodes of brokers are logged once and ignored. A topic with invalid znodes keeps its last
+valid state, or is offline if it has none: it must not look deleted, because the broker deletes the
+records of deleted topics.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any, Final, TypeVar
+
+from duolog.zk import WatchedEvent, ZkClient
+from duolog_protocol.errors import NoNodeError, TransportError
+from duolog_protocol.types import Stat
+from duolog_runtime.logs import Logger
+
+from ...controller import planning as decide
+from ...controller import znodes
+from ...controller.metadata_image import (
+    NO_LEADER,
+    BrokerInfo,
+    MetadataImage,
+    PartitionImage,
+    TopicImage,
+)
+from ...controller.topic_names import name_problem
+from ...controller.znodes import CorruptZnodeError
+from .topic_changes import Changed
+
+READS_IN_FLIGHT: Final = 64
+_MAX_REMEMBERED: Final = 10_000
+
+Watch = Callable[[WatchedEvent], None]
+S = TypeVar("S")
+T = TypeVar("T")
+
+
+class ZnodeReader:
+    """Reads znodes. The methods raise the errors of `ZkClient`."""
+
+    def __init__(self, zk: ZkClient, log: Logger) -> None:
+        self._zk = zk
+        self._log = log
+        self._passed_over: set[str] = set()
+
+    async def brokers(self, watch: Watch) -> dict[int, BrokerInfo]:
+        """Return the registered brokers; `watch` is called when a broker is added or removed."""
+        names: list[str] = await self._zk.get_children(znodes.BROKER_IDS, watch=watch)
+        ids: list[int] = []
+        for name in names:
+            if name.isascii() and name.isdecimal() and len(name) < 10:
+                ids.append(int(name))
+            else:
+                self._pass_over(f"{znodes.BROKER_IDS}/{name}", "is not a broker id")
+        ids.sort()
+        found = await in_parallel(ids, self._broker)
+        return {each.broker_id: each for each in found if each is not None}
+
+    async def _broker(self, broker_id: int) -> BrokerInfo | None:
+        try:
+            data, stat = await self._zk.get(znodes.broker_path(broker_id))
+            return znodes.decode_broker(broker_id, data, stat)
+        except NoNodeError:
+            return None
+        except CorruptZnodeError as error:
+            self._pass_over(error.path, error.problem)
+            return None
+
+    def controller(self, data: bytes | None) -> int:
+        """Decode the data of `/controller`. Returns `NO_LEADER` if it is invalid."""
+        try:
+            return znodes.decode_controller(data)
+        except CorruptZnodeError as error:
+            self._pass_over(error.path, error.problem)
+            return NO_LEADER
+
+    def _pass_over(self, path: str, problem: str) -> None:
+        if path not in self._passed_over:
+            if len(self._passed_over) >= _MAX_REMEMBERED:
+                self._passed_over.clear()
+            self._passed_over.add(path)
+            self._log.warning("znode_passed_over", path=path, problem=problem)
+
+    async def topics(self, image: MetadataImage, changed: Changed | None) -> MetadataImage:
+        """Read the changed topics (None means all) and return the updated image."""
+        if changed is None:
+            names: list[str] = await self._zk.get_children(znodes.TOPICS)
+            changed = dict.fromkeys(names)
+            topics: dict[str, TopicImage] = {}
+            unreadable: set[str] = set()
+        elif changed:
+            topics = dict(image.topics)
+            unreadable = set(image.unreadable - changed.keys())
+        else:
+            return image
+        for name in sorted(changed):
+            if name_problem(name) is not None:
+                self._pass_over(f"{znodes.TOPICS}/{name}", "is not a valid topic name")
+                continue
+            known, numbers = image.topics.get(name), changed[name]
+            try:
+                if known is None or numbers is None or name in image.unreadable:
+                    topic = await self._topic(name)
+                else:
+                    topic = await self.with_states(known, sorted(numbers))
+            except CorruptZnodeError as error:
+                self._pass_over(error.path, error.problem)
+                topic = known
+                if topic is None:
+                    unreadable.add(name)
+            if topic is not None:
+                topics[name] = topic
+            else:
+                topics.pop(name, None)
+        return image._replace(topics=topics, unreadable=frozenset(unreadable))
+
+    async def with_states(self, topic: TopicImage, numbers: Sequence[int]) -> TopicImage:
+        """Read the states of some partitions and return the updated topic.
+
+        Raises TransportError if the topic was deleted and created again meanwhile.
+        """
+        known = topic.partitions
+        states = await in_parallel(
+            numbers, lambda each: self._state(topic.name, each, known[each].replicas)
+        )
+        await self._check_topic_id(topic.name, topic.topic_id)
+        changed = dict(zip(numbers, states, strict=True))
+        return topic._replace(partitions={**topic.partitions, **changed})
+
+    async def deletions(self, watch: Watch) -> list[str]:
+        """Return the topics whose deletion was requested; `watch` is called for new ones."""
+        names: list[str] = await self._zk.get_children(znodes.DELETE_TOPICS, watch=watch)
+        for name in names:
+            if name_problem(name) is not None:
+                self._pass_over(znodes.delete_topic_path(name), "is not a valid topic name")
+        return [name for name in names if name_problem(name) is None]
+
+    async def _topic(self, name: str) -> TopicImage | None:
+        """Read a topic with its settings and partition states; None if it does not exist."""
+        try:
+            data, _ = await self._zk.get(znodes.topic_path(name))
+        except NoNodeError:
+            return None
+        node = znodes.decode_topic(name, data)
+        try:
+            config, _ = await self._zk.get(znodes.topic_config_path(name))
+            configs = znodes.decode_config(name, config)
+        except NoNodeError:
+            configs = {}
+        numbers = sorted(node.replicas)
+        states = await in_parallel(
+            numbers, lambda each: self._state(name, each, node.replicas[each])
+        )
+        await self._check_topic_id(name, node.topic_id)
+        return TopicImage(name, node.topic_id, dict(zip(numbers, states, strict=True)), configs)
+
+    async def _check_topic_id(self, name: str, topic_id: str) -> None:
+        try:
+            data, _ = await self._zk.get(znodes.topic_path(name))
+        except NoNodeError:
+            return  # the watch reports the deletion
+        if (
+            topic_id.encode() not in (data or b"")
+            and znodes.decode_topic(name, data).topic_id != topic_id
+        ):
+            raise TransportError(f"topic {name!r} was created again while it was read")
+
+    async def _state(self, topic: str, partition: int, replicas: tuple[int, ...]) -> PartitionImage:
+        try:
+            data, stat = await self._zk.get(znodes.state_path(topic, partition))
+        except NoNodeError:
+            return PartitionImage(replicas, NO_LEADER, -1, (), decide.NO_STATE, 0, 0)
+        return znodes.decode_state(topic, partition, replicas, data, stat)
+
+    async def stats(self, paths: Sequence[str]) -> list[Stat | None]:
+        """Return the Stat of each znode, None for those that do not exist."""
+        return await in_parallel(paths, self._zk.exists)
+
+
+async def in_parallel(items: Sequence[S], read: Callable[[S], Coroutine[Any, Any, T]]) -> list[T]:
+    """Call `read` for each item, at most `READS_IN_FLIGHT` at once. Keeps the order of results.
+
+    Raises the first error. A TaskGroup would lose the cancellation of the caller if a read fails
+    at the same time, and the broker could then not stop.
+    """
+    found: list[T] = []
+    for start in range(0, len(items), READS_IN_FLIGHT):
+        part = items[start : start + READS_IN_FLIGHT]
+        tasks = [asyncio.create_task(read(item), name="read-znode") for item in part]
+        await asyncio.gather(*tasks, return_exceptions=True)
+        found += [task.result() for task in tasks]
+    return found

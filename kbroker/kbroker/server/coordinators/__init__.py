@@ -1,0 +1,1 @@
+"""Hosts of groups and transactions, their internal topics, and transaction markers."""

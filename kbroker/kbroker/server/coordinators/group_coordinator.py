@@ -1,0 +1,97 @@
+"""Runs the groups of all partitions of `__consumer_offsets` that this broker leads.
+
+`kbroker.groups` makes the decisions; `coordinator_host` connects it to the log and the clock.
+
+Source: Kafka `GroupCoordinator`, `GroupMetadataManager`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable
+from functools import partial
+from uuid import UUID
+
+from duolog_protocol.batches.markers import Marker
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_runtime.clocks import Clock
+from duolog_runtime.logs import Logger
+
+from ...groups.coordinator import MAX_NAME_LENGTH, PartitionCoordinator
+from ...groups.replay import Replay
+from ...groups.settings import GroupSettings
+from .coordinator_host import CLEANED_AT_ONCE, CoordinatorHost, CoordinatorTopic, LedPartition
+
+
+class GroupCoordinator(CoordinatorHost[PartitionCoordinator]):
+    """The host of the consumer groups of this broker."""
+
+    subject = "group"
+
+    def __init__(
+        self,
+        topic: CoordinatorTopic,
+        settings: GroupSettings,
+        *,
+        clock: Clock,
+        rng: random.Random,
+        log: Logger,
+        check_interval_ms: int = 600_000,
+    ) -> None:
+        """`check_interval_ms` is the time between searches for expired offsets
+        (`offsets.retention.check.interval.ms`)."""
+        super().__init__(topic, clock=clock, log=log, check_interval_ms=check_interval_ms)
+        self._settings = settings
+        self._rng = rng
+
+    def _new_coordinator(self, led: LedPartition[PartitionCoordinator]) -> PartitionCoordinator:
+        return PartitionCoordinator(
+            self._settings,
+            self._timers,
+            self._clock,
+            new_uuid=self._new_uuid,
+            log=self._log,
+            on_decided=partial(self._append_soon, led),
+        )
+
+    def _new_uuid(self) -> str:
+        return str(UUID(int=self._rng.getrandbits(128), version=4))
+
+    async def _restore(self, led: LedPartition[PartitionCoordinator]) -> int:
+        await self._load(led, Replay(led.coordinator.apply))
+        return len(led.coordinator.groups)
+
+    def find(
+        self, group_id: str, *, may_be_unnamed: bool = False
+    ) -> PartitionCoordinator | KafkaErrorCode:
+        """Return the coordinator of a group, or the error if this broker cannot serve the group.
+
+        The group with the empty name can have offsets but no members (`may_be_unnamed`).
+        """
+        if not (group_id or may_be_unnamed) or len(group_id) > MAX_NAME_LENGTH:
+            return KafkaErrorCode.INVALID_GROUP_ID
+        return self.find_partition(self.partition_of(group_id))
+
+    def end_transaction(
+        self, partition: int, marker: Marker, on_written: Callable[[KafkaErrorCode], None]
+    ) -> None:
+        """Append a marker now. It commits or discards the pending offsets of its producer."""
+        coordinator = self.find_partition(partition)
+        if isinstance(coordinator, KafkaErrorCode):
+            on_written(KafkaErrorCode.NOT_LEADER_OR_FOLLOWER)
+        else:
+            coordinator.writer.write_marker(marker, on_written)
+            self.append_now(partition)
+
+    def on_topics_deleted(self, topics: frozenset[str]) -> None:
+        """Delete the committed offsets of these topics."""
+        self._jobs.put_nowait(partial(self.clean_up, topics))
+
+    async def clean_up(self, deleted_topics: frozenset[str] = frozenset()) -> None:
+        """Delete expired offsets and the offsets of these deleted topics."""
+        for coordinator in self.coordinators:
+            for count, group_id in enumerate(list(coordinator.groups), 1):
+                coordinator.clean_up(group_id, deleted_topics)
+                if count % CLEANED_AT_ONCE == 0:
+                    await asyncio.sleep(0)

@@ -1,0 +1,145 @@
+"""Access of a coordinator to `__consumer_offsets` or `__transaction_state`.
+
+Source: Kafka `GroupMetadataManager.appendForGroup`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+
+from duolog_protocol.broker.broker_messages import ProducePartition
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_runtime.clocks import Clock
+from duolog_runtime.disk import DiskExecutor, run_on_disk
+
+from ...controller.topic_names import CONSUMER_OFFSETS
+from ...partitions.purgatory import Purgatory
+from ..control.topic_creation import TopicCreation
+from ..control_plane import ControlPlane
+from ..replication.replica import ACKS_ALL, Appended, Origin
+from ..replication.replica_manager import ReplicaManager
+
+
+class InternalTopic:
+    """One internal topic; `coordinator_host.CoordinatorTopic` describes the methods."""
+
+    def __init__(
+        self,
+        replicas: ReplicaManager,
+        control: ControlPlane,
+        creation: TopicCreation,
+        purgatory: Purgatory,
+        disk: DiskExecutor,
+        *,
+        arm_timer: Callable[[], None],
+        clock: Clock,
+        new_partitions: int,
+        commit_timeout_ms: int,
+        name: str = CONSUMER_OFFSETS,
+    ) -> None:
+        """`new_partitions` is the number of partitions with which the topic is created."""
+        self.name = name
+        self._replicas = replicas
+        self._control = control
+        self._creation = creation
+        self._purgatory = purgatory
+        self._disk = disk
+        self._arm_timer = arm_timer
+        self._clock = clock
+        self._new_partitions = new_partitions
+        self._commit_timeout_ms = commit_timeout_ms
+        self._loop = asyncio.get_running_loop()
+
+    @property
+    def partitions_count(self) -> int:
+        """See `coordinator_host.CoordinatorTopic`."""
+        topic = self._control.image.topics.get(self.name)
+        return self._new_partitions if topic is None else len(topic.partitions)
+
+    def append(
+        self, partition: int, batch: bytes, on_acknowledged: Callable[[KafkaErrorCode], None]
+    ) -> None:
+        """See `coordinator_host.CoordinatorTopic`."""
+        self.append_to((self.name, partition), batch, on_acknowledged)
+
+    def append_to(
+        self, key: tuple[str, int], batch: bytes, on_acknowledged: Callable[[KafkaErrorCode], None]
+    ) -> None:
+        """Append as `append` does, to a partition of any topic: for transaction markers."""
+        appended = self._replicas.append(
+            ProducePartition(*key, batch), ACKS_ALL, Origin.COORDINATOR
+        )
+        operation = _Append(self._replicas, key, appended, on_acknowledged, self._loop)
+        if operation.try_complete():
+            return
+        if self._purgatory.is_full:
+            operation.on_expired()  # without a result, all later appends of the group would wait
+        else:
+            deadline_ms = self._clock.now_ms() + self._commit_timeout_ms
+            self._purgatory.watch(operation, [key], deadline_ms)
+            self._arm_timer()
+
+    async def read(self, partition: int, offset: int, max_bytes: int) -> bytes:
+        """See `coordinator_host.CoordinatorTopic`."""
+        found = self._replicas.read_log((self.name, partition), offset, max_bytes)
+        if found is None:
+            return b""
+        pieces = found.read_cached()
+        if pieces is None:
+            pieces = await run_on_disk(self._disk, found.read)
+        return b"".join(pieces)
+
+    def knows_high_watermark(self, partition: int) -> bool:
+        """Return whether all records of earlier leader epochs are below the high watermark."""
+        replica = self._replicas.get((self.name, partition))
+        return replica is not None and replica.state.knows_high_watermark
+
+    async def ensure_exists(self) -> None:
+        """See `coordinator_host.CoordinatorTopic`."""
+        await self._creation.ensure_internal_topic(self.name)
+
+    def coordinator_of(self, partition: int) -> tuple[int, str, int] | None:
+        """See `coordinator_host.CoordinatorTopic`."""
+        image = self._control.image
+        state = image.partition(self.name, partition)
+        broker = None if state is None else image.brokers.get(state.leader_id)
+        return None if broker is None else (broker.broker_id, broker.host, broker.port)
+
+
+class _Append:
+    """An append that waits for its acknowledgement."""
+
+    __slots__ = ("_appended", "_key", "_loop", "_on_acknowledged", "_replicas")
+
+    def __init__(
+        self,
+        replicas: ReplicaManager,
+        key: tuple[str, int],
+        appended: Appended,
+        on_acknowledged: Callable[[KafkaErrorCode], None],
+        loop: asyncio.AbstractEventLoop,
+    ) -> None:
+        self._replicas = replicas
+        self._key = key
+        self._appended = appended
+        self._on_acknowledged = on_acknowledged
+        self._loop = loop
+
+    def try_complete(self) -> bool:
+        """Report the result if the append is acknowledged or has failed."""
+        code = self._appended.error_code or self._replicas.acknowledgement(
+            self._key, self._appended
+        )
+        if code is None:
+            return False
+        self._report(KafkaErrorCode(code))
+        return True
+
+    def on_expired(self) -> None:
+        """Report that the append was not acknowledged in time."""
+        self._report(KafkaErrorCode.REQUEST_TIMED_OUT)
+
+    def _report(self, code: KafkaErrorCode) -> None:
+        self._loop.call_soon(partial(self._on_acknowledged, code))

@@ -1,0 +1,1 @@
+"""The log directory: syncs, retention and the schedule of compactions."""

@@ -1,0 +1,202 @@
+"""Compact the logs of compacted topics in the background, one at a time.
+
+The log with the highest ratio of uncompacted bytes is compacted first. A separate thread does the
+work in short slices (`storage.compaction`), so that neither the event loop nor the disk thread
+waits for it. After each slice the cleaner pauses for as long as the slice took, or longer if
+`log.cleaner.io.max.bytes.per.second` requires it. Python runs one thread at a time, so the pauses
+leave at least half of the time for requests.
+
+Source: Kafka `LogCleaner`, `LogCleanerManager.grabFilthiestCompactedLog`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+from weakref import WeakSet
+
+from duolog_protocol.errors import CorruptRecordError, LogOfflineError, StorageError
+from duolog_protocol.types import TopicPartition
+from duolog_runtime.clocks import Clock
+from duolog_runtime.disk import DiskClosedError, DiskExecutor
+from duolog_runtime.logs import Logger
+
+from ...storage.compaction import Compaction, Slice
+from ...storage.compaction_plan import CompactionPlan
+from ...storage.log import Log
+from ...storage.log_types import NO_ROOM
+from .log_manager import LogManager
+
+MEMORY_BYTES: Final = 32 * 1024 * 1024
+"""Default memory for the keys of one compaction (`log.cleaner.dedupe.buffer.size`, in Kafka
+128 MiB)."""
+
+
+class _Candidate(NamedTuple):
+    dirty_ratio: float
+    key: TopicPartition
+    log: Log
+    plan: CompactionPlan
+
+
+class _Run(NamedTuple):
+    """The running compaction."""
+
+    key: TopicPartition
+    log: Log
+    compaction: Compaction
+    size_bytes: int
+    """Size of the log before the compaction."""
+
+
+class LogCleaner:
+    """Runs compactions. Its methods belong to the event loop; `worker` runs `Compaction.step`."""
+
+    def __init__(
+        self,
+        logs: LogManager,
+        worker: DiskExecutor,
+        high_watermarks: Callable[[], Mapping[TopicPartition, int]],
+        *,
+        call_later: Callable[[float, Callable[[], None]], object],
+        clock: Clock,
+        log: Logger,
+        memory_bytes: int = MEMORY_BYTES,
+        max_bytes_per_second: float = float("inf"),
+    ) -> None:
+        """`call_later` calls a function after a delay in seconds."""
+        self._logs = logs
+        self._worker = worker
+        self._high_watermarks = high_watermarks
+        self._call_later = call_later
+        self._clock = clock
+        self._log = log
+        self._memory_bytes = memory_bytes
+        self._max_bytes_per_second = max_bytes_per_second
+        self._is_busy = False
+        self._is_closed = False
+        self._uncleanable: WeakSet[Log] = WeakSet()
+        self.finished_count = 0
+        """Number of completed compactions."""
+        self.read_bytes = 0
+        self.written_bytes = 0
+        self.work_ms = 0
+        """Total duration of the slices."""
+
+    @property
+    def uncleanable_count(self) -> int:
+        """Number of logs that are not compacted because a segment is damaged."""
+        return len(self._uncleanable)
+
+    def start(self) -> None:
+        """Compact all logs that are due, unless a compaction is running."""
+        if self._is_busy or self._is_closed:
+            return
+        found = max(self._due(), key=lambda each: each.dirty_ratio, default=None)
+        if found is None:
+            return
+        try:
+            compaction = found.log.start_compaction(
+                found.plan, memory_bytes=self._memory_bytes, wall_ms=self._clock.wall_ms()
+            )
+        except StorageError as error:
+            self._logs.halt(error)
+            return
+        self._is_busy = True
+        self._submit(_Run(found.key, found.log, compaction, found.log.size_bytes))
+
+    def close(self) -> None:
+        """Start no further slice. Closing the logs waits for the current one."""
+        self._is_closed = True
+
+    def _due(self) -> list[_Candidate]:
+        wall_ms = self._clock.wall_ms()
+        candidates: list[_Candidate] = []
+        for key, high_watermark in self._high_watermarks().items():
+            log = self._logs.logs.get(key)
+            config = None if log is None else log.config.compaction
+            if log is None or config is None or log.offline or log in self._uncleanable:
+                continue
+            try:
+                plan = log.plan_compaction(high_watermark=high_watermark, wall_ms=wall_ms)
+            except (StorageError, OSError) as error:
+                self._exclude(key, log, error)
+                continue
+            if plan.is_due(config):
+                candidates.append(_Candidate(plan.dirty_ratio, key, log, plan))
+        return candidates
+
+    # ---- one run -------------------------------------------------------------------------------
+
+    def _submit(self, run: _Run) -> None:
+        if self._is_closed:
+            return
+        started_ms = self._clock.now_ms()
+
+        def done(result: Slice | None, error: BaseException | None) -> None:
+            self._on_slice(run, result, error, self._clock.now_ms() - started_ms)
+
+        self._worker.submit(run.compaction.step, done)
+
+    def _on_slice(
+        self, run: _Run, result: Slice | None, error: BaseException | None, took_ms: int
+    ) -> None:
+        if isinstance(error, DiskClosedError):
+            return
+        self._logs.retire(run.log, run.log.take_slice(run.compaction, result))
+        self.work_ms += took_ms
+        if error is not None:
+            self._on_failed(run, error)
+        elif result is None:
+            self._on_finished(run)
+        else:
+            self.read_bytes += result.read_bytes
+            self.written_bytes += result.written_bytes
+            size_bytes = result.read_bytes + result.written_bytes
+            delay = max(took_ms / 1000, size_bytes / self._max_bytes_per_second)
+            self._call_later(delay, lambda: self._submit(run))
+
+    def _on_finished(self, run: _Run) -> None:
+        if run.compaction.is_done:
+            self.finished_count += 1
+            self._log.info(
+                "log_compacted",
+                topic=run.key.topic,
+                partition=run.key.partition,
+                first_offset=run.compaction.plan.first_dirty_offset,
+                end_offset=run.compaction.end_offset,
+                size_before_bytes=run.size_bytes,
+                size_bytes=run.log.size_bytes,
+            )
+
+        def written(_result: None, error: BaseException | None) -> None:
+            self._is_busy = False
+            if error is None:
+                self.start()
+            elif not isinstance(error, DiskClosedError):
+                self._logs.on_background_error("checkpoint_failed", error)
+
+        if not self._is_closed:
+            self._worker.submit(self._logs.write_cleaned_offsets, written)
+
+    def _on_failed(self, run: _Run, error: BaseException) -> None:
+        """Handle the error of a slice.
+
+        If the disk is full, the compaction starts again later. A log with a damaged segment is not
+        compacted any more. Any other error stops the broker.
+        """
+        self._is_busy = False
+        if isinstance(error, OSError) and error.errno in NO_ROOM:
+            self._log.warning("compaction_postponed", partition=run.key, error=str(error))
+        elif isinstance(error, CorruptRecordError):
+            self._exclude(run.key, run.log, error)
+        elif isinstance(error, OSError):
+            self._logs.halt_for_good(
+                LogOfflineError(f"{run.log.directory}: compaction failed: {error}")
+            )
+        else:
+            raise error
+
+    def _exclude(self, key: TopicPartition, log: Log, error: Exception) -> None:
+        self._uncleanable.add(log)
+        self._log.error("log_uncleanable", partition=key, error=str(error))

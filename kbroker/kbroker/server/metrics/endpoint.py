@@ -1,0 +1,152 @@
+"""The HTTP endpoint of the metrics. It writes Prometheus' text format in short slices.
+
+A broker with thousands of partitions has tens of thousands of numbers. Other clients are served
+between two slices.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator
+from http import HTTPStatus
+from time import perf_counter, perf_counter_ns
+from typing import Final, NamedTuple
+
+from duolog_runtime.http_server import (
+    HttpRequest,
+    HttpResponse,
+    HttpServer,
+    Respond,
+    Route,
+    text_response,
+)
+from duolog_runtime.logs import Logger
+from duolog_runtime.metrics_http import EXPOSITION_KIND, health_route
+
+from ..counters import Durations
+
+SLICE_SECONDS: Final = 0.003
+DELAY_CHECK_SECONDS: Final = 0.1
+"""Interval at which the delay of the event loop is measured."""
+BUCKETS: Final = range(7, 26)
+"""Upper limits of histogram buckets: 2**n us, from 0.1 ms to 34 s."""
+
+
+class Histogram(NamedTuple):
+    """Durations at one moment."""
+
+    counts: tuple[int, ...]
+    """As in `Durations`."""
+    total_us: int
+
+
+Row = tuple[str, str, str, Iterable[tuple[str, float | Histogram]]]
+"""Name, help text, type (counter, gauge, histogram or untyped), and samples: labels and value.
+
+The labels are text that `labels` returns, or empty. Many rows have the same labels.
+"""
+
+
+def labels(**values: str) -> str:
+    """Return labels in the text format."""
+    return ",".join([f'{name}="{_escaped(value)}"' for name, value in values.items()])
+
+
+def histogram(durations: Durations) -> Histogram:
+    """Return the current values of `durations`."""
+    return Histogram(tuple(durations.counts), durations.total_us)
+
+
+def text_of(rows: Iterable[Row]) -> Iterator[str]:
+    """Yield the text of the rows, at most one sample at a time."""
+    for name, text, kind, samples in rows:
+        yield f"# HELP {name} {text}\n# TYPE {name} {kind}\n"
+        for pairs, value in samples:
+            if isinstance(value, Histogram):
+                yield _histogram_text(name, pairs, value)
+            elif pairs:
+                yield f"{name}{{{pairs}}} {float(value)}\n"
+            else:
+                yield f"{name} {float(value)}\n"
+
+
+def _escaped(value: str) -> str:
+    if value.isalnum():
+        return value
+    return value.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
+
+
+def _histogram_text(name: str, pairs: str, value: Histogram) -> str:
+    before = f"{pairs}," if pairs else ""
+    lines = [
+        f'{name}_bucket{{{before}le="{(1 << each) / 1e6}"}} {sum(value.counts[: each + 1])}\n'
+        for each in BUCKETS
+    ]
+    count, end = sum(value.counts), f"{{{pairs}}}" if pairs else ""
+    lines += [
+        f'{name}_bucket{{{before}le="+Inf"}} {count}\n',
+        f"{name}_sum{end} {value.total_us / 1e6}\n",
+        f"{name}_count{end} {count}\n",
+    ]
+    return "".join(lines)
+
+
+class MetricsEndpoint(HttpServer):
+    """Serves `/metrics`, `/health` and `/ready`, and measures the delay of the event loop."""
+
+    def __init__(
+        self,
+        collect: Callable[[], Iterable[Row]],
+        log: Logger,
+        is_ready: Callable[[], bool] = lambda: True,
+    ) -> None:
+        checks = {"/health": health_route(), "/ready": health_route(is_ready)}
+        super().__init__({"/metrics": Route(self._answer), **checks}, log)
+        self._collect = collect
+        self._loop = asyncio.get_running_loop()
+        self._loop_delays = Durations()
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def start(self, host: str, port: int, field: str) -> int:
+        """See `HttpServer`."""
+        found = await super().start(host, port, field)
+        self._set_timer()
+        return found
+
+    async def close(self) -> None:
+        """See `HttpServer`."""
+        if self._timer is not None:
+            self._timer.cancel()
+        await super().close()
+
+    def _set_timer(self) -> None:
+        due_ns = perf_counter_ns() + int(DELAY_CHECK_SECONDS * 1e9)
+        self._timer = self._loop.call_later(DELAY_CHECK_SECONDS, self._on_timer, due_ns)
+
+    def _on_timer(self, due_ns: int) -> None:
+        self._loop_delays.add(max(perf_counter_ns() - due_ns, 0) // 1000)
+        self._set_timer()
+
+    def _rows(self) -> Iterator[Row]:
+        yield from self._collect()
+        text = "Time by which the event loop called a timer too late"
+        delays = histogram(self._loop_delays)
+        yield "kbroker_event_loop_delay_seconds", text, "histogram", [("", delays)]
+
+    def _answer(self, _request: HttpRequest, respond: Respond) -> None:
+        self._write(text_of(self._rows()), [], respond)
+
+    def _write(self, text: Iterator[str], written: list[str], respond: Respond) -> None:
+        """Write the text for one slice of time, then continue in the next turn of the loop."""
+        end = perf_counter() + SLICE_SECONDS
+        try:
+            for piece in text:
+                written.append(piece)
+                if perf_counter() > end:
+                    self._loop.call_soon(self._write, text, written, respond)
+                    return
+        except Exception as error:  # the error of one request must not stop the broker
+            self._log.error("metrics_failed", exc_info=error)
+            respond(text_response("internal error, see the log", HTTPStatus.INTERNAL_SERVER_ERROR))
+            return
+        respond(HttpResponse("".join(written).encode(), kind=EXPOSITION_KIND))

@@ -1,0 +1,375 @@
+"""Names, help texts and values of the broker's metrics.
+
+The values are read from the parts of the broker when the metrics are requested. Names that start
+with `kafka_` are those of the JMX exporter with its usual rules for Kafka, and of kafka_exporter.
+Numbers of a partition come from its leader and numbers of the cluster from the controller, so that
+the sum over all brokers is correct.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Final
+
+from duolog_protocol.broker.broker_messages import FETCH, PRODUCE
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_runtime.heap import resident_bytes
+
+from ...groups.membership import GroupState
+from ..counters import quantile_us
+from .endpoint import MetricsEndpoint, Row, histogram, labels
+
+if TYPE_CHECKING:
+    from duolog_runtime.logs import Logger
+
+    from ...controller.metadata_image import PartitionImage
+    from ...groups.group import Group
+    from ...groups.offsets_topic_records import OffsetValue
+    from ..network.connections import Connections
+    from ..replication.replica import Replica
+    from .view import BrokerView
+
+QUANTILES: Final = {"0.50": 0.5, "0.75": 0.75, "0.95": 0.95, "0.99": 0.99, "0.999": 0.999}
+_STARTED_S: Final = time.time()
+
+
+def metrics_endpoint(broker: BrokerView, log: Logger) -> MetricsEndpoint:
+    """Return the HTTP server of the metrics, which is not started yet."""
+    return MetricsEndpoint(
+        lambda: collect(broker),
+        log,
+        lambda: broker.control is not None and broker.control.registered.is_set(),
+    )
+
+
+def gauge(name: str, text: str, value: float) -> Row:
+    """Return a row with one value that can decrease."""
+    return name, text, "gauge", [("", value)]
+
+
+def counter(name: str, text: str, value: float) -> Row:
+    """Return a row with one value that only increases until the broker restarts."""
+    return name, text, "counter", [("", value)]
+
+
+def collect(broker: BrokerView) -> Iterator[Row]:
+    """Yield the current values of all metrics. The broker may change between two rows."""
+    yield from _broker(broker)
+    yield from _process(broker)
+    yield from _requests(broker)
+    yield from _disk(broker)
+    yield from _controller(broker)
+    yield from _replicas(broker)
+    yield from _topics(broker)
+    yield from _partitions(broker)
+    yield from _groups(broker)
+
+
+def _broker(broker: BrokerView) -> Iterator[Row]:
+    connections, control = broker.connections, broker.control
+    assert connections is not None and control is not None
+    replicas = broker.replicas
+    yield gauge("leader_count", "Partitions that this broker leads", replicas.led_count)
+    yield gauge("partition_count", "Partitions with a replica on this broker", replicas.count)
+    uncleanable = broker.cleaner.uncleanable_count
+    text = "Partitions that are not compacted because a segment is damaged"
+    yield gauge("uncleanable_partitions_count", text, uncleanable)
+    yield gauge("kafka_log_logcleanermanager_uncleanable_partitions_count", text, uncleanable)
+    text = "Requests that wait for acknowledgements or data"
+    yield gauge("delayed_operations", text, broker.delayed_count)
+    yield gauge("connection_count", "Open connections", connections.count)
+    name = "kafka_server_socket_server_metrics_connection_count"
+    yield gauge(name, "Open connections", connections.count)
+    name = "kafka_server_socket_server_metrics_connection_creation_total"
+    yield counter(name, "Accepted connections", connections.accepted_count)
+    yield gauge("requests_in_flight", "Unanswered requests", connections.in_flight_count)
+    text = "1 if this broker is registered in zkserver"
+    yield gauge("registered", text, control.registered.is_set())
+    text = "1 if this broker is the controller"
+    yield gauge("active_controller_count", text, control.is_controller)
+    name = "kafka_controller_kafkacontroller_activecontrollercount"
+    yield gauge(name, text, control.is_controller)
+    yield counter("requests_total", "Requests received", connections.requests_count)
+    text = "Connections refused because of a connection limit"
+    yield counter("connections_refused_total", text, connections.refused_count)
+
+
+def _process(broker: BrokerView) -> Iterator[Row]:
+    yield gauge("process_start_time_seconds", "Start time since 1970-01-01 UTC", _STARTED_S)
+    yield counter("process_cpu_seconds_total", "CPU time of all threads", time.process_time())
+    yield gauge("process_resident_memory_bytes", "Resident memory", resident_bytes())
+    try:
+        descriptors = len(os.listdir("/proc/self/fd"))
+    except OSError:  # not Linux
+        pass
+    else:
+        yield gauge("process_open_fds", "Open file descriptors", descriptors)
+    maximum = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    yield gauge("process_max_fds", "Maximum number of open file descriptors", maximum)
+    try:
+        disk = os.statvfs(broker.config.data)
+    except OSError:  # a simulated file system has no path on this machine
+        return
+    text = "Size of the file system with the log directory"
+    yield gauge("kbroker_disk_size_bytes", text, disk.f_blocks * disk.f_frsize)
+    text = "Free space of the file system with the log directory"
+    yield gauge("kbroker_disk_free_bytes", text, disk.f_bavail * disk.f_frsize)
+
+
+def _requests(broker: BrokerView) -> Iterator[Row]:
+    connections = broker.connections
+    assert connections is not None
+    apis = [each for each in connections.counters.values() if any(each.durations.counts)]
+    counts = [(labels(request=each.name), sum(each.durations.counts)) for each in apis]
+    prefix = "kafka_network_requestmetrics"
+    yield f"{prefix}_requests_total", "Answered requests", "counter", counts
+    text = "Errors in responses, each partition or topic counted separately"
+    errors = _errors(broker, connections)
+    yield f"{prefix}_errors_total", text, "counter", errors
+    now_ms = time.monotonic_ns() // 1_000_000
+    quantiles = [
+        (labels(request=each.name, quantile=name), quantile_us(recent, quantile) / 1000)
+        for each in apis
+        for recent in [each.durations.recent(now_ms)]
+        for name, quantile in QUANTILES.items()
+    ]
+    text = "Time until the response, in ms, in the last 5 to 10 minutes (estimate)"
+    yield f"{prefix}_totaltimems", text, "gauge", quantiles
+    yield f"{prefix}_totaltimems_count", "Answered requests", "untyped", counts
+    text = "Time from the receipt of a request until its response"
+    times = [(labels(request=each.name), histogram(each.durations)) for each in apis]
+    yield "kbroker_request_duration_seconds", text, "histogram", times
+
+
+def _errors(broker: BrokerView, connections: Connections) -> list[tuple[str, float]]:
+    """Return the number of errors by API and code, without the code NONE."""
+    own = {PRODUCE.key: broker.replicas.append_errors, FETCH.key: broker.replicas.read_errors}
+    return [
+        (labels(request=each.name, error=_error_name(code)), count)
+        for key, each in connections.counters.items()
+        for code, count in (each.errors + own.get(key, Counter())).items()
+    ]
+
+
+def _error_name(code: int) -> str:
+    try:
+        return KafkaErrorCode(code).name
+    except ValueError:
+        return str(code)
+
+
+def _disk(broker: BrokerView) -> Iterator[Row]:
+    syncs, cleaner = broker.logs.sync_durations, broker.cleaner
+    name = "kafka_log_logflushstats_logflushrateandtimems"
+    recent = syncs.recent(time.monotonic_ns() // 1_000_000)
+    text = "Duration of a sync, in ms, in the last 5 to 10 minutes (estimate)"
+    quantiles = [
+        (labels(quantile=each), quantile_us(recent, quantile) / 1000)
+        for each, quantile in QUANTILES.items()
+    ]
+    yield name, text, "gauge", quantiles
+    yield f"{name}_count", "Syncs", "untyped", [("", sum(syncs.counts))]
+    text = "Duration of a sync, which covers all logs with new records"
+    yield "kbroker_sync_duration_seconds", text, "histogram", [("", histogram(syncs))]
+    yield counter("kbroker_compactions_total", "Completed compactions", cleaner.finished_count)
+    text = "Time spent with compaction"
+    yield counter("kbroker_compaction_seconds_total", text, cleaner.work_ms / 1000)
+    text = "Bytes that compaction has read"
+    yield counter("kbroker_compaction_read_bytes_total", text, cleaner.read_bytes)
+    text = "Bytes that compaction has written"
+    yield counter("kbroker_compaction_written_bytes_total", text, cleaner.written_bytes)
+
+
+def _controller(broker: BrokerView) -> Iterator[Row]:
+    """Yield the numbers of the cluster, which only the controller knows for certain."""
+    control = broker.control
+    assert control is not None
+    if not control.is_controller:
+        return
+    image = control.image
+    partitions = [each for topic in image.topics.values() for each in topic.partitions.values()]
+    offline = sum([each.leader_id not in image.brokers for each in partitions])
+    moved = sum([each.leader_id != each.replicas[0] for each in partitions])
+    prefix = "kafka_controller_kafkacontroller"
+    yield gauge(f"{prefix}_activebrokercount", "Registered brokers", len(image.brokers))
+    yield gauge(f"{prefix}_globaltopiccount", "Topics of the cluster", len(image.topics))
+    yield gauge(f"{prefix}_globalpartitioncount", "Partitions of the cluster", len(partitions))
+    yield gauge(f"{prefix}_offlinepartitionscount", "Partitions without a leader", offline)
+    text = "Partitions whose leader is not the preferred one"
+    yield gauge(f"{prefix}_preferredreplicaimbalancecount", text, moved)
+    yield gauge("kafka_brokers", "Registered brokers", len(image.brokers))
+    brokers = [
+        (labels(id=str(each.broker_id), address=f"{each.host}:{each.port}"), 1)
+        for each in image.brokers.values()
+    ]
+    yield "kafka_broker_info", "Addresses of the brokers", "gauge", brokers
+    topics = [(labels(topic=each.name), len(each.partitions)) for each in image.topics.values()]
+    yield "kafka_topic_partitions", "Partitions of the topic", "gauge", topics
+
+
+def _replicas(broker: BrokerView) -> Iterator[Row]:
+    control = broker.control
+    assert control is not None
+    led = [(each, image) for each, image in _with_images(broker) if each.state.is_leader]
+    under = sum([len(each.state.isr) < len(image.replicas) for each, image in led])
+    below = sum([len(each.state.isr) < each.config.min_insync_replicas for each, _ in led])
+    open_keys = {each.key for each in broker.replicas.replicas}
+    missing = sum(
+        [
+            broker.replicas.broker_id in partition.replicas
+            and (topic.name, number) not in open_keys
+            for topic in control.image.topics.values()
+            for number, partition in topic.partitions.items()
+        ]
+    )
+    prefix = "kafka_server_replicamanager"
+    yield gauge(f"{prefix}_leadercount", "Partitions that this broker leads", len(led))
+    text = "Partitions with a replica on this broker"
+    yield gauge(f"{prefix}_partitioncount", text, len(open_keys))
+    text = "Led partitions with a replica that is not in sync"
+    yield gauge(f"{prefix}_underreplicatedpartitions", text, under)
+    text = "Led partitions with fewer replicas in sync than min.insync.replicas"
+    yield gauge(f"{prefix}_underminisrpartitioncount", text, below)
+    text = "Times that this broker has removed replicas from an ISR"
+    yield counter(f"{prefix}_isrshrinks_total", text, broker.replicas.isr_shrinks_count)
+    text = "Times that this broker has added replicas to an ISR"
+    yield counter(f"{prefix}_isrexpands_total", text, broker.replicas.isr_expansions_count)
+    text = "Replicas of this broker whose log is not open"
+    yield gauge(f"{prefix}_offlinereplicacount", text, missing)
+
+
+def _with_images(broker: BrokerView) -> list[tuple[Replica, PartitionImage]]:
+    control = broker.control
+    assert control is not None
+    found = [(each, control.image.partition(*each.key)) for each in broker.replicas.replicas]
+    return [(replica, image) for replica, image in found if image is not None]
+
+
+def _topics(broker: BrokerView) -> Iterator[Row]:
+    topics: defaultdict[str, list[Replica]] = defaultdict(list)
+    for each in broker.replicas.replicas:
+        topics[each.key.topic].append(each)
+
+    def total(name: str, text: str, value: Callable[[Replica], int]) -> Row:
+        samples = [(labels(topic=name), sum(map(value, found))) for name, found in topics.items()]
+        return name, text, "counter", samples
+
+    prefix = "kafka_server_brokertopicmetrics"
+    text = "Appended records"
+    yield total(f"{prefix}_messagesin_total", text, lambda each: each.received_count)
+    text = "Size of the appended batches"
+    yield total(f"{prefix}_bytesin_total", text, lambda each: each.received_bytes)
+    text = "Size of the batches that consumers have read"
+    yield total(f"{prefix}_bytesout_total", text, lambda each: each.sent_bytes)
+    text = "Appended batches"
+    yield total(f"{prefix}_totalproducerequests_total", text, lambda each: each.appends_count)
+    text = "Records that consumers have read"
+    yield total("kbroker_topic_messagesout_total", text, lambda each: each.sent_count)
+
+
+def _partitions(broker: BrokerView) -> Iterator[Row]:
+    found = [
+        (labels(topic=replica.key.topic, partition=str(replica.key.partition)), replica, image)
+        for replica, image in _with_images(broker)
+    ]
+    led = [each for each in found if each[1].state.is_leader]
+
+    def row(
+        name: str,
+        text: str,
+        value: Callable[[Replica, PartitionImage], float],
+        of: Iterable[tuple[str, Replica, PartitionImage]] = led,
+    ) -> Row:
+        samples = ((pairs, value(replica, image)) for pairs, replica, image in of)
+        return name, text, "gauge", samples
+
+    prefix = "kafka_log_log"
+    yield row(f"{prefix}_size", "Size of the log", lambda each, _: each.log.size_bytes, found)
+    text = "Offset of the first record"
+    yield row(f"{prefix}_logstartoffset", text, lambda each, _: each.log.log_start_offset, found)
+    text = "Offset of the next record"
+    yield row(f"{prefix}_logendoffset", text, lambda each, _: each.log.log_end_offset, found)
+    text = "Segments of the log"
+    yield row(f"{prefix}_numlogsegments", text, lambda each, _: each.log.segment_count, found)
+    prefix = "kafka_topic_partition"
+    text = "End offset of the records that consumers can read"
+    yield row(f"{prefix}_current_offset", text, lambda each, _: each.state.high_watermark)
+    text = "Offset of the first record"
+    yield row(f"{prefix}_oldest_offset", text, lambda each, _: each.log.log_start_offset)
+    yield row(f"{prefix}_leader", "Broker id of the leader", lambda _, image: image.leader_id)
+    yield row(f"{prefix}_replicas", "Replicas", lambda _, image: len(image.replicas))
+    text = "Replicas in sync"
+    yield row(f"{prefix}_in_sync_replica", text, lambda each, _: len(each.state.isr))
+    text = "1 if the leader is the preferred one"
+    yield row(
+        f"{prefix}_leader_is_preferred", text, lambda _, image: image.leader_id == image.replicas[0]
+    )
+    text = "1 if a replica is not in sync"
+    yield row(
+        f"{prefix}_under_replicated_partition",
+        text,
+        lambda each, image: len(each.state.isr) < len(image.replicas),
+    )
+
+
+def _groups(broker: BrokerView) -> Iterator[Row]:
+    """Yield the numbers of the groups that this broker coordinates.
+
+    A lag needs the end of the partition, so only partitions that this broker leads have one.
+    """
+    coordinators = [] if broker.groups is None else broker.groups.coordinators
+    groups = [group for each in coordinators for group in each.groups.values()]
+    states = Counter([each.membership.state for each in groups])
+    prefix = "kafka_coordinator_group_groupmetadatamanager"
+    yield gauge(f"{prefix}_numgroups", "Groups", len(groups))
+    for state in GroupState:
+        name = f"{prefix}_numgroups{state.value.lower()}"
+        yield gauge(name, f"Groups in the state {state.value}", states[state])
+    members = [
+        (labels(consumergroup=each.group_id), len(each.membership.members.by_id)) for each in groups
+    ]
+    yield "kafka_consumergroup_members", "Members of the group", "gauge", members
+    ends = {
+        (each.key.topic, each.key.partition): each.state.high_watermark
+        for each in broker.replicas.replicas
+        if each.state.is_leader
+    }
+    offsets = ((_committed(group, *key), value.offset) for group, key, value in _offsets(groups))
+    yield "kafka_consumergroup_current_offset", "Committed offset", "gauge", offsets
+    text = "Records after the committed offset"
+    lags = (
+        (_committed(group, *key), max(ends[key] - value.offset, 0))
+        for group, key, value in _offsets(groups)
+        if key in ends
+    )
+    yield "kafka_consumergroup_lag", text, "gauge", lags
+    text = "Records after the committed offsets of the topic"
+    yield "kafka_consumergroup_lag_sum", text, "gauge", _lag_sums(groups, ends)
+
+
+def _committed(group: Group, topic: str, number: int) -> str:
+    return labels(consumergroup=group.group_id, topic=topic, partition=str(number))
+
+
+def _offsets(groups: Iterable[Group]) -> Iterator[tuple[Group, tuple[str, int], OffsetValue]]:
+    for group in groups:
+        for key in group.offsets.partitions():
+            value = group.offsets.get(key)
+            if value is not None:  # else the first commit is not stored yet
+                yield group, key, value
+
+
+def _lag_sums(
+    groups: Iterable[Group], ends: Mapping[tuple[str, int], int]
+) -> Iterator[tuple[str, float]]:
+    for group in groups:
+        sums: Counter[str] = Counter()
+        for _, key, value in _offsets([group]):
+            if key in ends:
+                sums[key[0]] += max(ends[key] - value.offset, 0)
+        for topic, lag in sums.items():
+            yield labels(consumergroup=group.group_id, topic=topic), lag

@@ -1,0 +1,34 @@
+"""The parts of a broker that the metrics read."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from ...config import BrokerConfig
+from ..control.cluster_control import ClusterControl
+from ..coordinators.group_coordinator import GroupCoordinator
+from ..logs.log_cleaner import LogCleaner
+from ..logs.log_manager import LogManager
+from ..network.connections import Connections
+from ..replication.replica_manager import ReplicaManager
+
+
+class BrokerView(Protocol):
+    """A broker as the metrics see it. The optional parts are None until the broker listens."""
+
+    config: BrokerConfig
+    logs: LogManager
+    cleaner: LogCleaner
+    replicas: ReplicaManager
+    connections: Connections | None
+    control: ClusterControl | None
+
+    @property
+    def groups(self) -> GroupCoordinator | None:
+        """The coordinator of consumer groups."""
+        ...
+
+    @property
+    def delayed_count(self) -> int:
+        """Number of requests that wait for acknowledgements or data."""
+        ...

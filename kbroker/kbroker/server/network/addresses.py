@@ -1,0 +1,50 @@
+"""Choose the broker addresses that responses and the registration contain."""
+
+from __future__ import annotations
+
+import os
+
+from ...controller.listeners import ALL_INTERFACES, Listener
+from ...controller.metadata_image import BrokerInfo
+from .requests import Address, RequestContext
+
+
+class Addresses:
+    """Returns the address of a broker that a client can reach.
+
+    A client gets the addresses of the listener to which it is connected. If this listener has no
+    advertised address, the client gets the address of its connection for this broker, because a
+    broker that listens on all interfaces has no single address that every client can reach. It
+    registers the name of its machine then.
+    """
+
+    __slots__ = ("_advertised", "broker_id", "listeners")
+
+    def __init__(self) -> None:
+        self.broker_id = -1
+        """Id of this broker; -1 until it is known."""
+        self.listeners: dict[int, Listener] = {}
+        """Listeners as they are registered, by the port on which they are open."""
+        self._advertised: set[int] = set()
+        """Ports of the listeners that have an advertised address."""
+
+    def add(self, opened: Listener, advertised: Listener | None) -> None:
+        """Add a listener. The advertised port 0 means the port on which it is open."""
+        self.listeners[opened.port] = opened
+        if opened.host in ALL_INTERFACES:
+            self.listeners[opened.port] = opened._replace(host=os.uname().nodename)
+        if advertised is not None:
+            self.listeners[opened.port] = advertised._replace(port=advertised.port or opened.port)
+            self._advertised.add(opened.port)
+
+    def of(self, broker: BrokerInfo, context: RequestContext) -> Address:
+        """Return the address of a broker for the client that sent a request."""
+        local = context.local_address
+        if local is not None:
+            if broker.broker_id == self.broker_id and local.port not in self._advertised:
+                return local
+            used = self.listeners.get(local.port)
+            for each in broker.listeners:
+                if used is not None and each.name == used.name:
+                    return Address(each.host, each.port)
+        return Address(broker.host, broker.port)

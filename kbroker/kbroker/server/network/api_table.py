@@ -1,0 +1,41 @@
+"""The APIs that this broker supports, and the handler of ApiVersions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from duolog_protocol.apis import (
+    API_VERSIONS,
+    AnyApi,
+    ApiVersionsRequest,
+    ApiVersionsResponse,
+    api_ranges,
+)
+from duolog_protocol.broker.admin_messages import ADMIN_APIS
+from duolog_protocol.broker.broker_messages import BROKER_APIS
+from duolog_protocol.broker.group_messages import GROUP_APIS
+from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS
+
+from .requests import Handler, RequestContext
+
+
+class Apis:
+    """All handlers by API key; `served` has the definitions of the same APIs."""
+
+    def __init__(
+        self, handlers: Iterable[dict[int, Handler]], *, version: str, max_frame_bytes: int
+    ) -> None:
+        self.handlers: dict[int, Handler] = {API_VERSIONS.key: self.on_api_versions}
+        for family in handlers:
+            assert not self.handlers.keys() & family.keys(), family
+            self.handlers |= family
+        known = BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS
+        self.served: dict[int, AnyApi] = {key: known[key] for key in sorted(self.handlers)}
+        assert self.served.keys() >= BROKER_APIS.keys()
+        self._versions = ApiVersionsResponse(
+            "kbroker", version, api_ranges(self.served), (), max_frame_bytes
+        )
+
+    def on_api_versions(self, context: RequestContext, _request: ApiVersionsRequest) -> None:
+        """Return the supported APIs and versions."""
+        context.answer(self._versions)

@@ -1,0 +1,69 @@
+"""Requests to other brokers, over one connection per broker that is opened on first use."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from typing import Any
+
+from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest
+from duolog_protocol.broker.broker_messages import MAX_FRAME_BYTES
+from duolog_protocol.errors import RequestTimeoutError, broker_error
+from duolog_runtime.connection import ClientLink, connect
+
+from ...controller.metadata_image import BrokerInfo
+
+
+class BrokerCalls:
+    """Sends requests to other brokers, and keeps one connection to each."""
+
+    def __init__(self, timeout_ms: int) -> None:
+        self._timeout_ms = timeout_ms
+        self._links: dict[int, tuple[int, ClientLink]] = {}
+        """Broker epoch and connection, by broker id."""
+        self._connecting: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
+
+    async def call(self, broker: BrokerInfo, api: AnyApi, request: Any) -> Any:
+        """Send a request and return its response. Raises an `Error`.
+
+        A timeout closes the connection, which discards the requests that are not sent yet.
+        """
+        link = None
+        try:
+            async with asyncio.timeout(self._timeout_ms / 1000):
+                async with self._connecting[broker.broker_id]:
+                    link = await self._link(broker)
+                return (await link.call(api, request, broker_error, 0)).message
+        except TimeoutError:
+            if link is not None:
+                link.abort()
+            raise RequestTimeoutError(
+                f"broker {broker.broker_id} did not answer {api.name} within {self._timeout_ms} ms"
+            ) from None
+
+    async def _link(self, broker: BrokerInfo) -> ClientLink:
+        if broker.broker_id in self._links:
+            epoch, link = self._links[broker.broker_id]
+            if epoch >= broker.epoch and not link.closed:
+                return link
+            link.abort()
+        link = await connect(
+            broker.host,
+            broker.port,
+            max_frame_bytes=MAX_FRAME_BYTES,
+            on_push=lambda _push: None,
+            on_closed=lambda _reason: None,
+        )
+        try:
+            await link.call(API_VERSIONS, ApiVersionsRequest("kbroker", ""), broker_error, 0)
+        except BaseException:
+            link.abort()
+            raise
+        self._links[broker.broker_id] = (broker.epoch, link)
+        return link
+
+    def close(self) -> None:
+        """Close all connections."""
+        for _, link in self._links.values():
+            link.abort()
+        self._links.clear()

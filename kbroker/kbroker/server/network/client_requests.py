@@ -1,0 +1,160 @@
+"""Requests in flight, and the order of their responses."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from time import perf_counter_ns
+from typing import TYPE_CHECKING, Any, Final
+
+from duolog_protocol.broker.broker_messages import FETCH
+from duolog_protocol.codec import Piece
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import LocalProtocolError, RemoteProtocolError
+from duolog_runtime.connection import ServerLink
+
+from .client_codecs import Call, ClientCodec
+from .requests import Address
+
+if TYPE_CHECKING:
+    from .connections import Connections
+
+LARGE_RESPONSE_BYTES: Final = 64 * 1024
+"""Minimum size of a response whose request ends only when the client has read it."""
+
+
+class Replies:
+    """Sends the responses of one connection in the order of the requests."""
+
+    __slots__ = ("_link", "_open")
+
+    def __init__(self, link: ServerLink) -> None:
+        self._link = link
+        self._open: deque[list[list[Piece] | None]] = deque()
+
+    def expect(self) -> list[list[Piece] | None]:
+        """Reserve the next place in the order, for one call of `send`."""
+        place: list[list[Piece] | None] = [None]
+        self._open.append(place)
+        return place
+
+    def send(self, place: list[list[Piece] | None], pieces: list[Piece]) -> None:
+        """Send a response once all earlier responses are sent.
+
+        Without `pieces`, the request has no response, and later responses do not wait for it.
+        """
+        place[0] = pieces
+        waiting = self._open
+        while waiting and (ready := waiting[0][0]) is not None:
+            waiting.popleft()
+            if ready and waiting:
+                self._link.write(ready)
+            elif ready:
+                self._link.write_now(ready)  # no other response can join it
+
+
+class Request:
+    """A request in flight. The handler uses it as its `RequestContext`."""
+
+    __slots__ = (
+        "_connections",
+        "_counters",
+        "_link",
+        "_open",
+        "_place",
+        "_received_ns",
+        "_replies",
+        "call",
+        "codec",
+    )
+
+    def __init__(
+        self,
+        connections: Connections,
+        link: ServerLink,
+        codec: ClientCodec,
+        replies: Replies | None,
+        call: Call,
+    ) -> None:
+        """`replies` keeps the order of responses; None sends each response immediately."""
+        self._connections = connections
+        self._link = link
+        self._replies = replies
+        self._place = None if replies is None else replies.expect()
+        self._open = True
+        self._received_ns = connections.received_ns
+        self._counters = connections.counters[call.key]
+        self.codec = codec
+        self.call = call
+
+    @property
+    def peer(self) -> str:
+        """Address of the client, for logs."""
+        return self._link.peer
+
+    @property
+    def client_id(self) -> str:
+        """Client id that the client has sent; empty if it has sent none."""
+        return self.call.client_id
+
+    @property
+    def local_address(self) -> Address | None:
+        """Address of this broker to which the client is connected; None if it is unknown."""
+        transport = self._link.transport
+        found = None if transport is None else transport.get_extra_info("sockname")
+        return Address(found[0], found[1]) if isinstance(found, tuple) else None
+
+    def answer(self, message: Any) -> None:
+        """Send the response.
+
+        Never raises, because the caller may be answering other requests in the same loop.
+        """
+        try:
+            pieces = self.codec.response(self.call, message)
+        except LocalProtocolError as error:
+            self._connections.failed(self.call.name, error)
+            self.refuse(KafkaErrorCode.UNKNOWN_SERVER_ERROR, str(error))
+            return
+        if self._counters.reads_responses:
+            self._counters.count_errors(message)
+        self._send(pieces)
+
+    def refuse(self, code: int, message: str) -> None:
+        """Send an error response for the whole request, unless it is already answered."""
+        if self._open:
+            self._counters.errors[code] += 1
+            self._send(self.codec.error(self.call, code, message))
+
+    def finish(self) -> None:
+        """End a request without a response. Idempotent."""
+        if self._open:
+            self._send([])
+
+    def _send(self, pieces: list[Piece]) -> None:
+        if self._replies is not None and self._place is not None:
+            if self._open:
+                self._replies.send(self._place, pieces)
+        elif pieces:
+            is_fetch = self.call.key == FETCH.key  # a follower can work while the next is answered
+            (self._link.write_now if is_fetch else self._link.write)(pieces)
+        if self._open:
+            self._open = False
+            durations = self._counters.durations
+            duration_us = (perf_counter_ns() - self._received_ns) // 1000
+            durations.counts[duration_us.bit_length()] += 1
+            durations.total_us += duration_us
+            size_bytes = len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))
+            if size_bytes < LARGE_RESPONSE_BYTES:
+                self._connections.finished(self._link, self)
+            else:
+                self._connections.sent(self._link, self, size_bytes)
+
+    def on_gone(self, forget: Callable[[], None]) -> None:
+        """Call `forget` if the connection ends before the request is answered."""
+        if self._open:
+            self._connections.waits(self._link, self, forget)
+
+    def close(self, reason: str) -> None:
+        """Close the connection."""
+        self.finish()
+        self._link.close(RemoteProtocolError(reason))

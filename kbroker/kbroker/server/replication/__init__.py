@@ -1,0 +1,1 @@
+"""Replicas, their roles, the fetches of followers, and requests that wait."""

@@ -1,0 +1,237 @@
+"""Fetches of followers, in sessions whose cost does not depend on the number of idle partitions.
+
+A follower sends the position of a partition once. It sends the next one after the leader has
+answered the partition with records, an error or the end of a diverging epoch. Until then, the
+partition is part of all later fetches of the session. A session ends with the next one of the same
+follower, which begins on each new connection.
+
+A follower has one waiting fetch: the next one replaces it.
+
+Source: KIP-227; Kafka `FetchSession`. Unlike there, an answered partition leaves the session.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Hashable, Iterable, Sequence
+from typing import Final
+
+from duolog_protocol.broker.broker_messages import (
+    FetchPartition,
+    FetchPartitionResponse,
+    FetchRequest,
+    FetchResponse,
+)
+from duolog_protocol.codec import Piece
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import BrokerError
+from duolog_protocol.types import TopicPartition
+from duolog_runtime.clocks import Clock
+
+from ...partitions.purgatory import Purgatory
+from .delayed import Answer, ColdReads, DelayedFetch, partition_response
+from .replica import Read
+from .replica_manager import ReplicaManager
+
+NO_SESSION: Final = -1
+"""Session epoch of a fetch without a session. 0 begins a session."""
+
+
+class _Session:
+    """The partitions of one follower."""
+
+    __slots__ = ("epoch", "fetch", "key", "known", "news", "positions", "session_id", "swept_ms")
+
+    def __init__(self, session_id: int, now_ms: int) -> None:
+        self.swept_ms = now_ms
+        """Time since which no answer has reported all changed high watermarks."""
+        self.session_id = session_id
+        self.key = ("session", session_id)
+        """Key of the purgatory that changes with the partitions of the session."""
+        self.epoch = NO_SESSION
+        """Number of the last request; the first one has 0."""
+        self.positions: dict[tuple[str, int], FetchPartition] = {}
+        """The positions that were not answered yet."""
+        self.news: dict[tuple[str, int], None] = {}
+        """Partitions with a new position or new records."""
+        self.known: dict[tuple[str, int], tuple[int, int]] = {}
+        """High watermark and log start offset of each partition, as the follower knows them."""
+        self.fetch: _SessionFetch | None = None
+        """The last fetch."""
+
+
+class _SessionFetch(DelayedFetch):
+    """A fetch of a session. Reads only partitions with news, and at its deadline also reports
+    changed high watermarks."""
+
+    __slots__ = ("_replica_manager", "_session", "is_sweep")
+
+    def __init__(
+        self,
+        request: FetchRequest,
+        replicas: ReplicaManager,
+        cold_reads: ColdReads,
+        answer: Answer,
+        session: _Session,
+    ) -> None:
+        super().__init__(request, replicas, cold_reads, answer)
+        self._replica_manager = replicas
+        self._session = session
+        self.is_sweep = False
+        """Whether the answer reports all changes, as at the deadline."""
+
+    def keys(self) -> list[Hashable]:
+        return [self._session.key]
+
+    def try_complete(self) -> bool:
+        """Answer if a partition with news has records, an error or a diverging epoch."""
+        if self.is_sweep:
+            self.on_expired()
+            return True
+        positions, news = self._session.positions, self._session.news
+        if not news:
+            return False
+        asked = [positions[key] for key in news if key in positions]
+        news.clear()
+        self._partitions = asked
+        return bool(asked) and super().try_complete()
+
+    def on_expired(self) -> None:
+        """Answer with all changes, and let the follower join the ISRs that it can join now."""
+        self.is_sweep = True
+        session, offsets_of = self._session, self._replica_manager.follower_offsets
+        self._partitions = [
+            position
+            for key, position in session.positions.items()
+            if key in session.news or session.known.get(key) != offsets_of(key)
+        ]
+        session.news.clear()
+        super().on_expired()
+        self._replica_manager.expand_isrs(self._request.replica_id)
+
+    def end(self) -> None:
+        """Answer without any partition, because the next fetch of the session has arrived."""
+        self._partitions = ()
+        super().on_expired()
+
+    def _send(self, reads: list[Read], pieces: Sequence[Sequence[Piece]]) -> None:
+        """Send the partitions with changes, and remove those that the follower will send again."""
+        session = self._session
+        changed: list[FetchPartitionResponse] = []
+        for position, read, records in zip(self._partitions, reads, pieces, strict=True):
+            key = position[:2]
+            found = partition_response(position, read, records)
+            offsets = read.high_watermark, read.log_start_offset
+            if is_answer(found):
+                if session.positions.get(key) is position:
+                    del session.positions[key]
+            else:
+                session.news[key] = None  # the response may have been full
+                if session.known.get(key) == offsets:
+                    continue
+            changed.append(found)
+            if read.error_code:
+                self._errors[read.error_code] += 1
+            else:
+                session.known[key] = offsets
+        self._answer(FetchResponse(session.session_id, tuple(changed)))
+
+
+def _fenced(position: FetchPartition) -> FetchPartition:
+    """Return a position that gets FENCED_LEADER_EPOCH; only consumers may omit the epoch."""
+    return position._replace(current_leader_epoch=-1)
+
+
+def is_answer(found: FetchPartitionResponse) -> bool:
+    """Return whether the follower must send its position in this partition again."""
+    return bool(found.error_code or found.diverging_epoch is not None or len(found.records))
+
+
+class FollowerFetches:
+    """The fetch sessions of all followers of this broker."""
+
+    def __init__(
+        self,
+        replicas: ReplicaManager,
+        cold_reads: ColdReads,
+        purgatory: Purgatory,
+        brokers: Callable[[], Container[int]],
+        clock: Clock,
+    ) -> None:
+        """`brokers` returns the ids of the registered brokers; only they can have sessions."""
+        self._replicas = replicas
+        self._cold_reads = cold_reads
+        self._purgatory = purgatory
+        self._brokers = brokers
+        self._clock = clock
+        self._sessions: dict[int, _Session] = {}
+        self._last_id = 0
+        replicas.on_news = self._on_news
+        replicas.on_dropped = self._on_dropped
+
+    def begin(self, request: FetchRequest, answer: Answer) -> DelayedFetch:
+        """Return the operation that answers a fetch. Raises BrokerError if its session is unknown.
+
+        Records the positions of the follower: it has stored all records below them.
+        """
+        replica_id, epoch = request.replica_id, request.session_epoch
+        session, now_ms = self._sessions.get(replica_id), self._clock.now_ms()
+        if session is not None and session.fetch in self._purgatory:
+            assert session.fetch is not None
+            self._purgatory.forget(session.fetch)
+            session.fetch.end()
+        request = self._checked(request)
+        idle = self._replicas.on_follower_fetch(request)
+        if epoch == NO_SESSION or replica_id not in self._brokers():
+            return DelayedFetch(request, self._replicas, self._cold_reads, answer)
+        if epoch == 0:
+            self._last_id += 1
+            session = self._sessions[replica_id] = _Session(self._last_id, now_ms)
+        elif session is None or session.session_id != request.session_id:
+            raise BrokerError(
+                f"broker {replica_id} has no fetch session {request.session_id}: begin a new one",
+                KafkaErrorCode.FETCH_SESSION_ID_NOT_FOUND,
+            )
+        if epoch != session.epoch + 1:
+            raise BrokerError(
+                f"fetch {epoch} of session {session.session_id} follows fetch {session.epoch}: "
+                "begin a new session",
+                KafkaErrorCode.INVALID_FETCH_SESSION_EPOCH,
+            )
+        session.epoch = epoch
+        for each in request.partitions:
+            key = each[:2]
+            session.positions[key] = each
+            if key not in idle:
+                session.news[key] = None
+            session.known.pop(key, None)  # the follower ignores answers to the previous position
+        if session.fetch is not None and session.fetch.is_sweep:
+            session.swept_ms = now_ms
+        session.fetch = _SessionFetch(request, self._replicas, self._cold_reads, answer, session)
+        # With constant traffic in one partition, no fetch would reach its deadline.
+        session.fetch.is_sweep = now_ms - session.swept_ms > request.max_wait_ms
+        return session.fetch
+
+    def _checked(self, request: FetchRequest) -> FetchRequest:
+        """Fence the positions in an older or newer topic of the same name (KIP-516)."""
+        known = tuple([self._replicas.topic_id(each[:2]) for each in request.partitions])
+        if known == request.topic_ids or not request.topic_ids:
+            return request
+        partitions = [
+            each if own == given else _fenced(each)
+            for each, own, given in zip(request.partitions, known, request.topic_ids, strict=False)
+        ]
+        return request._replace(partitions=tuple(partitions))
+
+    def _on_dropped(self, key: TopicPartition) -> None:
+        """Fence the positions in a deleted log, so that a new log cannot use them."""
+        for session in self._sessions.values():
+            if key in session.positions:
+                session.positions[key] = _fenced(session.positions[key])
+
+    def _on_news(self, keys: Iterable[TopicPartition]) -> None:
+        """Answer the waiting fetches of these partitions: they have new records or another role."""
+        for session in self._sessions.values():
+            news = [key for key in keys if key in session.positions]
+            if news:
+                session.news.update(dict.fromkeys(news))
+                self._purgatory.on_changed(session.key)

@@ -1,0 +1,379 @@
+"""Connections of this broker's followers to their leaders, and the writes of ISRs.
+
+There is one connection and one fetcher for each other broker that leads partitions of this one. A
+new partition does not wait for the answer to the current fetch: the next request replaces it.
+
+Source: Kafka `ReplicaFetcherManager`, `AlterPartitionManager`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest, error_message
+from duolog_protocol.broker.broker_messages import FETCH, MAX_FRAME_BYTES, FetchRequest
+from duolog_protocol.connection import Push, Response
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import (
+    BrokerError,
+    ConnectionLostError,
+    Error,
+    RemoteProtocolError,
+    RequestTimeoutError,
+    broker_error,
+)
+from duolog_protocol.types import TopicPartition
+from duolog_runtime.clocks import Clock
+from duolog_runtime.connection import ClientLink, connect, new_scratch
+from duolog_runtime.logs import Logger
+
+from ...controller.metadata_image import BrokerInfo
+from ...partitions.partition import IsrChange
+from ..logs.log_manager import LogManager
+from .replica import Replica
+from .replica_fetcher import DEFAULT_LIMITS, FetchLimits, ReplicaFetcher
+from .replica_manager import ReplicaManager
+
+CONNECT_SECONDS: Final = 10.0
+RECONNECT_MS: Final = 50
+RECONNECT_MAX_MS: Final = 1_000
+ANSWER_MS: Final = 30_000
+"""Maximum time after `replica.fetch.wait.max.ms` for an answer (Kafka: `replica.socket.timeout.ms`)
+"""
+ISR_RETRY_SECONDS: Final = 0.2
+MAX_ISR_WRITES: Final = 100
+"""Maximum number of concurrent writes to zkserver."""
+_FINAL: Final = (
+    KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+    KafkaErrorCode.INVALID_UPDATE_VERSION,
+    KafkaErrorCode.FENCED_LEADER_EPOCH,
+)
+"""Errors after which an ISR write is not retried.
+
+The change stays pending until newer metadata arrives: an earlier attempt may have succeeded.
+"""
+
+
+AlterIsr = Callable[[TopicPartition, tuple[int, ...], int, int], Awaitable[int]]
+"""Writes the ISR of a partition, from its partition epoch and leader epoch; returns the new
+partition epoch. Raises BrokerError."""
+
+
+class _Source:
+    """Another broker that leads partitions of this one."""
+
+    __slots__ = (
+        "address",
+        "answer_by_ms",
+        "broker_id",
+        "failures",
+        "fetcher",
+        "in_flight",
+        "is_connecting",
+        "is_due",
+        "link",
+        "retry_at_ms",
+        "timer",
+        "timer_ms",
+    )
+
+    def __init__(self, broker_id: int, fetcher: ReplicaFetcher) -> None:
+        self.broker_id = broker_id
+        self.fetcher = fetcher
+        self.link: ClientLink | None = None
+        self.address: tuple[str, int] | None = None
+        """Address of `link`."""
+        self.is_connecting = False
+        self.is_due = False
+        """Whether `_fetch_soon` has scheduled a fetch."""
+        self.failures = 0
+        """Number of consecutive failed attempts to connect."""
+        self.retry_at_ms = 0
+        """Time before which no attempt starts."""
+        self.in_flight = 0
+        """Number of unanswered requests on `link`: at most two."""
+        self.answer_by_ms = 0
+        self.timer: asyncio.TimerHandle | None = None
+        self.timer_ms = 0
+
+
+class ReplicationLinks:
+    """The links to all leaders; `replica_roles.Replication` describes the first methods."""
+
+    def __init__(
+        self,
+        replicas: ReplicaManager,
+        logs: LogManager,
+        alter_isr: AlterIsr,
+        *,
+        clock: Clock,
+        log: Logger,
+        limits: FetchLimits = DEFAULT_LIMITS,
+        lag_check_seconds: float = 15.0,
+    ) -> None:
+        self._replicas = replicas
+        self._logs = logs
+        self._alter_isr = alter_isr
+        self._clock = clock
+        self._log = log
+        self._limits = limits
+        self._lag_check_seconds = lag_check_seconds
+        self._brokers: Mapping[int, BrokerInfo] = {}
+        self._sources: dict[int, _Source] = {}
+        self._scratch = new_scratch()
+        self._tasks: asyncio.TaskGroup | None = None
+        """The attempts to connect; None while `run` does not run."""
+        self._changes: dict[TopicPartition, tuple[Replica, IsrChange]] = {}
+        """The changes of ISRs to write."""
+        self._wanted = asyncio.Event()
+        """Set when there are changes of ISRs to write."""
+
+    async def run(self) -> None:
+        """Fetch, write ISRs and look for followers that lag, until the call is cancelled."""
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                self._tasks = tasks
+                try:
+                    self._fetch_from_all()
+                    await self._maintain_isrs()
+                finally:
+                    self._tasks = None
+        finally:
+            for source in self._sources.values():
+                if source.timer is not None:
+                    source.timer.cancel()
+                if source.link is not None:
+                    source.link.abort()
+
+    # ---- fetches -------------------------------------------------------------------------------
+
+    def follow(self, replica: Replica) -> None:
+        """See Replication."""
+        self.unfollow(replica)
+        leader_id = replica.state.leader.leader_id
+        if leader_id < 0 or leader_id == self._replicas.broker_id:
+            return
+        source = self._sources.get(leader_id)
+        if source is None:
+            source = self._sources[leader_id] = self._new_source(leader_id)
+        source.fetcher.add(replica)
+        self._fetch_soon(source)
+
+    def unfollow(self, replica: Replica) -> None:
+        """See Replication."""
+        for source in self._sources.values():
+            source.fetcher.remove(replica.key)
+
+    def on_brokers(self, brokers: Mapping[int, BrokerInfo]) -> None:
+        """See Replication."""
+        known, self._brokers = self._brokers, brokers
+        for broker_id, source in self._sources.items():
+            old, new = known.get(broker_id), brokers.get(broker_id)
+            if old is None or new is None or old.epoch != new.epoch:
+                source.failures = source.retry_at_ms = 0
+                link, source.link = source.link, None
+                if link is not None:
+                    link.abort()  # the process at its other end may hang
+        self._fetch_from_all()
+
+    def _new_source(self, broker_id: int) -> _Source:
+        fetcher = ReplicaFetcher(
+            self._logs,
+            clock=self._clock,
+            log=self._log,
+            on_ready=lambda: self._fetch_soon(source),
+            limits=self._limits,
+            throttle=self._replicas.follower_throttle,
+        )
+        source = _Source(broker_id, fetcher)
+        return source
+
+    def _fetch_from_all(self) -> None:
+        for source in self._sources.values():
+            self._fetch(source)
+
+    def _fetch_soon(self, source: _Source) -> None:
+        """Fetch in the next turn of the event loop: an image or a sync affects many partitions."""
+        if not source.is_due:
+            source.is_due = True
+            asyncio.get_running_loop().call_soon(self._fetch, source)
+
+    def _wake_at(self, source: _Source, when_ms: int) -> None:
+        """Fetch at `when_ms` or earlier; most requests thus need no new timer."""
+        if source.timer is not None:
+            if source.timer_ms <= when_ms:
+                return
+            source.timer.cancel()
+        source.timer_ms = when_ms
+        delay_ms = max(when_ms - self._clock.now_ms(), 0)
+        loop = asyncio.get_running_loop()
+        source.timer = loop.call_later(delay_ms / 1000, self._on_timer, source)
+
+    def _on_timer(self, source: _Source) -> None:
+        source.timer = None
+        self._fetch(source)
+
+    def _fetch(self, source: _Source) -> None:
+        """Send the next request to a broker if there is one, and set the timer of the broker."""
+        source.is_due = False
+        broker = self._brokers.get(source.broker_id)
+        if broker is None or not len(source.fetcher) or self._tasks is None:
+            return  # the next change of the metadata continues
+        if self._replicas.fenced is not None:
+            return  # the leader needs the next broker epoch
+        address, now_ms = (broker.host, broker.port), self._clock.now_ms()
+        link = source.link
+        if link is not None and source.address != address:
+            link.abort()  # the broker has restarted at another address
+            link = source.link = None
+        if link is None:
+            if source.retry_at_ms > now_ms:
+                self._wake_at(source, source.retry_at_ms)
+            elif not source.is_connecting:
+                source.is_connecting = True
+                self._tasks.create_task(self._connect(source, address))
+            return
+        if source.in_flight and source.answer_by_ms <= now_ms:
+            link.abort(RequestTimeoutError(f"{link.peer} did not answer a fetch in time"))
+            return
+        due_ms = source.fetcher.next_due_ms()
+        is_due = due_ms is not None and due_ms <= now_ms
+        if source.in_flight == 0 or (source.in_flight == 1 and is_due):
+            self._send(source, link)
+            due_ms = source.fetcher.next_due_ms()
+        times_ms = [due_ms] if due_ms is not None and due_ms > now_ms else []
+        if source.in_flight:
+            times_ms.append(source.answer_by_ms)
+        if times_ms:
+            self._wake_at(source, min(times_ms))
+
+    async def _connect(self, source: _Source, address: tuple[str, int]) -> None:
+        """Try to connect to a broker, then fetch or set the time of the next attempt."""
+        link: ClientLink | None = None
+
+        def on_push(_push: Push) -> None:
+            assert link is not None
+            link.abort(RemoteProtocolError("a broker sends no events"))
+
+        def on_closed(_reason: BaseException | None) -> None:
+            if link is not None and source.link is link:
+                source.link = None
+                self._fetch_soon(source)
+
+        try:
+            async with asyncio.timeout(CONNECT_SECONDS):
+                link = await connect(
+                    *address,
+                    max_frame_bytes=MAX_FRAME_BYTES,
+                    on_push=on_push,
+                    on_closed=on_closed,
+                    scratch=self._scratch,
+                )
+                hello = ApiVersionsRequest("kbroker", "")
+                found = await link.call(API_VERSIONS, hello, broker_error)
+                link.endpoint.learn_versions(found.message, {FETCH.key: FETCH})
+        except (Error, TimeoutError) as error:
+            if link is not None:
+                link.abort()
+            delay_ms = min(RECONNECT_MS << min(source.failures, 10), RECONNECT_MAX_MS)
+            source.retry_at_ms = self._clock.now_ms() + delay_ms
+            source.failures += 1
+            if source.failures == 1:
+                self._log.warning(
+                    "leader_unreachable",
+                    broker_id=source.broker_id,
+                    address=f"{address[0]}:{address[1]}",
+                    error=str(error) or f"no answer within {CONNECT_SECONDS} s",
+                )
+        else:
+            source.failures = 0
+            source.link, source.address, source.in_flight = link, address, 0
+            source.fetcher.begin_session()
+        finally:
+            source.is_connecting = False
+        self._fetch(source)
+
+    def _send(self, source: _Source, link: ClientLink) -> None:
+        replicas = self._replicas
+        request = source.fetcher.next_request(replicas.broker_id, replicas.broker_epoch)
+        if request is None:
+            return
+        try:
+            link.send(
+                FETCH, request, partial(self._on_response, source, link, request), at_once=True
+            )
+        except ConnectionLostError:
+            return  # the callback for the closed connection continues
+        source.in_flight += 1
+        source.answer_by_ms = self._clock.now_ms() + request.max_wait_ms + ANSWER_MS
+
+    def _on_response(
+        self, source: _Source, link: ClientLink, request: FetchRequest, response: Response | None
+    ) -> None:
+        if source.link is link:
+            source.in_flight -= 1
+        if response is None:
+            return  # the callback for the closed connection continues
+        header = response.header
+        if header.error_code:
+            source.fetcher.on_refused(error_message(header) or str(header.error_code))
+        else:
+            source.fetcher.on_response(request, response.message)
+        self._fetch(source)
+
+    # ---- ISRs ----------------------------------------------------------------------------------
+
+    def write_isr(self, replica: Replica, change: IsrChange) -> None:
+        """See Replication."""
+        self._changes[replica.key] = (replica, change)
+        self._wanted.set()
+
+    async def _maintain_isrs(self) -> None:
+        next_check_ms = self._clock.now_ms()
+        while True:
+            now_ms = self._clock.now_ms()
+            if now_ms >= next_check_ms:
+                self._replicas.shrink_isrs()
+                next_check_ms = now_ms + int(self._lag_check_seconds * 1000)
+            with suppress(TimeoutError):
+                async with asyncio.timeout((next_check_ms - now_ms) / 1000):
+                    await self._wanted.wait()
+            if self._changes:
+                await self._write_isrs()
+
+    async def _write_isrs(self) -> None:
+        changes = list(self._changes.items())[:MAX_ISR_WRITES]
+        results = await asyncio.gather(*[self._write_isr(*each) for _, each in changes])
+        for (key, each), is_done in zip(changes, results, strict=True):
+            if is_done and self._changes.get(key) is each:
+                del self._changes[key]
+        if not self._changes:
+            self._wanted.clear()
+        elif not all(results):
+            await asyncio.sleep(ISR_RETRY_SECONDS)
+
+    async def _write_isr(self, replica: Replica, change: IsrChange) -> bool:
+        """Write one change. Returns false if the result is unknown, so that a retry is needed."""
+        if replica.state.pending_change is not change:
+            return True  # newer metadata came first
+        isr = self._replicas.isr_to_write(replica, change)
+        try:
+            partition_epoch = await self._alter_isr(
+                replica.key, isr, change.partition_epoch, change.leader_epoch
+            )
+        except BrokerError as error:
+            topic, partition = replica.key
+            self._log.info(
+                "isr_not_changed",
+                topic=topic,
+                partition=partition,
+                isr=isr,
+                error=str(error),
+            )
+            return error.code in _FINAL
+        self._replicas.on_isr_written(replica, change, isr, partition_epoch)
+        return True

@@ -1,0 +1,547 @@
+"""One partition on this broker, as its leader or as a follower.
+
+An append of the leader has five steps: check the batch, set its base offset and leader epoch, write
+it to the log, sync the log, acknowledge the batch. A follower appends the leader's batches as they
+are. `partitions.partition` decides which records are visible and acknowledged; `storage.log` stores
+them.
+
+Source: Kafka `Partition.appendRecordsToLeader`, `Partition.fetchRecords`, `UnifiedLog.append`,
+`ReplicaFetcherThread.processPartitionData`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Sequence
+from enum import Enum
+from typing import Final, NamedTuple
+
+from duolog_protocol.batches.markers import decode_marker
+from duolog_protocol.batches.record_validation import NO_LIMIT, check_client_records
+from duolog_protocol.batches.records import (
+    HEADER_BYTES,
+    TRANSACTIONAL_BIT,
+    BatchHeader,
+    check_batch,
+    read_header,
+    stamp,
+    stamp_log_append_time,
+)
+from duolog_protocol.broker.broker_messages import (
+    LATEST_TIMESTAMP,
+    AbortedTransaction,
+    EpochEndOffset,
+    FetchPartition,
+    ListOffsetsPartition,
+    ListOffsetsPartitionResponse,
+)
+from duolog_protocol.checksums import Buffer
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import OffsetOutOfRangeError
+from duolog_protocol.kafka.conversions import RecordError
+from duolog_protocol.types import LeaderAndEpoch, TopicPartition
+
+from ...controller.topic_names import INTERNAL_TOPICS
+from ...partitions.divergence import diverging_epoch, truncation_offset
+from ...partitions.partition import NO_LEADER, Partition
+from ...partitions.producer_state import Duplicate, ProducerStates
+from ...partitions.topic_config import Durability, TimestampType, TopicConfig
+from ...storage.log import DeletedSegment, Log, LogSlice
+
+NO_OFFSET: Final = -1
+ACKS_ALL: Final = -1
+READ_COMMITTED: Final = 1
+
+
+class Origin(Enum):
+    """The source of a batch, if it is not a producer without transactions."""
+
+    VERIFIED = 1
+    """A producer whose transaction includes the partition (KIP-890)."""
+    COORDINATOR = 2
+    """The coordinator of groups or of transactions. Its batches have no sequence numbers."""
+
+
+class Appended(NamedTuple):
+    """The result for one partition of a produce request."""
+
+    error_code: int
+    message: str | None
+    base_offset: int
+    end_offset: int
+    """Exclusive. The batch is acknowledged once the replicas store all records below it."""
+    log_append_time_ms: int
+    log_start_offset: int
+    leader: LeaderAndEpoch
+    record_errors: tuple[RecordError, ...] = ()
+
+
+class Read(NamedTuple):
+    """The result for one partition of a fetch request."""
+
+    error_code: int
+    high_watermark: int
+    log_start_offset: int
+    slice: LogSlice | None
+    leader: LeaderAndEpoch
+    diverging: EpochEndOffset | None = None
+    """Set if the log of the follower that reads differs from the leader's."""
+    replica: Replica | None = None
+    """The partition whose counters include the records once a consumer gets them."""
+    last_stable_offset: int | None = None
+    """None if it was not determined; the response then has the high watermark."""
+    aborted: tuple[AbortedTransaction, ...] = ()
+    preferred_replica: int = -1
+    """The follower from which the consumer should read instead."""
+
+
+def refused(code: int, message: str, leader: LeaderAndEpoch = NO_LEADER) -> Appended:
+    """Return the result of a refused append."""
+    return Appended(int(code), message, NO_OFFSET, NO_OFFSET, -1, -1, leader)
+
+
+def _refused_producer(code: KafkaErrorCode, header: BatchHeader) -> Appended:
+    reason = {
+        KafkaErrorCode.INVALID_PRODUCER_EPOCH: "the partition knows a newer epoch",
+        KafkaErrorCode.INVALID_TXN_STATE: "the batch is not part of its open transaction",
+        KafkaErrorCode.TRANSACTION_COORDINATOR_FENCED: "the partition knows a newer coordinator",
+    }.get(code, f"sequence {header.base_sequence} does not follow the last batch")
+    return refused(code, f"producer {header.producer_id} epoch {header.producer_epoch}: {reason}")
+
+
+def unread(code: int, leader: LeaderAndEpoch) -> Read:
+    """Return the result of a failed read."""
+    return Read(int(code), -1, -1, None, leader)
+
+
+class Replica:
+    """The log, the replication state and the producers of one partition."""
+
+    __slots__ = (
+        "_on_appended",
+        "_on_changed",
+        "_sync_end_offset",
+        "_sync_soon",
+        "_syncs_transactions",
+        "appends_count",
+        "config",
+        "key",
+        "log",
+        "producers",
+        "received_bytes",
+        "received_count",
+        "sent_bytes",
+        "sent_count",
+        "state",
+        "topic_id",
+    )
+
+    def __init__(
+        self,
+        key: TopicPartition,
+        topic_id: str,
+        log: Log,
+        producers: ProducerStates,
+        config: TopicConfig,
+        on_changed: Callable[[], object],
+        sync_soon: Callable[[Log, Callable[[int], None]], None],
+        on_appended: Callable[[TopicPartition], object] = lambda _key: None,
+        high_watermark: int = 0,
+        syncs_transactions: Callable[[], bool] = lambda: False,
+    ) -> None:
+        """`on_changed` is called when this can acknowledge records or show them to consumers.
+
+        `on_appended` is called when there are new records for followers. `high_watermark` is the
+        last known one, from the checkpoint. `syncs_transactions` returns whether the batches and
+        markers of transactions need a sync even with `durability=replicated`.
+        """
+        self.key = key
+        self.topic_id = topic_id
+        self.log = log
+        self.producers = producers
+        self.config = config
+        known = max(log.log_start_offset, min(high_watermark, log.log_end_offset))
+        self.state = Partition(known, config.min_insync_replicas)
+        self.appends_count = 0
+        """Number of batches from producers."""
+        self.received_count = 0
+        """Number of records in them."""
+        self.received_bytes = 0
+        self.sent_bytes = 0
+        self.sent_count = 0
+        """Number of offsets in the batches that consumers have got."""
+        self._on_changed = on_changed
+        self._on_appended = on_appended
+        self._sync_soon = sync_soon
+        self._syncs_transactions = syncs_transactions
+        self._sync_end_offset = 0
+        """End offset of the last batch of a transaction that needs a sync."""
+
+    @property
+    def stored_end_offset(self) -> int:
+        """End offset (exclusive) of the records that are stored as `durability` requires."""
+        log = self.log
+        if (
+            self.config.durability is Durability.FSYNC
+            or self._sync_end_offset > log.durable_end_offset
+        ):
+            return log.durable_end_offset
+        return log.log_end_offset
+
+    @property
+    def last_stable_offset(self) -> int:
+        """End offset (exclusive) of the records that `read_committed` consumers can read."""
+        high_watermark = self.state.high_watermark
+        stable = self.producers.last_stable_offset(high_watermark)
+        if stable == high_watermark:
+            return stable
+        return min(max(stable, self.log.log_start_offset), high_watermark)
+
+    def configure(self, config: TopicConfig) -> None:
+        """Apply changed settings of the topic."""
+        self.config = config
+        if self.state.on_min_isr(config.min_insync_replicas):
+            self._on_changed()
+
+    # ---- the leader and its clients ------------------------------------------------------------
+
+    def append(
+        self,
+        records: bytes | bytearray | memoryview,
+        acks: int,
+        wall_ms: int,
+        origin: Origin | None = None,
+    ) -> Appended:
+        """Append a batch as the leader. Raises CorruptBatchError, BrokerError, StorageError."""
+        state, log, config = self.state, self.log, self.config
+        if not state.is_leader:
+            return self._refuse_as_follower()
+        if acks == ACKS_ALL and not state.has_min_isr:
+            return refused(
+                KafkaErrorCode.NOT_ENOUGH_REPLICAS,
+                f"the number of replicas in sync is {len(state.isr)}, min.insync.replicas is "
+                f"{config.min_insync_replicas}",
+            )
+        batch = bytearray(records)
+        size = len(batch)
+        if origin is not None and origin is Origin.COORDINATOR:
+            return self._append_as_coordinator(batch, wall_ms)
+        if self.key.topic in INTERNAL_TOPICS:
+            return refused(
+                KafkaErrorCode.INVALID_TOPIC_EXCEPTION, f"only brokers write to {self.key.topic}"
+            )
+        if size > config.max_message_bytes:
+            return refused(
+                KafkaErrorCode.MESSAGE_TOO_LARGE,
+                f"batch of {size} bytes exceeds max.message.bytes={config.max_message_bytes}",
+            )
+        compacted = None if log.config.compaction is None else f"{self.key[0]}-{self.key[1]}"
+        is_create_time = config.message_timestamp_type is TimestampType.CREATE_TIME
+        header = check_client_records(
+            batch,
+            wall_ms=wall_ms,
+            compacted_partition=compacted,
+            before_max_ms=config.message_timestamp_before_max_ms if is_create_time else NO_LIMIT,
+            after_max_ms=config.message_timestamp_after_max_ms if is_create_time else NO_LIMIT,
+        )
+        if size > config.segment_bytes:
+            return refused(
+                KafkaErrorCode.RECORD_LIST_TOO_LARGE,
+                f"batch of {size} bytes exceeds segment.bytes={config.segment_bytes}",
+            )
+        if header.producer_id >= 0:
+            if header.is_transactional and origin is None:
+                return refused(
+                    KafkaErrorCode.INVALID_RECORD,
+                    "a batch of a transaction needs a request with its transactional id",
+                )
+            seen = self.producers.check(header)
+            if isinstance(seen, Duplicate):
+                time_ms = -1 if is_create_time else seen.timestamp_ms
+                return self._accepted(seen.base_offset, seen.last_offset + 1, time_ms)
+            if seen is not None:
+                return _refused_producer(seen, header)
+        return self._store(batch, header, is_create_time, wall_ms)
+
+    def _append_as_coordinator(self, batch: bytearray, wall_ms: int) -> Appended:
+        header, config = read_header(batch), self.config
+        limit = min(config.max_message_bytes, config.segment_bytes)
+        if len(batch) > limit and not header.is_control:
+            return refused(
+                KafkaErrorCode.MESSAGE_TOO_LARGE, f"batch of {len(batch)} bytes exceeds {limit}"
+            )
+        problem = self.producers.check_epochs(header, decode_marker(batch, 0, header))
+        if problem is not None:
+            return _refused_producer(problem, header)
+        self.producers.on_high_watermark(self.state.high_watermark)
+        return self._store(batch, header, True, wall_ms)
+
+    def _store(
+        self, batch: bytearray, header: BatchHeader, is_create_time: bool, wall_ms: int
+    ) -> Appended:
+        state, log, config = self.state, self.log, self.config
+        base_offset = log.log_end_offset
+        stamp(batch, base_offset, state.leader_epoch)
+        stamped = BatchHeader._make(
+            (base_offset, header.batch_length, state.leader_epoch, *header[3:])
+        )
+        log_append_time_ms = -1
+        if not is_create_time:
+            log_append_time_ms = wall_ms
+            stamp_log_append_time(batch, wall_ms)
+            stamped = stamped._replace(max_timestamp=wall_ms)
+        needs_sync = config.durability is Durability.FSYNC or log.is_unsynced
+        info = log.append([batch], [stamped], wall_ms=wall_ms)
+        assert info.base_offset == base_offset, (info, base_offset)
+        if header.attributes & TRANSACTIONAL_BIT and self._syncs_transactions():
+            self._sync_end_offset = info.end_offset
+        self.appends_count += 1
+        self.received_count += info.end_offset - base_offset
+        self.received_bytes += len(batch)
+        if state.followers:
+            self._on_appended(self.key)
+        self._on_stored()
+        if needs_sync or info.rolled or self._sync_end_offset > log.durable_end_offset:
+            self._sync_soon(log, self._on_synced)
+        return self._accepted(base_offset, info.end_offset, log_append_time_ms)
+
+    def _refuse_as_follower(self) -> Appended:
+        leader = self.state.leader
+        name = f"{self.key.topic}-{self.key.partition}"
+        message = f"this broker is not the leader of {name}; the leader is {leader.leader_id}"
+        return refused(KafkaErrorCode.NOT_LEADER_OR_FOLLOWER, message, leader)
+
+    def _accepted(self, base_offset: int, end_offset: int, time_ms: int) -> Appended:
+        log = self.log
+        assert base_offset < end_offset <= log.log_end_offset, (base_offset, end_offset)
+        return Appended(
+            0, None, base_offset, end_offset, time_ms, log.log_start_offset, self.state.leader
+        )
+
+    def _on_synced(self, _durable_end_offset: int) -> None:
+        if self.state.is_leader:
+            self._on_stored()
+
+    def _on_stored(self) -> None:
+        if self.state.on_stored(self.stored_end_offset):
+            self._on_changed()
+
+    def read(
+        self,
+        request: FetchPartition,
+        max_bytes: int,
+        *,
+        min_one_batch: bool,
+        only_stable: bool = False,
+        near: Container[int] = (),
+    ) -> Read:
+        """Read complete batches up to the high watermark, or up to the last stable offset.
+
+        `near` has the brokers in the rack of a consumer that may read from followers (KIP-392).
+        Raises StorageError, OSError.
+        """
+        state, log = self.state, self.log
+        leader = state.leader
+        if not state.is_leader and not (near and self._serves_as_follower(request.fetch_offset)):
+            return unread(KafkaErrorCode.NOT_LEADER_OR_FOLLOWER, leader)
+        problem = state.epoch_problem(request.current_leader_epoch)
+        if problem is not None:
+            return unread(problem, leader)
+        start, end = log.log_start_offset, state.high_watermark
+        offset = request.fetch_offset
+        if 0 <= request.last_fetched_epoch <= leader.leader_epoch and offset >= start:
+            diverging = self._divergence(request) if state.is_leader else None
+            if diverging is not None:
+                return Read(0, end, start, None, leader, diverging)
+        if not start <= offset <= log.log_end_offset:
+            return Read(KafkaErrorCode.OFFSET_OUT_OF_RANGE, end, start, None, leader)
+        stable = self.last_stable_offset
+        if near and (nearest := state.nearest_follower(near, offset)) >= 0:
+            return Read(0, end, start, None, leader, None, self, stable, preferred_replica=nearest)
+        limit = stable if only_stable else end
+        try:
+            found = log.read(
+                offset, max_bytes=max_bytes, end_offset=limit, min_one_batch=min_one_batch
+            )
+        except OffsetOutOfRangeError:
+            return Read(KafkaErrorCode.OFFSET_OUT_OF_RANGE, end, start, None, leader)
+        if not found.size_bytes:
+            return Read(0, end, start, None, leader, None, self, stable)
+        aborted = log.aborted.overlapping(offset, found.end_offset) if only_stable else ()
+        return Read(0, end, start, found, leader, None, self, stable, aborted)
+
+    def _serves_as_follower(self, offset: int) -> bool:
+        """Only the leader can tell a consumer that its offset is out of range."""
+        log = self.log
+        return (
+            self.state.leader.leader_id >= 0
+            and log.log_start_offset <= offset <= log.log_end_offset
+        )
+
+    def list_offset(
+        self, request: ListOffsetsPartition, *, only_stable: bool = False
+    ) -> ListOffsetsPartitionResponse:
+        """Find an offset by timestamp. Raises StorageError, OSError."""
+        state = self.state
+        code: int | None = KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+        found = None
+        if state.is_leader:
+            code = state.epoch_problem(request.current_leader_epoch)
+            if code is None:
+                end = self.last_stable_offset if only_stable else state.high_watermark
+                try:
+                    found = self.log.list_offset(request.timestamp_ms, end)
+                except ValueError:
+                    code = KafkaErrorCode.UNSUPPORTED_VERSION
+                if not state.knows_high_watermark and (
+                    found is None or request.timestamp_ms == LATEST_TIMESTAMP
+                ):
+                    code, found = code or KafkaErrorCode.OFFSET_NOT_AVAILABLE, None
+        key = self.key
+        if found is None:
+            return ListOffsetsPartitionResponse(*key, int(code or 0), -1, NO_OFFSET, -1)
+        timestamp_ms, offset, epoch = found.timestamp_ms, found.offset, found.leader_epoch
+        return ListOffsetsPartitionResponse(*key, 0, timestamp_ms, offset, epoch)
+
+    # ---- the leader and its followers ----------------------------------------------------------
+
+    def on_follower_fetch(
+        self, replica_id: int, broker_epoch: int, request: FetchPartition, now_ms: int
+    ) -> bool:
+        """Record that a follower has stored all records below its fetch offset.
+
+        Returns false if that is not so, because `read_as_follower` will report an error.
+        """
+        log, state = self.log, self.state
+        if self._follower_problem(replica_id, request) is not None:
+            return False
+        offset = request.fetch_offset
+        if offset < log.log_start_offset or self._divergence(request) is not None:
+            return False
+        state.followers[replica_id].log_start_offset = request.log_start_offset
+        if state.on_fetch(replica_id, broker_epoch, offset, log.log_end_offset, now_ms):
+            self._on_changed()
+        return True
+
+    def read_as_follower(
+        self, replica_id: int, request: FetchPartition, max_bytes: int, *, min_one_batch: bool
+    ) -> Read:
+        """Read complete batches up to the end of the log, or report where the logs diverge.
+
+        Raises StorageError, OSError.
+        """
+        log, leader = self.log, self.state.leader
+        problem = self._follower_problem(replica_id, request)
+        if problem is not None:
+            return unread(problem, leader)
+        start, high_watermark = log.log_start_offset, self.state.high_watermark
+        offset = request.fetch_offset
+        if offset < start:
+            return Read(KafkaErrorCode.OFFSET_OUT_OF_RANGE, high_watermark, start, None, leader)
+        diverging = self._divergence(request)
+        if diverging is not None:
+            return Read(0, high_watermark, start, None, leader, diverging)
+        end = log.log_end_offset
+        found = log.read(offset, max_bytes=max_bytes, end_offset=end, min_one_batch=min_one_batch)
+        return Read(0, high_watermark, start, found if found.size_bytes else None, leader)
+
+    def _follower_problem(self, replica_id: int, request: FetchPartition) -> KafkaErrorCode | None:
+        """Return the error for a fetch of a broker that does not follow in this leader epoch."""
+        state = self.state
+        if not state.is_leader or replica_id not in state.followers:
+            return KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+        if request.current_leader_epoch < state.leader_epoch:
+            return KafkaErrorCode.FENCED_LEADER_EPOCH
+        if max(request.current_leader_epoch, request.last_fetched_epoch) > state.leader_epoch:
+            return KafkaErrorCode.UNKNOWN_LEADER_EPOCH
+        return None
+
+    def _divergence(self, request: FetchPartition) -> EpochEndOffset | None:
+        log, epoch = self.log, request.last_fetched_epoch
+        if epoch == self.state.leader_epoch and request.fetch_offset <= log.log_end_offset:
+            return None  # this broker has written all records of the epoch
+        known = log.end_offset_for_epoch(epoch)
+        return diverging_epoch(request.fetch_offset, epoch, known, log.log_end_offset)
+
+    # ---- the follower --------------------------------------------------------------------------
+
+    @property
+    def is_stored(self) -> bool:
+        """Whether all records are stored as `durability` requires."""
+        return self.stored_end_offset >= self.log.log_end_offset
+
+    def sync_as_new_leader(self) -> None:
+        """Schedule a sync if records that were appended as a follower are not stored yet.
+
+        The high watermark would otherwise not reach them before the next append.
+        """
+        if not self.is_stored:
+            self._sync_soon(self.log, self._on_synced)
+
+    def sync_as_follower(self, on_synced: Callable[[int], None]) -> None:
+        """Schedule a sync of the log."""
+        self._sync_soon(self.log, on_synced)
+
+    def append_as_follower(
+        self, records: Buffer, high_watermark: int, log_start_offset: int, wall_ms: int
+    ) -> bool:
+        """Append the leader's batches unchanged, and take over its high watermark and log start.
+
+        Returns whether the log needs a sync. Raises CorruptBatchError, StorageError.
+        """
+        log, state, needs_sync = self.log, self.state, False
+        batches, headers = _new_batches(records, log.log_end_offset)
+        if headers:
+            is_unsynced = log.is_unsynced
+            info = log.append([batches], headers, wall_ms=wall_ms)
+            if any(each.is_transactional for each in headers) and self._syncs_transactions():
+                self._sync_end_offset = info.end_offset
+            needs_sync = is_unsynced or info.rolled or not self.is_stored
+        state.on_leader_high_watermark(high_watermark, log.log_end_offset)
+        self.producers.on_high_watermark(state.high_watermark)
+        if log_start_offset > log.log_start_offset:
+            log.advance_log_start_offset(min(log_start_offset, state.high_watermark))
+        self._on_changed()
+        return needs_sync
+
+    def truncate_as_follower(self, leader: EpochEndOffset) -> Sequence[DeletedSegment]:
+        """Delete the records that the leader does not have, as far as its answer shows them.
+
+        Returns the deleted segments. Raises StorageError.
+        """
+        log = self.log
+        known = log.end_offset_for_epoch(leader.leader_epoch)
+        offset = truncation_offset(leader, known, log.log_end_offset)
+        deleted = log.truncate_to(offset)
+        self.state.on_truncated(log.log_start_offset, log.log_end_offset)
+        return deleted
+
+    def restart_as_follower(self, offset: int) -> Sequence[DeletedSegment]:
+        """Delete all records: the leader's log begins after the end of this one.
+
+        Returns the deleted segments. Raises StorageError.
+        """
+        log = self.log
+        deleted = log.truncate_fully_and_start_at(offset)
+        self.state.on_truncated(log.log_start_offset, log.log_end_offset)
+        return deleted
+
+
+def _new_batches(records: Buffer, log_end_offset: int) -> tuple[memoryview, list[BatchHeader]]:
+    """Return the complete batches from `log_end_offset` on, with their headers.
+
+    The leader's response can begin with an older batch and end with a truncated one. Raises
+    CorruptBatchError.
+    """
+    view = memoryview(records)
+    headers: list[BatchHeader] = []
+    start = position = 0
+    while len(view) - position >= HEADER_BYTES:
+        if position + read_header(view, position).size_bytes > len(view):
+            break
+        header = check_batch(view, position)
+        position += header.size_bytes
+        if header.next_offset <= log_end_offset:
+            start = position
+        else:
+            headers.append(header)
+    return view[start:position], headers

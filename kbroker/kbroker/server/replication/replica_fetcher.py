@@ -1,0 +1,307 @@
+"""Copies the partitions that one other broker leads: decides the fetches and applies the answers.
+
+It has no connection; `server.replication` sends the requests. One request waits for all partitions;
+it contains only the positions that have changed (`server.follower_fetches` describes the session).
+Before the next request, all new records are stored as their topics' `durability` requires, so the
+fetch offset is the acknowledgement.
+
+Only an answer to the newest position of a partition is applied. Any other answer is old: the
+partition may have another leader epoch since then (KAFKA-7786, KAFKA-13207).
+
+Source: Kafka `AbstractFetcherThread`, `ReplicaFetcherThread`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from duolog_protocol.batches.records import HEADER_BYTES, CorruptBatchError, read_header
+from duolog_protocol.broker.broker_messages import (
+    MAX_PARTITIONS_PER_REQUEST,
+    FetchPartition,
+    FetchPartitionResponse,
+    FetchRequest,
+    FetchResponse,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import DiskFullError, StorageError
+from duolog_protocol.types import TopicPartition
+from duolog_runtime.clocks import Clock
+from duolog_runtime.logs import Logger
+
+from ...partitions.throttle import SLICE_MS, Throttle
+from ...storage.log_types import OutOfOrderAppendError
+from ..logs.log_manager import LogManager
+from .follower_fetches import is_answer
+from .replica import Replica
+
+FIRST_BACKOFF_MS: Final = 20
+"""Delay after the first error of a partition, which doubles up to the maximum. After an election,
+the new leader often learns of it a few ms later than its followers."""
+
+
+class FetchLimits(NamedTuple):
+    """Settings of the fetches of followers, by Kafka's names with `replica.fetch.` before them."""
+
+    wait_max_ms: int = 500
+    max_bytes: int = 1024 * 1024
+    """Maximum size of the records of one partition in a response"""
+    response_max_bytes: int = 10 * 1024 * 1024
+    backoff_ms: int = 1000
+
+
+DEFAULT_LIMITS: Final = FetchLimits()
+
+
+_NEVER: Final = 1 << 62
+_MAX_REQUESTS: Final = 1 << 30
+"""Maximum number of requests in a session; the protocol has 31 bits for it."""
+
+
+class _Copy:
+    """A partition that is copied."""
+
+    __slots__ = ("failures", "is_behind", "replica", "reserved_bytes", "retry_at_ms", "sent_in")
+
+    def __init__(self, replica: Replica) -> None:
+        self.replica = replica
+        self.failures = 0
+        """Number of consecutive errors."""
+        self.is_behind = False
+        """Whether the log ended below the leader's high watermark after the last answer."""
+        self.reserved_bytes = 0
+        """Bytes that the throttle has counted for the newest position."""
+        self.retry_at_ms = 0
+        self.sent_in = _NEVER
+        """Number of the request with the newest position."""
+
+
+class ReplicaFetcher:
+    """The follower's side of the fetch session with one leader."""
+
+    def __init__(
+        self,
+        logs: LogManager,
+        *,
+        clock: Clock,
+        log: Logger,
+        on_ready: Callable[[], None],
+        limits: FetchLimits = DEFAULT_LIMITS,
+        throttle: Throttle | None = None,
+    ) -> None:
+        """`on_ready` is called when a sync is complete, so that `next_request` may have one."""
+        self._logs = logs
+        self._clock = clock
+        self._log = log
+        self._on_ready = on_ready
+        self._limits = limits
+        self._throttle = throttle or Throttle()
+        self._copies: dict[TopicPartition, _Copy] = {}
+        self._unsent: dict[TopicPartition, None] = {}
+        """Partitions whose position the leader does not know."""
+        self._session_id = 0
+        """Id of the session; 0 until the first answer."""
+        self._first_request: FetchRequest | None = None
+        """The request that began the session."""
+        self._requests_count = 0
+        """Number of requests in this session."""
+
+    def __len__(self) -> int:
+        return len(self._copies)
+
+    def add(self, replica: Replica) -> None:
+        """Copy a partition from now on, or continue in a new leader epoch."""
+        self._copies[replica.key] = _Copy(replica)
+        self._unsent[replica.key] = None
+
+    def remove(self, key: TopicPartition) -> None:
+        """Stop copying a partition. Does nothing if it is not copied."""
+        self._copies.pop(key, None)
+        self._unsent.pop(key, None)
+
+    def begin_session(self) -> None:
+        """Send all positions with the next request, because the leader does not have them.
+
+        Answers to earlier requests are ignored from now on.
+        """
+        self._session_id = self._requests_count = 0
+        self._first_request = None
+        for key, copy in self._copies.items():
+            copy.sent_in = _NEVER
+            self._unsent[key] = None
+
+    def next_due_ms(self) -> int | None:
+        """Return when the next position can be sent; None if the leader knows all of them."""
+        unsent = self._unsent
+        return min([self._copies[key].retry_at_ms for key in unsent]) if unsent else None
+
+    def next_request(self, replica_id: int, replica_epoch: int) -> FetchRequest | None:
+        """Return the next fetch; None if there is nothing to fetch now, or a sync is not complete.
+
+        `replica_id` and `replica_epoch` identify this broker.
+        """
+        first = self._first_request
+        has_new_epoch = first is not None and first.replica_epoch != replica_epoch
+        if has_new_epoch or self._requests_count > (_MAX_REQUESTS if self._session_id else 0):
+            self.begin_session()
+        now_ms = self._clock.now_ms()
+        positions: list[FetchPartition] = []
+        all_stored = True
+        for key in self._unsent:
+            copy = self._copies[key]
+            replica = copy.replica
+            if copy.retry_at_ms > now_ms or len(positions) == MAX_PARTITIONS_PER_REQUEST:
+                continue
+            if not replica.is_stored:
+                replica.sync_as_follower(self._on_synced)
+                all_stored = False
+                continue
+            max_bytes = (
+                self._reserve(copy, replica_id, now_ms)
+                if copy.is_behind
+                else self._limits.max_bytes
+            )
+            if not max_bytes:
+                copy.retry_at_ms = now_ms + SLICE_MS // 2
+                continue
+            log = replica.log
+            positions.append(
+                FetchPartition(
+                    *key,
+                    replica.state.leader_epoch,
+                    log.log_end_offset,
+                    log.last_record_epoch,
+                    log.log_start_offset,
+                    max_bytes,
+                )
+            )
+        if not all_stored or (len(self._unsent) == len(self._copies) and not positions):
+            return None
+        topic_ids: list[str] = []
+        for each in positions:
+            key = TopicPartition(each.topic, each.partition)
+            self._copies[key].sent_in = self._requests_count
+            topic_ids.append(self._copies[key].replica.topic_id)
+            del self._unsent[key]
+        request = FetchRequest(
+            replica_id,
+            replica_epoch,
+            self._limits.wait_max_ms,
+            1,
+            self._limits.response_max_bytes,
+            0,
+            self._session_id,
+            self._requests_count,
+            "",
+            tuple(positions),
+            tuple(topic_ids),
+        )
+        if not self._requests_count:
+            self._first_request = request
+        self._requests_count += 1
+        return request
+
+    def _reserve(self, copy: _Copy, replica_id: int, now_ms: int) -> int:
+        """Return how many bytes the throttle allows for a partition that is not in sync."""
+        throttle, replica = self._throttle, copy.replica
+        named = replica.config.follower_replication_throttled_replicas
+        if not throttle.applies_to(named, replica.key.partition, replica_id):
+            return self._limits.max_bytes
+        if not copy.reserved_bytes:
+            copy.reserved_bytes = min(throttle.allowed_bytes(now_ms), self._limits.max_bytes)
+            throttle.count(copy.reserved_bytes)
+        return copy.reserved_bytes
+
+    def _on_synced(self, _durable_end_offset: int) -> None:
+        self._on_ready()
+
+    def on_refused(self, why: str) -> None:
+        """Begin a new session after a delay: the leader has refused a request."""
+        self.begin_session()
+        for copy in self._copies.values():
+            self._delay(copy, why)
+
+    def on_response(self, request: FetchRequest, response: FetchResponse) -> None:
+        """Apply the leader's answer. An error of one partition delays only that partition."""
+        if request is self._first_request:
+            self._session_id = response.session_id
+        elif request.session_epoch == 0 or request.session_id != self._session_id:
+            return  # the answer to a request of an earlier session
+        for found in response.partitions:
+            copy = self._copies.get(TopicPartition(found.topic, found.partition))
+            if copy is None or copy.sent_in > request.session_epoch:
+                continue
+            # A deletion of records waits until the followers report the new log start offset.
+            if is_answer(found) or found.log_start_offset > copy.replica.log.log_start_offset:
+                copy.sent_in = _NEVER
+                self._unsent[copy.replica.key] = None
+            try:
+                self._apply(copy, found)
+            except (CorruptBatchError, DiskFullError, OutOfOrderAppendError) as error:
+                self._delay(copy, str(error))
+            except StorageError as error:
+                self._logs.halt(error)
+                return
+        if not response.session_id:
+            self.begin_session()  # the leader does not know yet that this broker is registered
+
+    def _apply(self, copy: _Copy, found: FetchPartitionResponse) -> None:
+        replica = copy.replica
+        key, log = replica.key, replica.log
+        if log.log_start_offset == log.log_end_offset and len(found.records) >= HEADER_BYTES:
+            base_offset = read_header(found.records, 0).base_offset
+            if base_offset < log.log_end_offset:  # the leader's log begins in a batch (KAFKA-6975)
+                self._logs.retire(log, replica.restart_as_follower(base_offset))
+        if copy.reserved_bytes and is_answer(found):
+            self._throttle.count(len(found.records) - copy.reserved_bytes)
+            copy.reserved_bytes = 0
+        if found.error_code == KafkaErrorCode.THROTTLING_QUOTA_EXCEEDED:
+            copy.retry_at_ms = self._clock.now_ms() + SLICE_MS // 2
+            return
+        if (
+            found.error_code == KafkaErrorCode.OFFSET_OUT_OF_RANGE
+            and found.log_start_offset > log.log_end_offset
+        ):
+            self._log.warning(
+                "replica_restarted",
+                topic=key.topic,
+                partition=key.partition,
+                log_end_offset=log.log_end_offset,
+                leader_log_start_offset=found.log_start_offset,
+            )
+            self._logs.retire(log, replica.restart_as_follower(found.log_start_offset))
+        elif found.error_code:
+            self._delay(copy, KafkaErrorCode(found.error_code).name)
+            return
+        elif found.diverging_epoch is not None:
+            before, high_watermark = log.log_end_offset, replica.state.high_watermark
+            self._logs.retire(log, replica.truncate_as_follower(found.diverging_epoch))
+            self._log.info(
+                "replica_truncated",
+                topic=key.topic,
+                partition=key.partition,
+                log_end_offset=log.log_end_offset,
+                before=before,
+                high_watermark=high_watermark,
+            )
+        elif replica.append_as_follower(
+            found.records,
+            found.high_watermark,
+            found.log_start_offset,
+            self._clock.wall_ms(),
+        ):
+            replica.sync_as_follower(self._on_synced)
+        copy.is_behind = log.log_end_offset < found.high_watermark
+        copy.failures = 0
+
+    def _delay(self, copy: _Copy, why: str) -> None:
+        """Fetch a partition again after a delay, which grows with each consecutive error."""
+        delay_ms = min(FIRST_BACKOFF_MS << min(copy.failures, 10), self._limits.backoff_ms)
+        copy.failures += 1
+        copy.retry_at_ms = self._clock.now_ms() + delay_ms
+        key = copy.replica.key
+        if copy.failures == 4:  # the first errors are usual after an election
+            self._log.info(
+                "replica_fetch_delayed", topic=key.topic, partition=key.partition, reason=why
+            )

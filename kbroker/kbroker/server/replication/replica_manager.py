@@ -1,0 +1,260 @@
+"""Appends to and reads from the replicas of this broker; `replica_roles` manages them.
+
+Converts the errors of one partition into error codes. All methods run in the event loop.
+
+Source: Kafka `ReplicaManager`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from duolog_protocol.batches.records import CorruptBatchError
+from duolog_protocol.broker.broker_messages import (
+    FetchPartition,
+    FetchRequest,
+    ListOffsetsPartition,
+    ListOffsetsPartitionResponse,
+    ProducePartition,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import (
+    BrokerError,
+    DiskFullError,
+    NotLeaderOrFollowerError,
+    StorageError,
+)
+from duolog_protocol.types import LeaderAndEpoch, TopicPartition
+
+from ...partitions.old_consumers import old_fetch_problem
+from ...partitions.partition import ACKS_LEADER, NO_LEADER
+from ...partitions.record_errors import RECORD_ERROR_CODES, record_errors
+from ...storage.log import LogSlice
+from .replica import ACKS_ALL, NO_OFFSET, Appended, Origin, Read, Replica, refused, unread
+from .replica_roles import ReplicaRoles
+
+
+class ReplicaManager(ReplicaRoles):
+    """Passes appends and reads to the replica of their partition."""
+
+    def _elsewhere(self, topic: str, number: int) -> tuple[KafkaErrorCode, LeaderAndEpoch]:
+        """Return error code and leader for a partition that has no open replica here."""
+        partition = self._image.partition(topic, number)
+        if partition is None:
+            return KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, NO_LEADER
+        leader = LeaderAndEpoch(partition.leader_id, partition.leader_epoch)
+        if self._broker_id in partition.replicas and (
+            topic in self._refused_configs or topic in self._incomplete
+        ):
+            return KafkaErrorCode.KAFKA_STORAGE_ERROR, leader
+        return KafkaErrorCode.NOT_LEADER_OR_FOLLOWER, leader
+
+    # ---- requests ------------------------------------------------------------------------------
+
+    def append(
+        self, request: ProducePartition, acks: int = ACKS_ALL, origin: Origin | None = None
+    ) -> Appended:
+        """Append a batch as the leader. Errors are reported in the result."""
+        topic, partition, records = request
+        replica = self._replicas.get((topic, partition))
+        if replica is None:
+            code, leader = self._elsewhere(topic, partition)
+            return refused(code, f"{topic}-{partition} has no replica on this broker", leader)
+        if self._fenced is not None and replica.state.is_leader:
+            return refused(KafkaErrorCode.BROKER_NOT_AVAILABLE, self._fenced)
+        try:
+            return replica.append(records, acks, self._clock.wall_ms(), origin)
+        except CorruptBatchError as error:
+            return refused(KafkaErrorCode.CORRUPT_MESSAGE, str(error))
+        except BrokerError as error:
+            if error.code not in RECORD_ERROR_CODES:
+                return refused(error.code, str(error))
+            found, errors = record_errors(
+                records, replica.key, replica.config, self._clock.wall_ms()
+            )
+            return refused(found or error.code, str(error))._replace(record_errors=errors)
+        except DiskFullError as error:
+            self._log.warning("append_refused", partition=replica.key, error=str(error))
+            return refused(KafkaErrorCode.KAFKA_STORAGE_ERROR, str(error))
+        except StorageError as error:
+            self._logs.halt(error)  # closes all connections, so the response is not sent
+            return refused(KafkaErrorCode.KAFKA_STORAGE_ERROR, str(error))
+
+    def acknowledgement(
+        self, key: tuple[str, int], appended: Appended, acks: int = ACKS_ALL
+    ) -> int | None:
+        """Return 0 if an append is acknowledged, None if it is not yet, else the error code."""
+        replica = self._replicas.get(key)
+        if replica is None or not replica.state.is_leader:
+            return KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+        if replica.state.leader_epoch != appended.leader.leader_epoch:
+            return KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+        if replica.state.is_acknowledged(appended.end_offset, acks):
+            return 0
+        if acks == ACKS_LEADER or replica.state.has_min_isr:
+            return None
+        return KafkaErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND
+
+    def read(
+        self,
+        request: FetchPartition,
+        max_bytes: int,
+        *,
+        min_one_batch: bool,
+        only_stable: bool = False,
+        near: Container[int] = (),
+    ) -> Read:
+        """Read complete batches up to the high watermark. Errors are reported in the result."""
+        replica = self._replicas.get((request.topic, request.partition))
+        if replica is None:
+            return unread(*self._elsewhere(request.topic, request.partition))
+        try:
+            return replica.read(
+                request, max_bytes, min_one_batch=min_one_batch, only_stable=only_stable, near=near
+            )
+        except (StorageError, OSError) as error:
+            self._log.error("read_failed", partition=replica.key, error=str(error))
+            return unread(KafkaErrorCode.KAFKA_STORAGE_ERROR, replica.state.leader)
+
+    def brokers_in(self, rack: str) -> set[int]:
+        """Return the brokers of a rack; none if consumers must read from the leaders."""
+        if not self.is_rack_aware or self._fenced is not None:
+            return set()
+        return {each.broker_id for each in self._image.brokers.values() if each.rack == rack}
+
+    def fetch_problem(self, topic: str, partition: int, version: int) -> int:
+        """Return the error for a consumer with an old version of Fetch, or 0."""
+        replica = self._replicas.get((topic, partition))
+        return 0 if replica is None else old_fetch_problem(replica.config, version)
+
+    def read_log(self, key: tuple[str, int], offset: int, max_bytes: int) -> LogSlice | None:
+        """Read complete batches up to the end of the log, beyond the high watermark.
+
+        Returns None at the end of the log. Starts at the log start offset if `offset` is lower.
+        Raises BrokerError if this broker is not the leader, and StorageError.
+        """
+        replica = self._replicas.get(key)
+        if replica is None or not replica.state.is_leader:
+            raise NotLeaderOrFollowerError(f"this broker does not lead {key[0]}-{key[1]}")
+        log = replica.log
+        offset = max(offset, log.log_start_offset)
+        if offset >= log.log_end_offset:
+            return None
+        found = log.read(offset, max_bytes=max_bytes, end_offset=log.log_end_offset)
+        return found if found.size_bytes else None
+
+    def list_offset(
+        self, request: ListOffsetsPartition, *, only_stable: bool = False
+    ) -> ListOffsetsPartitionResponse:
+        """Find an offset by timestamp. Errors are reported in the result."""
+        topic, partition = request.topic, request.partition
+        replica = self._replicas.get((topic, partition))
+        if replica is None:
+            code, _ = self._elsewhere(topic, partition)
+            return ListOffsetsPartitionResponse(topic, partition, code, -1, NO_OFFSET, -1)
+        try:
+            return replica.list_offset(request, only_stable=only_stable)
+        except (StorageError, OSError) as error:
+            self._log.error("lookup_failed", partition=replica.key, error=str(error))
+            code = KafkaErrorCode.KAFKA_STORAGE_ERROR
+            return ListOffsetsPartitionResponse(topic, partition, code, -1, NO_OFFSET, -1)
+
+    # ---- followers -------------------------------------------------------------------------------
+
+    def on_follower_fetch(self, request: FetchRequest) -> set[tuple[str, int]]:
+        """Record the offsets of a follower's fetch, and add the follower to the ISR if possible.
+
+        Returns the partitions of which the follower has all records.
+        """
+        complete: set[tuple[str, int]] = set()
+        replica_id, now_ms = request.replica_id, self._clock.now_ms()
+        for each in request.partitions:
+            replica = self._replicas.get((each.topic, each.partition))
+            if replica is not None and replica.on_follower_fetch(
+                replica_id, request.replica_epoch, each, now_ms
+            ):
+                self._expand_isr(replica, replica_id)
+                if each.fetch_offset == replica.log.log_end_offset:
+                    complete.add(replica.key)
+        return complete
+
+    def topic_id(self, key: tuple[str, int]) -> str | None:
+        """Return the id of the topic of a partition, None if the partition is not here."""
+        replica = self._replicas.get(key)
+        return None if replica is None else replica.topic_id
+
+    def follower_offsets(self, key: tuple[str, int]) -> tuple[int, int] | None:
+        """Return high watermark and log start offset of a partition, None if it is not here."""
+        replica = self._replicas.get(key)
+        return (
+            None
+            if replica is None
+            else (replica.state.high_watermark, replica.log.log_start_offset)
+        )
+
+    def read_as_follower(
+        self, replica_id: int, request: FetchPartition, max_bytes: int, *, min_one_batch: bool
+    ) -> Read:
+        """Read complete batches up to the end of the log. Errors are reported in the result."""
+        replica = self._replicas.get((request.topic, request.partition))
+        if replica is None:
+            return unread(*self._elsewhere(request.topic, request.partition))
+        state, throttle = replica.state, self.leader_throttle
+        is_throttled = (
+            replica_id not in state.isr
+            and request.fetch_offset < state.high_watermark
+            and throttle.applies_to(
+                replica.config.leader_replication_throttled_replicas,
+                request.partition,
+                self._broker_id,
+            )
+        )
+        if is_throttled:
+            max_bytes = min(max_bytes, throttle.allowed_bytes(self._clock.now_ms()))
+            if not max_bytes:
+                return unread(KafkaErrorCode.THROTTLING_QUOTA_EXCEEDED, state.leader)
+        try:
+            read = replica.read_as_follower(
+                replica_id, request, max_bytes, min_one_batch=min_one_batch or is_throttled
+            )
+            if is_throttled and read.slice is not None:
+                throttle.count(read.slice.size_bytes)
+            return read
+        except (StorageError, OSError) as error:
+            self._log.error("read_failed", partition=replica.key, error=str(error))
+            return unread(KafkaErrorCode.KAFKA_STORAGE_ERROR, replica.state.leader)
+
+    # ---- upkeep --------------------------------------------------------------------------------
+
+    def all_high_watermarks(self) -> dict[TopicPartition, int]:
+        """Return the known high watermarks of all partitions, also of those that it follows."""
+        return {replica.key: replica.state.high_watermark for replica in self._replicas.values()}
+
+    def high_watermarks(self) -> dict[TopicPartition, int]:
+        """Return the high watermarks of all partitions that this broker leads."""
+        return {
+            replica.key: replica.state.high_watermark
+            for replica in self._replicas.values()
+            if replica.state.is_leader
+        }
+
+    def expire_producers(self, expiration_ms: int) -> None:
+        """Remove the state of producers that were idle for `expiration_ms`."""
+        now_ms = self._clock.now_ms()
+        for replica in self._replicas.values():
+            replica.producers.expire(now_ms, expiration_ms)
+
+    @property
+    def replicas(self) -> list[Replica]:
+        """All partitions with a replica on this broker."""
+        return list(self._replicas.values())
+
+    @property
+    def led_count(self) -> int:
+        """Number of partitions that this broker leads."""
+        return sum(replica.state.is_leader for replica in self._replicas.values())
+
+    @property
+    def count(self) -> int:
+        """Number of partitions with a replica on this broker."""
+        return len(self._replicas)

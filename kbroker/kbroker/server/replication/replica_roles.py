@@ -1,0 +1,543 @@
+"""All replicas of this broker: opens and deletes them, and gives them their roles.
+
+The metadata image decides. `replication` fetches for the followers, and writes the changes of the
+ISR that the leaders decide.
+
+No method awaits between reading and changing the state of a replica.
+
+Source: Kafka `ReplicaManager`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Final, Protocol
+
+from duolog_protocol.errors import (
+    ConfigError,
+    DiskFullError,
+    LogOfflineError,
+)
+from duolog_protocol.types import LeaderAndEpoch, TopicPartition
+from duolog_runtime.clocks import Clock
+from duolog_runtime.disk import DiskExecutor, run_on_disk
+from duolog_runtime.logs import Logger
+
+from ...controller.leader_election import steady_members
+from ...controller.metadata_image import (
+    EMPTY_IMAGE,
+    BrokerInfo,
+    MetadataImage,
+    PartitionImage,
+    TopicImage,
+)
+from ...controller.topic_names import TRANSACTION_STATE
+from ...partitions.partition import NO_LEADER, IsrChange
+from ...partitions.producer_state import ProducerStates
+from ...partitions.purgatory import Purgatory
+from ...partitions.throttle import Throttle
+from ...partitions.topic_config import Durability, TopicConfig
+from ...storage.log import Log
+from ...storage.log_types import NO_ROOM
+from ..logs.log_manager import LogManager
+from .replica import Replica
+
+
+class LeadershipListener(Protocol):
+    """Callbacks for changes of the leadership of one topic, and for deleted topics."""
+
+    def on_gained(self, partition: int, leader_epoch: int) -> None:
+        """This broker has become the leader of the partition, or has a newer leader epoch."""
+        ...
+
+    def on_lost(self, partition: int) -> None:
+        """This broker has stopped leading the partition."""
+        ...
+
+    def on_topics_deleted(self, topics: frozenset[str]) -> None:
+        """Any topics of the cluster were deleted, not only the topic of this listener."""
+        ...
+
+
+class Replication(Protocol):
+    """The connections to other brokers and to the control plane that replicas need."""
+
+    def follow(self, replica: Replica) -> None:
+        """Fetch from the leader in `replica.state.leader`, in a new leader epoch."""
+        ...
+
+    def unfollow(self, replica: Replica) -> None:
+        """Stop fetching for a replica. Does nothing if it was not followed."""
+        ...
+
+    def on_brokers(self, brokers: Mapping[int, BrokerInfo]) -> None:
+        """Learn the addresses of the registered brokers."""
+        ...
+
+    def write_isr(self, replica: Replica, change: IsrChange) -> None:
+        """Write a change of the ISR, then call `on_isr_written`."""
+        ...
+
+
+APPENDED: Final = "appended"
+
+
+def appended_key(key: tuple[str, int]) -> tuple[str, int, str]:
+    """Return the key of the purgatory that changes with every append to a partition."""
+    return (*key, APPENDED)
+
+
+class ReplicaRoles:
+    """Applies metadata to replicas. `purgatory` has the requests that wait for a partition."""
+
+    def __init__(
+        self,
+        logs: LogManager,
+        disk: DiskExecutor,
+        purgatory: Purgatory,
+        topic_defaults: TopicConfig,
+        *,
+        clock: Clock,
+        log: Logger,
+        defer: Callable[[Callable[[], None]], None] = lambda callback: callback(),
+        max_lag_ms: int = 30_000,
+    ) -> None:
+        """`defer` calls a function at the end of this turn of the event loop.
+
+        `max_lag_ms` is `replica.lag.time.max.ms`.
+        """
+        self.replication: Replication | None = None
+        """None in a broker without other brokers: then no follower fetches."""
+        self.on_news: Callable[[Iterable[TopicPartition]], None] = lambda _keys: None
+        """Called with partitions that have new records for followers, or another role."""
+        self.on_dropped: Callable[[TopicPartition], None] = lambda _key: None
+        """Called with a partition whose log is deleted."""
+        self.is_rack_aware = False
+        """Whether consumers may read from a follower in their rack."""
+        self.leader_throttle = Throttle()
+        self.follower_throttle = Throttle()
+        self._defer = defer
+        self._max_lag_ms = max_lag_ms
+        self._appended: dict[TopicPartition, None] = {}
+        """Partitions with new records that no follower has been told about."""
+        self._logs = logs
+        self._disk = disk
+        self._purgatory = purgatory
+        self._topic_defaults = topic_defaults
+        self._clock = clock
+        self._log = log
+        self._replicas: dict[tuple[str, int], Replica] = {}
+        self.get = self._replicas.get
+        """Returns the replica of a partition, None if this broker has none."""
+        self._image = EMPTY_IMAGE
+        """The image that was applied last."""
+        self._listeners: dict[str, LeadershipListener] = {}
+        self._broker_id = -1
+        self._fenced: str | None = "the broker has not registered yet"
+        self._incomplete: set[str] = set()
+        """Topics with partitions that could not be opened."""
+        self._refused_configs: set[str] = set()
+        """Topics with invalid settings, which another tool may have written. They are offline."""
+        self._strays_checked = False
+        self.broker_epoch = -1
+        self.append_errors: Counter[int] = Counter()
+        """Number of partitions in responses to Produce that had an error, by error code."""
+        self.read_errors: Counter[int] = Counter()
+        """The same for Fetch."""
+        self.isr_shrinks_count = 0
+        self.isr_expansions_count = 0
+
+    # ---- changes of the image ------------------------------------------------------------------
+
+    def identify(self, broker_id: int) -> None:
+        """Set the id of this broker, before the first image."""
+        assert self._broker_id in {-1, broker_id}, (self._broker_id, broker_id)
+        self._broker_id = broker_id
+
+    def fence(self, reason: str) -> None:
+        """See DataPlane."""
+        self._fenced = reason
+        for replica in self._replicas.values():
+            if replica.state.followers:
+                self._resign(replica, LeaderAndEpoch(-1, replica.state.leader_epoch))
+
+    def unfence(self, broker_epoch: int) -> None:
+        """See DataPlane."""
+        assert broker_epoch > self.broker_epoch, (broker_epoch, self.broker_epoch)
+        self.broker_epoch = broker_epoch
+        self._fenced = None
+        if self.replication is not None:
+            self.replication.on_brokers(self._image.brokers)  # the leaders need the new epoch
+
+    @property
+    def broker_id(self) -> int:
+        """The id of this broker, -1 before `identify`."""
+        return self._broker_id
+
+    @property
+    def fenced(self) -> str | None:
+        """Reason to refuse produce requests; None while the broker is registered."""
+        return self._fenced
+
+    @property
+    def image(self) -> MetadataImage:
+        """The newest image; it may not be applied completely yet."""
+        return self._image
+
+    def listen(self, topic: str, listener: LeadershipListener) -> None:
+        """Register the listener of a topic, before the first image."""
+        self._listeners[topic] = listener
+
+    async def apply_image(self, image: MetadataImage) -> bool:
+        """See DataPlane. Calls must not overlap. Raises StorageError if a log is damaged."""
+        known, self._image = self._image, image
+        if not self._strays_checked:
+            await self._put_strays_aside(image)
+            self._strays_checked = True
+        deleted = frozenset(known.topics.keys() - image.topics.keys() - image.unreadable)
+        for name in deleted:
+            await self._drop_all(known.topics[name])
+        if deleted:
+            for listener in self._listeners.values():
+                listener.on_topics_deleted(deleted)
+        complete = True
+        for name, topic in image.topics.items():
+            old = known.topics.get(name)
+            if old is topic and name not in self._incomplete:
+                continue
+            if old is not None and old.topic_id != topic.topic_id:
+                await self._drop_all(old)
+            if await self._apply_topic(topic):
+                self._incomplete.discard(name)
+            else:
+                self._incomplete.add(name)
+                complete = False
+        self._incomplete &= image.topics.keys()
+        if image.brokers is not known.brokers and image.brokers != known.brokers:
+            if self.replication is not None:
+                self.replication.on_brokers(image.brokers)
+            self.shrink_isrs()
+        return complete
+
+    async def _apply_topic(self, topic: TopicImage) -> bool:
+        """Apply the image of one topic. Returns false if some partitions could not be opened."""
+        mine: dict[TopicPartition, PartitionImage] = {}
+        moved: list[TopicPartition] = []
+        for number, partition in topic.partitions.items():
+            key = TopicPartition(topic.name, number)
+            if self._broker_id in partition.replicas:
+                mine[key] = partition
+            elif key in self._replicas:
+                moved.append(key)
+        await self._drop(moved)
+        if not mine:
+            return True
+        try:
+            config = self._topic_defaults.with_overrides(topic.configs)
+        except ConfigError as error:
+            # The topic stays offline: with default settings, retention could delete its records.
+            if topic.name not in self._refused_configs:
+                self._refused_configs.add(topic.name)
+                self._log.error("topic_config_refused", topic=topic.name, error=str(error))
+            return True
+        self._refused_configs.discard(topic.name)
+        missing = [key for key in mine if key not in self._replicas]
+        complete = await self._open(missing, topic.topic_id, config)
+        for key, partition in mine.items():
+            own, factor = config, len(partition.replicas) - len(partition.adding_replicas)
+            if factor < config.min_insync_replicas and (
+                topic.name == TRANSACTION_STATE or "min.insync.replicas" not in topic.configs
+            ):
+                # The broker's default must not make topics with few replicas unusable.
+                own = replace(config, min_insync_replicas=factor)
+            replica = self._replicas.get(key)
+            if replica is not None and replica.config != own:
+                replica.configure(own)
+                self._logs.configure(replica.log, own)
+        self._follow(mine)
+        return complete
+
+    async def _open(self, keys: list[TopicPartition], topic_id: str, config: TopicConfig) -> bool:
+        """Open or create logs. Returns false if some could not be opened."""
+        opened: list[tuple[Log, ProducerStates]] = []
+        complete = await self._while_room(
+            keys, lambda key: opened.append(self._logs.open_or_create(key, topic_id, config))
+        )
+        for key, (log, producers) in zip(keys, opened, strict=False):
+            self._logs.add(key, log)
+            self._replicas[key] = self._replica(key, topic_id, log, producers, config)
+        return complete
+
+    def _follow(self, partitions: Mapping[TopicPartition, PartitionImage]) -> None:
+        """Apply newer leader epochs and ISRs to the replicas."""
+        self._update_isrs(partitions)
+        for key, partition in partitions.items():
+            replica = self._replicas.get(key)
+            if (
+                replica is not None
+                and partition.leader_epoch > replica.state.leader_epoch
+                and not self._awaits_election(replica, partition)
+            ):
+                self._take_role(replica, partition)
+
+    def _awaits_election(self, replica: Replica, partition: PartitionImage) -> bool:
+        """Whether this broker has restarted since it was elected, and may have lost records.
+
+        If it led the partition again in the same epoch, its followers could not notice that. The
+        controller elects a leader in a new epoch.
+        """
+        if partition.leader_id != self._broker_id or len(partition.replicas) == 1:
+            return False
+        is_steady = self._broker_id in steady_members(partition, self._image.brokers)
+        return not replica.state.is_leader and not is_steady
+
+    def _update_isrs(self, partitions: Mapping[TopicPartition, PartitionImage]) -> None:
+        """Apply newer partition epochs of the leader epochs in which this broker leads."""
+        now_ms = self._clock.now_ms()
+        for key, partition in partitions.items():
+            replica = self._replicas.get(key)
+            if replica is None or not replica.state.is_leader:
+                continue
+            state = replica.state
+            if partition.leader_epoch != state.leader_epoch:
+                continue
+            epoch, has_eligible = partition.partition_epoch, bool(partition.eligible)
+            if epoch > state.partition_epoch:
+                state.has_eligible = has_eligible
+                state.on_metadata(partition.replicas, partition.isr, epoch, now_ms)
+                self._purgatory.on_changed(key)
+            elif epoch == state.partition_epoch and state.on_eligible(has_eligible):
+                self._purgatory.on_changed(key)
+
+    async def _while_room(
+        self, keys: list[TopicPartition], work: Callable[[TopicPartition], None]
+    ) -> bool:
+        """Do blocking work for each partition in the disk thread.
+
+        Returns false, after the first failure, if there is no disk space or no file descriptor.
+        """
+
+        def work_for_all() -> tuple[TopicPartition, Exception] | None:
+            for key in keys:
+                try:
+                    with self._logs.marking_failed_syncs():
+                        work(key)
+                except (DiskFullError, OSError) as error:
+                    if isinstance(error, OSError) and error.errno not in NO_ROOM:
+                        raise LogOfflineError(f"{key.topic}-{key.partition}: {error}") from error
+                    return key, error
+            return None
+
+        failed = await run_on_disk(self._disk, work_for_all) if keys else None
+        if failed is not None:
+            key, error = failed
+            self._log.warning("partition_not_opened", partition=key, error=str(error))
+        return failed is None
+
+    def _replica(
+        self,
+        key: TopicPartition,
+        topic_id: str,
+        log: Log,
+        producers: ProducerStates,
+        config: TopicConfig,
+    ) -> Replica:
+        return Replica(
+            key,
+            topic_id,
+            log,
+            producers,
+            config,
+            partial(self._purgatory.on_changed, key),
+            self._logs.sync_soon,
+            self._on_appended,
+            self._logs.high_watermark(key),
+            self._syncs_transactions,
+        )
+
+    def _syncs_transactions(self) -> bool:
+        """Return whether the decisions of transactions are synced, and so must their batches be."""
+        topic = self._image.topics.get(TRANSACTION_STATE)
+        default = self._topic_defaults.durability.value
+        durability = default if topic is None else topic.configs.get("durability", default)
+        return durability != Durability.REPLICATED.value
+
+    def _take_role(self, replica: Replica, partition: PartitionImage) -> None:
+        leader = LeaderAndEpoch(partition.leader_id, partition.leader_epoch)
+        log, has_led = replica.log, replica.state.is_leader
+        if partition.leader_id == self._broker_id:
+            if self.replication is not None:
+                self.replication.unfollow(replica)
+            log.assign_epoch(partition.leader_epoch)
+            replica.state.has_eligible = bool(partition.eligible)
+            replica.state.lead(
+                leader,
+                partition.isr,
+                replica.stored_end_offset,
+                replicas=partition.replicas,
+                partition_epoch=partition.partition_epoch,
+                log_end_offset=log.log_end_offset,
+                now_ms=self._clock.now_ms(),
+            )
+            replica.sync_as_new_leader()
+        else:
+            replica.state.leave(leader)
+            if self.replication is not None:
+                self.replication.follow(replica)
+        self._log.info(
+            "leadership_changed",
+            topic=replica.key.topic,
+            partition=replica.key.partition,
+            leader_id=partition.leader_id,
+            leader_epoch=partition.leader_epoch,
+            log_end_offset=log.log_end_offset,
+        )
+        self._purgatory.on_changed(replica.key)
+        self._tell_followers([replica.key])
+        listener = self._listeners.get(replica.key.topic)
+        if listener is None:
+            return
+        if partition.leader_id == self._broker_id:
+            listener.on_gained(replica.key.partition, partition.leader_epoch)
+        elif has_led:
+            listener.on_lost(replica.key.partition)
+
+    def _resign(self, replica: Replica, leader: LeaderAndEpoch) -> None:
+        """End the role of a replica, and answer the requests that wait for it."""
+        key, has_led = replica.key, replica.state.is_leader
+        replica.state.leave(leader)
+        self._purgatory.on_changed(key)
+        self._tell_followers([key])
+        if has_led and key.topic in self._listeners:
+            self._listeners[key.topic].on_lost(key.partition)
+
+    async def _drop_all(self, topic: TopicImage) -> None:
+        keys = [TopicPartition(topic.name, number) for number in topic.partitions]
+        await self._drop([key for key in keys if key in self._replicas])
+
+    async def _drop(self, keys: list[TopicPartition]) -> None:
+        """Delete replicas, with one write of the checkpoints for all of them."""
+        for key in keys:
+            replica = self._replicas.pop(key)
+            self.on_dropped(key)
+            if self.replication is not None:
+                self.replication.unfollow(replica)
+            self._resign(replica, NO_LEADER)
+        logs = {key: self._logs.forget(key) for key in keys}
+        if logs:
+            await run_on_disk(self._disk, lambda: self._logs.delete(logs))
+        for key in keys:
+            self._log.info("partition_dropped", topic=key.topic, partition=key.partition)
+
+    async def _put_strays_aside(self, image: MetadataImage) -> None:
+        """Rename the directories of partitions that are not assigned to this broker.
+
+        Deletes those that were reassigned to other brokers while this one was stopped.
+        """
+
+        def put_aside() -> None:
+            strays: list[TopicPartition] = []
+            for key in self._logs.partitions_on_disk():
+                state = image.partition(*key)
+                if key.topic in image.unreadable or (state and self._broker_id in state.replicas):
+                    continue
+                strays.append(key)
+                is_moved = state is not None and state.was_reassigned
+                if not (
+                    is_moved and self._logs.has_topic_id(key, image.topics[key.topic].topic_id)
+                ):
+                    self._logs.put_aside(key)
+            self._logs.delete(dict.fromkeys(strays))  # those that were not renamed
+            self._logs.forget_checkpoints(strays)
+
+        await run_on_disk(self._disk, put_aside)
+
+    # ---- replication ---------------------------------------------------------------------------
+
+    def expand_isrs(self, replica_id: int) -> None:
+        """Add a follower to the ISRs that it can join, for example because a write has ended."""
+        for replica in self._replicas.values():
+            state = replica.state
+            if replica_id in state.followers and replica_id not in state.isr:
+                self._expand_isr(replica, replica_id)
+
+    def _expand_isr(self, replica: Replica, replica_id: int) -> None:
+        if replica_id not in replica.state.isr:
+            follower = self._image.brokers.get(replica_id)
+            epoch = None if follower is None or follower.is_stopping else follower.epoch
+            change = replica.state.expansion(
+                replica_id,
+                epoch,
+                replica.log.log_end_offset,
+                self._clock.now_ms(),
+                self._max_lag_ms,
+            )
+            self._change_isr(replica, change)
+
+    def shrink_isrs(self) -> None:
+        """Remove the followers that are out of sync from the ISRs of the led partitions."""
+        for replica in self._replicas.values():
+            if replica.state.followers:
+                self._shrink_isr(replica)
+
+    def _shrink_isr(self, replica: Replica) -> None:
+        change = replica.state.shrinkage(
+            replica.log.log_end_offset,
+            self._clock.now_ms(),
+            self._max_lag_ms,
+            self._registered_epochs(),
+        )
+        self._change_isr(replica, change)
+
+    def _registered_epochs(self) -> dict[int, int]:
+        return {each.broker_id: each.epoch for each in self._image.brokers.values()}
+
+    def _change_isr(self, replica: Replica, change: IsrChange | None) -> None:
+        if change is not None and self.replication is not None and self._fenced is None:
+            replica.state.begin_change(change)
+            self.replication.write_isr(replica, change)
+
+    def isr_to_write(self, replica: Replica, change: IsrChange) -> tuple[int, ...]:
+        """Return the ISR of a change that is about to be written, perhaps again.
+
+        A follower that stops, or has restarted since the decision to add it, is omitted (KIP-903).
+        """
+        brokers = self._image.brokers.values()
+        epochs = {each.broker_id: each.epoch for each in brokers if not each.is_stopping}
+        return replica.state.eligible(change, epochs)
+
+    def on_isr_written(
+        self, replica: Replica, change: IsrChange, isr: tuple[int, ...], partition_epoch: int
+    ) -> None:
+        """Apply an ISR that `Replication.write_isr` has written."""
+        before = replica.state.isr
+        if replica.state.pending_change is change:
+            replica.state.end_change(change, isr, partition_epoch)
+            self._purgatory.on_changed(replica.key)
+            self.isr_shrinks_count += len(isr) < len(before)
+            self.isr_expansions_count += len(isr) > len(before)
+            topic, partition = replica.key
+            self._log.info("isr_changed", topic=topic, partition=partition, isr=isr, before=before)
+            self._shrink_isr(replica)
+            for each in replica.state.followers:
+                self._expand_isr(replica, each)
+
+    def _on_appended(self, key: TopicPartition) -> None:
+        """Answer the waiting fetches of followers, after all requests of this turn."""
+        self._replicas[key].state.on_appended(self._clock.now_ms())
+        is_first = not self._appended
+        self._appended[key] = None
+        if is_first:
+            self._defer(self._wake_followers)
+
+    def _wake_followers(self) -> None:
+        appended, self._appended = self._appended, {}
+        self._tell_followers(appended)
+
+    def _tell_followers(self, keys: Collection[TopicPartition]) -> None:
+        for key in keys:
+            self._purgatory.on_changed(appended_key(key))
+        self.on_news(keys)

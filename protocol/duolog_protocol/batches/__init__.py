@@ -1,0 +1,1 @@
+"""Kafka's record batches: building, validation, decoding, compression."""

@@ -1,0 +1,1 @@
+"""The native messages of kbroker."""

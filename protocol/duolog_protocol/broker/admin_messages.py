@@ -1,0 +1,441 @@
+"""Native messages for administration. `broker_messages` has those that create and delete topics.
+
+API keys and fields are those of Kafka 3.9, newest version. Kafka groups partitions by topic; here
+each partition names its topic. `DESCRIBE_RESOURCES` is Kafka's DescribeConfigs with all its fields.
+It has a separate key, because the native API with key 32 supports only topics.
+"""
+
+# No postponed annotations: NamedTuple would compile each of them, which delays the start.
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from ..apis import AnyApi, Api
+from ..derived_schema import schema_of
+
+
+class ResourceType(IntEnum):
+    """Type of the resource that settings belong to (Kafka's `ConfigResource.Type`)."""
+
+    TOPIC = 2
+    BROKER = 4
+    BROKER_LOGGER = 8
+
+
+class ConfigSource(IntEnum):
+    """Source of a value (Kafka's `ConfigEntry.ConfigSource`)."""
+
+    TOPIC_CONFIG = 1
+    DYNAMIC_BROKER_CONFIG = 2
+    DYNAMIC_DEFAULT_BROKER_CONFIG = 3
+    STATIC_BROKER_CONFIG = 4
+    DEFAULT_CONFIG = 5
+
+
+class ConfigType(IntEnum):
+    """The type of a value (Kafka's `ConfigEntry.ConfigType`)."""
+
+    BOOLEAN = 1
+    STRING = 2
+    INT = 3
+    SHORT = 4
+    LONG = 5
+    DOUBLE = 6
+    LIST = 7
+    CLASS = 8
+    PASSWORD = 9
+
+
+class ConfigOperation(IntEnum):
+    """Operation of an incremental change (KIP-339)."""
+
+    SET = 0
+    DELETE = 1
+    APPEND = 2
+    SUBTRACT = 3
+
+
+class PartitionOffset(NamedTuple):
+    """An offset of one partition."""
+
+    topic: str
+    partition: int
+    offset: int
+
+
+class DeleteRecordsRequest(NamedTuple):
+    """Delete all records before an offset; -1 means the high watermark."""
+
+    partitions: tuple[PartitionOffset, ...]
+    timeout_ms: int
+
+
+class DeletedRecords(NamedTuple):
+    """The new log start offset of a partition, -1 on an error."""
+
+    topic: str
+    partition: int
+    low_watermark: int
+    error_code: int
+
+
+class DeleteRecordsResponse(NamedTuple):
+    """One result per partition, in the order of the request."""
+
+    partitions: tuple[DeletedRecords, ...]
+
+
+class EpochQuery(NamedTuple):
+    """Request for the end offset of one leader epoch."""
+
+    topic: str
+    partition: int
+    current_leader_epoch: int
+    """Newest leader epoch that the client knows; -1 disables the check."""
+    leader_epoch: int
+
+
+class OffsetForLeaderEpochRequest(NamedTuple):
+    """Find the end offsets of leader epochs (KIP-101, KIP-320)."""
+
+    replica_id: int
+    partitions: tuple[EpochQuery, ...]
+
+
+class EpochEnd(NamedTuple):
+    """The end offset of the requested leader epoch, or of the largest epoch before it.
+
+    Epoch and offset are -1 if there is none.
+    """
+
+    topic: str
+    partition: int
+    error_code: int
+    leader_epoch: int
+    end_offset: int
+
+
+class OffsetForLeaderEpochResponse(NamedTuple):
+    """One result per partition, in the order of the request."""
+
+    partitions: tuple[EpochEnd, ...]
+
+
+class ConfigResource(NamedTuple):
+    """A topic or a broker whose settings are requested."""
+
+    resource_type: int
+    name: str
+    keys: tuple[str, ...] | None
+    """Names of the requested settings; None means all."""
+
+
+class DescribeResourcesRequest(NamedTuple):
+    """Describe settings of topics and brokers."""
+
+    resources: tuple[ConfigResource, ...]
+    include_synonyms: bool
+    include_documentation: bool
+
+
+class ConfigSynonym(NamedTuple):
+    """A value of a setting, with its source. The first synonym in a list is the effective value."""
+
+    name: str
+    value: str | None
+    source: int
+
+
+class DescribedConfig(NamedTuple):
+    """A setting with its effective value."""
+
+    name: str
+    value: str | None
+    is_read_only: bool
+    source: int
+    """`ConfigSource`."""
+    is_sensitive: bool
+    synonyms: tuple[ConfigSynonym, ...]
+    config_type: int
+    """`ConfigType`."""
+    documentation: str | None
+
+
+class DescribedResource(NamedTuple):
+    """The settings of one resource."""
+
+    error_code: int
+    error_message: str | None
+    resource_type: int
+    name: str
+    configs: tuple[DescribedConfig, ...]
+
+
+class DescribeResourcesResponse(NamedTuple):
+    """One entry per resource, in the order of the request."""
+
+    resources: tuple[DescribedResource, ...]
+
+
+class ConfigChange(NamedTuple):
+    """A change of one setting."""
+
+    name: str
+    operation: int
+    """`ConfigOperation`."""
+    value: str | None
+
+
+class AlteredResource(NamedTuple):
+    """Changes of one resource."""
+
+    resource_type: int
+    name: str
+    changes: tuple[ConfigChange, ...]
+
+
+class AlterConfigsRequest(NamedTuple):
+    """Change settings."""
+
+    resources: tuple[AlteredResource, ...]
+    validate_only: bool
+    is_replacing: bool
+    """Whether settings that are not in the request return to their defaults, as in Kafka's
+    AlterConfigs (key 33)."""
+
+
+class AlterConfigsResult(NamedTuple):
+    """The result for one resource."""
+
+    error_code: int
+    error_message: str | None
+    resource_type: int
+    name: str
+
+
+class AlterConfigsResponse(NamedTuple):
+    """One result per resource, in the order of the request."""
+
+    resources: tuple[AlterConfigsResult, ...]
+
+
+class NewPartitionReplicas(NamedTuple):
+    """The brokers of one new partition, the preferred leader first."""
+
+    replicas: tuple[int, ...]
+
+
+class NewPartitions(NamedTuple):
+    """The new number of partitions of one topic."""
+
+    topic: str
+    partition_count: int
+    assignments: tuple[NewPartitionReplicas, ...] | None
+    """One entry for each new partition; None means that the broker chooses."""
+
+
+class CreatePartitionsRequest(NamedTuple):
+    """Add partitions to topics."""
+
+    topics: tuple[NewPartitions, ...]
+    timeout_ms: int
+    validate_only: bool
+
+
+class TopicResult(NamedTuple):
+    """The result for one topic."""
+
+    topic: str
+    error_code: int
+    error_message: str | None
+
+
+class CreatePartitionsResponse(NamedTuple):
+    """One result per topic, in the order of the request."""
+
+    topics: tuple[TopicResult, ...]
+
+
+class ElectionPartition(NamedTuple):
+    """A partition, identified by topic and number."""
+
+    topic: str
+    partition: int
+
+
+class ElectLeadersRequest(NamedTuple):
+    """Elect leaders of partitions."""
+
+    election_type: int
+    """0 elects the preferred replica, 1 any live replica if no replica in sync is available."""
+    partitions: tuple[ElectionPartition, ...] | None
+    """None means all partitions."""
+    timeout_ms: int
+
+
+class ElectionResult(NamedTuple):
+    """The result for one partition."""
+
+    topic: str
+    partition: int
+    error_code: int
+    error_message: str | None
+
+
+class ElectLeadersResponse(NamedTuple):
+    """One result per partition."""
+
+    error_code: int
+    partitions: tuple[ElectionResult, ...]
+
+
+class NewReplicas(NamedTuple):
+    """The brokers to which a partition moves."""
+
+    topic: str
+    partition: int
+    replicas: tuple[int, ...] | None
+    """None cancels the reassignment in progress."""
+
+
+class AlterReassignmentsRequest(NamedTuple):
+    """Begin or cancel reassignments (KIP-455)."""
+
+    timeout_ms: int
+    partitions: tuple[NewReplicas, ...]
+
+
+class AlterReassignmentsResponse(NamedTuple):
+    """One result per partition."""
+
+    error_code: int
+    error_message: str | None
+    partitions: tuple[ElectionResult, ...]
+
+
+class ListReassignmentsRequest(NamedTuple):
+    """List the reassignments in progress."""
+
+    timeout_ms: int
+    partitions: tuple[ElectionPartition, ...] | None
+    """None means all partitions."""
+
+
+class Reassignment(NamedTuple):
+    """A reassignment in progress."""
+
+    topic: str
+    partition: int
+    replicas: tuple[int, ...]
+    """The old and the new replicas."""
+    adding_replicas: tuple[int, ...]
+    removing_replicas: tuple[int, ...]
+
+
+class ListReassignmentsResponse(NamedTuple):
+    """The reassignments in progress."""
+
+    error_code: int
+    error_message: str | None
+    partitions: tuple[Reassignment, ...]
+
+
+class DescribeClusterRequest(NamedTuple):
+    """Describe the cluster."""
+
+    endpoint_type: int
+    """1 means brokers, 2 means controllers (KIP-919)."""
+
+
+class ClusterBroker(NamedTuple):
+    """A live broker."""
+
+    broker_id: int
+    host: str
+    port: int
+    rack: str | None
+
+
+class DescribeClusterResponse(NamedTuple):
+    """The brokers and the controller."""
+
+    error_code: int
+    error_message: str | None
+    endpoint_type: int
+    cluster_id: str
+    controller_id: int
+    brokers: tuple[ClusterBroker, ...]
+
+
+class DescribeLogDirsRequest(NamedTuple):
+    """Describe the log directories of this broker."""
+
+    partitions: tuple[ElectionPartition, ...] | None
+    """Partitions to describe; None means all."""
+
+
+class LogDirPartition(NamedTuple):
+    """The log of one partition."""
+
+    topic: str
+    partition: int
+    size_bytes: int
+    offset_lag: int
+    """Number of committed records that this replica does not have yet."""
+    is_future: bool
+    """Whether the log will replace the current one, which is in another directory (KIP-113)."""
+
+
+class LogDir(NamedTuple):
+    """A log directory."""
+
+    error_code: int
+    path: str
+    partitions: tuple[LogDirPartition, ...]
+    total_bytes: int
+    usable_bytes: int
+
+
+class DescribeLogDirsResponse(NamedTuple):
+    """The log directories of this broker."""
+
+    error_code: int
+    log_dirs: tuple[LogDir, ...]
+
+
+def _api(key: int, name: str, request: type, response: type) -> AnyApi:
+    return Api(key, name, schema_of(request), schema_of(response))
+
+
+DELETE_RECORDS: Final = _api(21, "DeleteRecords", DeleteRecordsRequest, DeleteRecordsResponse)
+OFFSET_FOR_LEADER_EPOCH: Final = _api(
+    23, "OffsetForLeaderEpoch", OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse
+)
+DESCRIBE_LOG_DIRS: Final = _api(
+    35, "DescribeLogDirs", DescribeLogDirsRequest, DescribeLogDirsResponse
+)
+CREATE_PARTITIONS: Final = _api(
+    37, "CreatePartitions", CreatePartitionsRequest, CreatePartitionsResponse
+)
+ELECT_LEADERS: Final = _api(43, "ElectLeaders", ElectLeadersRequest, ElectLeadersResponse)
+ALTER_CONFIGS: Final = _api(44, "AlterConfigs", AlterConfigsRequest, AlterConfigsResponse)
+ALTER_REASSIGNMENTS: Final = _api(
+    45, "AlterPartitionReassignments", AlterReassignmentsRequest, AlterReassignmentsResponse
+)
+LIST_REASSIGNMENTS: Final = _api(
+    46, "ListPartitionReassignments", ListReassignmentsRequest, ListReassignmentsResponse
+)
+DESCRIBE_CLUSTER: Final = _api(
+    60, "DescribeCluster", DescribeClusterRequest, DescribeClusterResponse
+)
+DESCRIBE_RESOURCES: Final = _api(
+    1032, "DescribeResources", DescribeResourcesRequest, DescribeResourcesResponse
+)
+
+ADMIN_APIS: Final[dict[int, AnyApi]] = {
+    api.key: api
+    for api in (
+        *(DELETE_RECORDS, OFFSET_FOR_LEADER_EPOCH, DESCRIBE_LOG_DIRS, CREATE_PARTITIONS),
+        *(ELECT_LEADERS, ALTER_CONFIGS, DESCRIBE_CLUSTER, DESCRIBE_RESOURCES),
+        *(ALTER_REASSIGNMENTS, LIST_REASSIGNMENTS),
+    )
+}

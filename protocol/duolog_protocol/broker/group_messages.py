@@ -1,0 +1,382 @@
+"""Messages of consumer groups: coordinators, membership, committed offsets.
+
+API keys and fields are those of Kafka 3.9, newest version. Kafka groups partitions by topic; here
+each partition names its topic. Requests in older versions of Kafka's protocol are converted to
+these messages. `error_code` fields are `KafkaErrorCode`s.
+"""
+
+# No postponed annotations: NamedTuple would compile each of them, which delays the start.
+from typing import Final, NamedTuple
+
+from ..apis import AnyApi, Api
+from ..derived_schema import schema_of
+
+GROUP_KEY_TYPE: Final = 0
+TRANSACTION_KEY_TYPE: Final = 1
+UNKNOWN_OFFSET: Final = -1
+"""Offset in a response for a partition without a committed offset."""
+
+
+class FindCoordinatorRequest(NamedTuple):
+    """Find the brokers that coordinate groups or transactions."""
+
+    key_type: int
+    """`GROUP_KEY_TYPE` or `TRANSACTION_KEY_TYPE`."""
+    keys: tuple[str, ...]
+
+
+class Coordinator(NamedTuple):
+    """The coordinator of one key."""
+
+    key: str
+    node_id: int
+    """-1 on an error."""
+    host: str
+    port: int
+    error_code: int
+    error_message: str | None
+
+
+class FindCoordinatorResponse(NamedTuple):
+    """One coordinator per key, in the order of the request."""
+
+    coordinators: tuple[Coordinator, ...]
+
+
+class JoinGroupProtocol(NamedTuple):
+    """An assignment strategy that a member supports, for example `range`."""
+
+    name: str
+    metadata: bytes
+    """The member's subscription (`ConsumerProtocolSubscription`)."""
+
+
+class JoinGroupRequest(NamedTuple):
+    """Join a group, or join it again for its next generation."""
+
+    group_id: str
+    session_timeout_ms: int
+    rebalance_timeout_ms: int
+    """Maximum time for the members to join again in a rebalance; -1 means the session timeout."""
+    member_id: str
+    """Empty for a new member."""
+    group_instance_id: str | None
+    """Name of a static member (KIP-345)."""
+    protocol_type: str
+    protocols: tuple[JoinGroupProtocol, ...]
+    """In order of preference."""
+    reason: str | None
+    is_member_id_required: bool
+    """Whether the client supports the error MEMBER_ID_REQUIRED (KIP-394). Kafka's clients support
+    it from version 4 of JoinGroup."""
+    can_skip_assignment: bool
+    """Whether the client supports `skip_assignment` in the response. Kafka's clients support it
+    from version 9 of JoinGroup."""
+
+
+class JoinGroupMember(NamedTuple):
+    """A member in the response to the leader of its group."""
+
+    member_id: str
+    group_instance_id: str | None
+    metadata: bytes
+
+
+class JoinGroupResponse(NamedTuple):
+    """The new generation. `members` is empty for all members except the leader."""
+
+    error_code: int
+    generation_id: int
+    protocol_type: str | None
+    protocol_name: str | None
+    leader: str
+    skip_assignment: bool
+    """Whether the leader must keep the current assignments instead of computing new ones."""
+    member_id: str
+    members: tuple[JoinGroupMember, ...]
+
+
+class SyncGroupAssignment(NamedTuple):
+    """The partitions of one member."""
+
+    member_id: str
+    assignment: bytes
+    """`ConsumerProtocolAssignment`."""
+
+
+class SyncGroupRequest(NamedTuple):
+    """Request the assignment of a member. The leader also sends the assignments of all members."""
+
+    group_id: str
+    generation_id: int
+    member_id: str
+    group_instance_id: str | None
+    protocol_type: str | None
+    protocol_name: str | None
+    assignments: tuple[SyncGroupAssignment, ...]
+
+
+class SyncGroupResponse(NamedTuple):
+    """The member's assignment."""
+
+    error_code: int
+    protocol_type: str | None
+    protocol_name: str | None
+    assignment: bytes
+
+
+class HeartbeatRequest(NamedTuple):
+    """Extend the session of a member."""
+
+    group_id: str
+    generation_id: int
+    member_id: str
+    group_instance_id: str | None
+
+
+class HeartbeatResponse(NamedTuple):
+    """The result. After REBALANCE_IN_PROGRESS, the member must join again."""
+
+    error_code: int
+
+
+class LeavingMember(NamedTuple):
+    """A member that leaves, identified by its member id or its instance id."""
+
+    member_id: str
+    group_instance_id: str | None
+    reason: str | None
+
+
+class LeaveGroupRequest(NamedTuple):
+    """Remove members from a group without waiting for their session timeout."""
+
+    group_id: str
+    members: tuple[LeavingMember, ...]
+
+
+class LeftMember(NamedTuple):
+    """The result for one member."""
+
+    member_id: str
+    group_instance_id: str | None
+    error_code: int
+
+
+class LeaveGroupResponse(NamedTuple):
+    """One result per member, in the order of the request."""
+
+    error_code: int
+    members: tuple[LeftMember, ...]
+
+
+class OffsetCommitPartition(NamedTuple):
+    """An offset to commit."""
+
+    topic: str
+    partition: int
+    offset: int
+    leader_epoch: int
+    """-1 means unknown."""
+    metadata: str | None
+
+
+class OffsetCommitRequest(NamedTuple):
+    """Commit offsets.
+
+    A client that is not a member of the group sends generation -1 and an empty member id.
+    """
+
+    group_id: str
+    generation_id: int
+    member_id: str
+    group_instance_id: str | None
+    retention_ms: int
+    """Time until the offsets expire; -1 means the broker's `offsets.retention.minutes`."""
+    partitions: tuple[OffsetCommitPartition, ...]
+
+
+class PartitionResult(NamedTuple):
+    """The result for one partition."""
+
+    topic: str
+    partition: int
+    error_code: int
+
+
+class OffsetCommitResponse(NamedTuple):
+    """One result per partition, in the order of the request."""
+
+    partitions: tuple[PartitionResult, ...]
+
+
+class TopicPartitionName(NamedTuple):
+    """A partition."""
+
+    topic: str
+    partition: int
+
+
+class OffsetFetchGroup(NamedTuple):
+    """Request for the committed offsets of one group."""
+
+    group_id: str
+    member_id: str | None
+    member_epoch: int
+    partitions: tuple[TopicPartitionName, ...] | None
+    """None means all partitions with a committed offset."""
+
+
+class OffsetFetchRequest(NamedTuple):
+    """Read committed offsets."""
+
+    groups: tuple[OffsetFetchGroup, ...]
+    require_stable: bool
+    """Whether a partition with a pending commit has the error UNSTABLE_OFFSET_COMMIT instead of an
+    offset."""
+
+
+class CommittedOffset(NamedTuple):
+    """The committed offset of one partition, or `UNKNOWN_OFFSET`."""
+
+    topic: str
+    partition: int
+    offset: int
+    leader_epoch: int
+    metadata: str | None
+    error_code: int
+
+
+class OffsetFetchGroupResponse(NamedTuple):
+    """The committed offsets of one group."""
+
+    group_id: str
+    error_code: int
+    partitions: tuple[CommittedOffset, ...]
+
+
+class OffsetFetchResponse(NamedTuple):
+    """One entry per group, in the order of the request."""
+
+    groups: tuple[OffsetFetchGroupResponse, ...]
+
+
+class DescribeGroupsRequest(NamedTuple):
+    """Describe groups with their members."""
+
+    groups: tuple[str, ...]
+    include_authorized_operations: bool
+
+
+class DescribedMember(NamedTuple):
+    """A member of a group."""
+
+    member_id: str
+    group_instance_id: str | None
+    client_id: str
+    client_host: str
+    """`/` and the address of the client, as Kafka writes it."""
+    metadata: bytes
+    assignment: bytes
+
+
+class DescribedGroup(NamedTuple):
+    """A group with its members. A group that does not exist has the state `Dead`."""
+
+    error_code: int
+    error_message: str | None
+    group_id: str
+    state: str
+    protocol_type: str
+    protocol_name: str
+    members: tuple[DescribedMember, ...]
+
+
+class DescribeGroupsResponse(NamedTuple):
+    """One entry per group, in the order of the request."""
+
+    groups: tuple[DescribedGroup, ...]
+
+
+class ListGroupsRequest(NamedTuple):
+    """List groups with one of these states and one of these types; empty means any."""
+
+    states: tuple[str, ...]
+    types: tuple[str, ...]
+
+
+class ListedGroup(NamedTuple):
+    """A group in a list."""
+
+    group_id: str
+    protocol_type: str
+    state: str
+    group_type: str
+    """`classic` or `consumer`."""
+
+
+class ListGroupsResponse(NamedTuple):
+    """The groups that this broker coordinates."""
+
+    error_code: int
+    groups: tuple[ListedGroup, ...]
+
+
+class DeleteGroupsRequest(NamedTuple):
+    """Delete groups and their offsets. A group with members is not deleted."""
+
+    groups: tuple[str, ...]
+
+
+class DeletedGroup(NamedTuple):
+    """The result for one group."""
+
+    group_id: str
+    error_code: int
+
+
+class DeleteGroupsResponse(NamedTuple):
+    """One result per group, in the order of the request."""
+
+    groups: tuple[DeletedGroup, ...]
+
+
+class OffsetDeleteRequest(NamedTuple):
+    """Delete committed offsets. Offsets of topics to which a member subscribes are kept."""
+
+    group_id: str
+    partitions: tuple[TopicPartitionName, ...]
+
+
+class OffsetDeleteResponse(NamedTuple):
+    """One result per partition, in the order of the request."""
+
+    error_code: int
+    partitions: tuple[PartitionResult, ...]
+
+
+def _api(key: int, name: str, request: type, response: type) -> AnyApi:
+    return Api(key, name, schema_of(request), schema_of(response))
+
+
+OFFSET_COMMIT: Final = _api(8, "OffsetCommit", OffsetCommitRequest, OffsetCommitResponse)
+OFFSET_FETCH: Final = _api(9, "OffsetFetch", OffsetFetchRequest, OffsetFetchResponse)
+FIND_COORDINATOR: Final = _api(
+    10, "FindCoordinator", FindCoordinatorRequest, FindCoordinatorResponse
+)
+JOIN_GROUP: Final = _api(11, "JoinGroup", JoinGroupRequest, JoinGroupResponse)
+HEARTBEAT: Final = _api(12, "Heartbeat", HeartbeatRequest, HeartbeatResponse)
+LEAVE_GROUP: Final = _api(13, "LeaveGroup", LeaveGroupRequest, LeaveGroupResponse)
+SYNC_GROUP: Final = _api(14, "SyncGroup", SyncGroupRequest, SyncGroupResponse)
+DESCRIBE_GROUPS: Final = _api(15, "DescribeGroups", DescribeGroupsRequest, DescribeGroupsResponse)
+LIST_GROUPS: Final = _api(16, "ListGroups", ListGroupsRequest, ListGroupsResponse)
+DELETE_GROUPS: Final = _api(42, "DeleteGroups", DeleteGroupsRequest, DeleteGroupsResponse)
+OFFSET_DELETE: Final = _api(47, "OffsetDelete", OffsetDeleteRequest, OffsetDeleteResponse)
+
+GROUP_APIS: Final[dict[int, AnyApi]] = {
+    api.key: api
+    for api in (
+        *(OFFSET_COMMIT, OFFSET_FETCH, FIND_COORDINATOR, JOIN_GROUP, HEARTBEAT, LEAVE_GROUP),
+        *(SYNC_GROUP, DESCRIBE_GROUPS, LIST_GROUPS, DELETE_GROUPS, OFFSET_DELETE),
+    )
+}

@@ -1,0 +1,51 @@
+"""Native messages for SASL authentication of kbroker's clients.
+
+API keys and fields are those of Kafka 3.9, newest version. SaslHandshake selects a mechanism; each
+SaslAuthenticate message contains one token of that mechanism.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from ..apis import AnyApi, Api
+from ..derived_schema import schema_of
+
+
+class SaslHandshakeRequest(NamedTuple):
+    """Select a mechanism."""
+
+    mechanism: str
+
+
+class SaslHandshakeResponse(NamedTuple):
+    """The error is UNSUPPORTED_SASL_MECHANISM if the broker does not support the mechanism."""
+
+    error_code: int
+    mechanisms: tuple[str, ...]
+    """Mechanisms that the broker supports."""
+
+
+class SaslAuthenticateRequest(NamedTuple):
+    """The client's next token."""
+
+    token: bytes
+
+
+class SaslAuthenticateResponse(NamedTuple):
+    """The server's next token, empty if there is none."""
+
+    error_code: int
+    error_message: str | None
+    token: bytes
+    session_lifetime_ms: int
+    """Time after which the client must authenticate again (KIP-368); 0 means never."""
+
+
+SASL_HANDSHAKE: Final[AnyApi] = Api(
+    17, "SaslHandshake", schema_of(SaslHandshakeRequest), schema_of(SaslHandshakeResponse)
+)
+SASL_AUTHENTICATE: Final[AnyApi] = Api(
+    36, "SaslAuthenticate", schema_of(SaslAuthenticateRequest), schema_of(SaslAuthenticateResponse)
+)
+SASL_APIS: Final[dict[int, AnyApi]] = {api.key: api for api in (SASL_HANDSHAKE, SASL_AUTHENTICATE)}

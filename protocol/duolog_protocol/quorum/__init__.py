@@ -1,0 +1,1 @@
+"""The protocol between the servers of an ensemble."""

@@ -1,0 +1,86 @@
+"""Requests that a learner forwards although a frame of a native client may be unable to hold them.
+
+    fields = one msgpack array: the request's fields in order, including strings and data
+
+A jute client may send what the native schemas refuse: paths, member lists and passwords of any
+length, a multi with many long paths, data over 1 MiB. A leader accepts such a request from a
+client of its own, so it must also receive it from a learner and give the same answer.
+
+This module owns the schemas of these fields. They have only the bounds of `JuteDecoder`: strings,
+data and the list of operations may be as long as a `LongRequest`.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from ..codec import (
+    BOOL,
+    INT8,
+    INT32,
+    INT64,
+    Cursor,
+    FieldType,
+    Schema,
+    binary,
+    pack,
+    string,
+    structure,
+    unpack_array,
+    unpack_only_list,
+)
+from ..errors import DecodeError
+from ..zk import zk_messages as zk
+from ..zk.txns import MAX_LEVEL_1_TXN_BYTES
+from .quorum_messages import MAX_LONG_REQUEST_BYTES
+
+MAX_SHORT_REQUEST_BYTES: Final = 4096
+"""Requests whose fields have at most this size fit in a native frame and satisfy its schema."""
+
+_TEXT: Final = string(MAX_LONG_REQUEST_BYTES)
+_MEMBERS: Final = string(MAX_LONG_REQUEST_BYTES, nullable=True)
+_DATA: Final = binary(MAX_LONG_REQUEST_BYTES, nullable=True)
+_VERSION: Final = INT32
+_OP: Final[FieldType] = structure(
+    zk.MultiOp, INT8, _TEXT, _DATA, zk.ACL_LIST, INT32, INT64, _VERSION
+)
+_SCHEMAS: Final[dict[int, Schema[Any]]] = {
+    zk.CONNECT.key: Schema(
+        zk.ConnectRequest, INT64, INT32, INT64, binary(MAX_LONG_REQUEST_BYTES), BOOL
+    ),
+    zk.CREATE.key: Schema(zk.CreateRequest, _TEXT, _DATA, zk.ACL_LIST, INT32, INT64),
+    zk.DELETE.key: Schema(zk.DeleteRequest, _TEXT, _VERSION),
+    zk.SET_DATA.key: Schema(zk.SetDataRequest, _TEXT, _DATA, _VERSION),
+    zk.SET_ACL.key: Schema(zk.SetAclRequest, _TEXT, zk.ACL_LIST, _VERSION),
+    zk.CHECK.key: Schema(zk.CheckRequest, _TEXT, _VERSION),
+    zk.RECONFIG.key: Schema(zk.ReconfigRequest, _MEMBERS, _MEMBERS, _MEMBERS, INT64),
+}
+
+
+def encode_fields(message: Any) -> bytes:
+    """Encode the fields of a request."""
+    return pack(message)
+
+
+def is_long_for_level_1(api_key: int, message: Any, fields_bytes: int) -> bool:
+    """Whether a leader that supports only feature level 1 cannot decode this request."""
+    if api_key == zk.MULTI.key and len(message.ops) > zk.MAX_MULTI_OPS:
+        return True
+    return fields_bytes > MAX_LEVEL_1_TXN_BYTES
+
+
+def is_short(api_key: int, message: Any, fields_bytes: int) -> bool:
+    """Whether a native client could send this request, whose encoded fields have `fields_bytes`."""
+    if api_key == zk.CONNECT.key and len(message.password) > zk.PASSWORD_BYTES:
+        return False
+    return fields_bytes <= MAX_SHORT_REQUEST_BYTES
+
+
+def decode_fields(api_key: int, fields: bytes) -> Any:
+    """Decode a request from its fields. Raises DecodeError."""
+    if api_key == zk.MULTI.key:
+        return zk.MultiRequest(unpack_only_list(fields, _OP))
+    schema = _SCHEMAS.get(api_key)
+    if schema is None:
+        raise DecodeError(f"requests of API {api_key} cannot be forwarded")
+    return schema.decode(unpack_array(fields), 0, Cursor(b"", 0, 0))

@@ -1,0 +1,1 @@
+"""The client protocols of zkserver, native and jute, and its transactions."""

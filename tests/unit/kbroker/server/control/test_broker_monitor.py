@@ -1,0 +1,108 @@
+"""Brokers notice the death of others, although the sessions of the dead ones are still valid."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import AsyncIterator
+
+import pytest
+
+from duolog.zk import ZkClient
+from duolog.zk_transaction import failure_of
+from duolog_cluster.cluster import Cluster, Member
+from duolog_runtime.logs import RecordingLogger
+from kbroker.controller import znodes
+from kbroker.controller.metadata_image import BrokerInfo
+from kbroker.server.control.broker_monitor import BrokerMonitor
+from tests.support import until
+
+LONG_SESSION = {"zookeeper_session_timeout_ms": 40_000}
+"""Longer than any condition is waited for: no session expires in these tests."""
+
+
+@pytest.fixture
+async def cluster() -> AsyncIterator[Cluster]:
+    async with Cluster(brokers=3, broker_settings=LONG_SESSION, threads=True) as cluster:
+        yield cluster
+
+
+def live(broker: Member) -> list[int]:
+    return list(broker.server.control.image.brokers)
+
+
+async def until_watched(cluster: Cluster) -> None:
+    """Wait until the brokers have reached each other: until then, none can be found dead."""
+    first, *others = cluster.brokers
+    await until(lambda: first.server.connections.count >= 2)
+    await until(lambda: all(each.server.connections.count >= 1 for each in others))
+
+
+async def test_the_controller_removes_a_broker_that_was_killed(cluster: Cluster) -> None:
+    first, second, third = cluster.brokers
+    await until_watched(cluster)
+    await cluster.kill(third)
+    await until(lambda: live(first) == live(second) == [1001, 1002])
+    async with ZkClient(cluster.zookeeper) as zk:
+        assert await zk.get_children(znodes.BROKER_IDS) == ["1001", "1002"]
+    await cluster.start_broker(third)
+    await until(lambda: live(first) == live(second) == [1001, 1002, 1003])
+
+
+async def test_another_broker_replaces_a_controller_that_was_killed(cluster: Cluster) -> None:
+    first, *others = cluster.brokers
+    await until_watched(cluster)
+    await cluster.kill(first)
+    await until(lambda: all(live(each) == [1002, 1003] for each in others))
+    controllers = [each.server.control.is_controller for each in others]
+    assert sorted(controllers) == [False, True]
+
+
+async def test_a_broker_that_hangs_is_replaced_and_returns(cluster: Cluster) -> None:
+    """KAFKA-6082: the controller does not know that it hung, and may write nothing any more."""
+    first, *others = cluster.brokers
+    await until_watched(cluster)
+    cluster.pause(first)
+    await until(lambda: all(live(each) == [1002, 1003] for each in others))
+    cluster.resume(first)
+    everywhere = [1001, 1002, 1003]
+    await until(lambda: all(live(each) == everywhere for each in cluster.brokers))
+    assert [each.server.control.is_controller for each in cluster.brokers].count(True) == 1
+    assert not first.server.control.is_controller
+
+
+async def test_a_broker_that_was_never_reached_is_not_judged(cluster: Cluster) -> None:
+    log = RecordingLogger()
+    monitor = BrokerMonitor(30, lambda: None, random.Random(1), log)
+    port = cluster.brokers[2].port
+    await cluster.stop(cluster.brokers[2])
+    broker = BrokerInfo(1003, "127.0.0.1", port, None, 5)
+    monitor.follow([broker])
+    await cluster.start_broker(cluster.brokers[2])
+    await until(lambda: cluster.brokers[2].server.connections.count >= 2)
+    assert not monitor.is_dead(1003, 5)
+    assert log.records == []
+    monitor.stop()
+
+
+async def test_a_stopping_broker_hands_over_its_leaderships_first(cluster: Cluster) -> None:
+    first, second, _ = cluster.brokers
+    async with ZkClient(cluster.zookeeper) as zk:
+        making = zk.transaction()
+        topic = znodes.encode_topic("A" * 22, {0: (1001, 1002), 1: (1001,)})
+        making.create(znodes.topic_path("t"), topic).create(znodes.partitions_path("t"))
+        for number, isr in ((0, (1001, 1002)), (1, (1001,))):
+            making.create(znodes.partition_path("t", number))
+            state = znodes.encode_state(1001, 3, isr, 1)
+            making.create(znodes.state_path("t", number), state)
+        assert failure_of(await making.commit()) is None
+    await until(lambda: all("t" in each.server.control.image.topics for each in (first, second)))
+
+    await cluster.stop(first)
+    events = first.log.events
+    assert events.index("leaderships_handed_over") < events.index("broker_stopped")
+
+    def state() -> tuple[int, int, tuple[int, ...]]:
+        found = second.server.control.image.partition("t", 0)
+        return found.leader_id, found.leader_epoch, found.isr
+
+    await until(lambda: state() == (1002, 4, (1002,)))

@@ -1,0 +1,131 @@
+"""Automatic creation of topics on first use, and of internal topics, through any broker."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import NoReturn
+
+import pytest
+
+from duolog_cluster.cluster import Cluster
+from duolog_protocol.broker import broker_messages as kb
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import BrokerRequestTimedOutError, InvalidPartitionsError
+from kbroker.config import BrokerConfig
+from kbroker.controller.metadata_image import EMPTY_IMAGE
+from kbroker.server.control import topic_creation
+from kbroker.server.control.topic_creation import TopicCreation
+from tests.unit.kbroker.server.apis.admin_support import AdminClient, admin_client
+
+SETTINGS = {"num_partitions": 4, "offsets_topic_num_partitions": 6}
+
+
+@pytest.fixture
+async def cluster() -> AsyncIterator[Cluster]:
+    async with asyncio.timeout(60), Cluster(brokers=2, broker_settings=SETTINGS) as found:
+        yield found
+
+
+async def metadata(client: AdminClient, *names: str) -> kb.MetadataResponse:
+    response: kb.MetadataResponse = await client.ask(
+        kb.METADATA, kb.MetadataRequest(names, True, False)
+    )
+    return response
+
+
+@pytest.mark.parametrize("broker", [0, 1])
+async def test_a_topic_is_created_when_a_client_asks_any_broker_for_it(
+    cluster: Cluster, broker: int
+) -> None:
+    """Broker 0 is the controller; the other one sends it a request."""
+    async with admin_client(cluster.brokers[broker].port) as client:
+        found = await metadata(client, "a", "b", "c/d", "a")
+        assert [(each.name, each.error_code) for each in found.topics] == [
+            ("a", 0),
+            ("b", 0),
+            ("c/d", KafkaErrorCode.INVALID_TOPIC_EXCEPTION),
+        ]
+        assert len(found.partitions) == 8
+        assert {each.leader_id for each in found.partitions} == {1001, 1002}
+
+
+async def test_many_topics_are_created_at_once(cluster: Cluster) -> None:
+    names = [f"t{number}" for number in range(130)]
+    async with admin_client(cluster.brokers[1].port) as client:
+        found = await metadata(client, *names)
+        assert {each.error_code for each in found.topics} <= {
+            0,
+            KafkaErrorCode.LEADER_NOT_AVAILABLE,
+        }
+
+
+async def test_two_clients_that_ask_at_once_get_the_same_topic(cluster: Cluster) -> None:
+    async with (
+        admin_client(cluster.brokers[0].port) as one,
+        admin_client(cluster.brokers[1].port) as two,
+    ):
+        both = await asyncio.gather(metadata(one, "t"), metadata(two, "t"))
+        assert both[0].topics == both[1].topics
+        assert both[0].topics[0].error_code == 0
+
+
+class StuckControl:
+    """A control plane whose zkserver does not answer."""
+
+    image = EMPTY_IMAGE
+
+    async def create_topics(self, *_request: object) -> NoReturn:
+        await asyncio.get_running_loop().create_future()
+        raise AssertionError
+
+
+async def test_a_creation_that_takes_too_long_is_reported_as_not_available_yet(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(topic_creation, "CREATION_SECONDS", 0.001)
+    creation = TopicCreation(StuckControl(), BrokerConfig(data="/"))  # type: ignore[arg-type]
+    found = await creation.create_on_first_use(["t"])
+    assert found == {"t": KafkaErrorCode.LEADER_NOT_AVAILABLE}
+    with pytest.raises(BrokerRequestTimedOutError, match="__consumer_offsets was not available"):
+        await creation.ensure_internal_topic("__consumer_offsets")
+
+
+async def test_a_topic_that_cannot_be_created_gets_the_reason() -> None:
+    settings = {"default_replication_factor": 2}
+    async with (
+        asyncio.timeout(60),
+        Cluster(broker_settings=settings) as cluster,
+        admin_client(cluster.brokers[0].port) as client,
+    ):
+        (topic,) = (await metadata(client, "t")).topics
+        assert topic.error_code == KafkaErrorCode.INVALID_REPLICATION_FACTOR
+
+
+@pytest.mark.parametrize("broker", [0, 1])
+async def test_the_offsets_topic_is_compacted_and_created_once(
+    cluster: Cluster, broker: int
+) -> None:
+    control = cluster.brokers[broker].server.control
+    creation = TopicCreation(control, BrokerConfig(data="/", **SETTINGS))
+    name = "__consumer_offsets"
+    await asyncio.gather(*[creation.ensure_internal_topic(name) for _ in range(3)])
+    topic = control.image.topics[name]
+    assert len(topic.partitions) == 6
+    assert topic.configs == {
+        "cleanup.policy": "compact",
+        "compression.type": "producer",
+        "segment.bytes": "104857600",
+    }
+    await creation.ensure_internal_topic("__transaction_state")
+    assert len(control.image.topics["__transaction_state"].partitions) == 50
+    async with admin_client(cluster.brokers[broker].port) as client:
+        found = await metadata(client, name, "__mine")
+        assert [each.is_internal for each in found.topics] == [True, False]
+
+
+async def test_an_internal_topic_that_cannot_be_created_is_an_error(cluster: Cluster) -> None:
+    control = cluster.brokers[0].server.control
+    config = BrokerConfig(data="/", offsets_topic_num_partitions=10_001)
+    with pytest.raises(InvalidPartitionsError, match="cannot be created: a topic has 1 to"):
+        await TopicCreation(control, config).ensure_internal_topic("__consumer_offsets")

@@ -1,0 +1,231 @@
+"""Groups are loaded, kept in the log, and moved."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from duolog_protocol.batches.records import BatchBuilder
+from duolog_protocol.broker import group_messages as gm
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_runtime.clocks import RealClock
+from kbroker.groups.coordinator import PartitionCoordinator
+from kbroker.server.coordinators import coordinator_host
+from tests.support import until
+
+from ...group_server_support import GroupServer, MemoryTopic, serving
+
+
+def commit(group_id: str, offset: int, *, topic: str = "a") -> gm.OffsetCommitRequest:
+    partition = gm.OffsetCommitPartition(topic, 0, offset, -1, None)
+    return gm.OffsetCommitRequest(group_id, -1, "", None, -1, (partition,))
+
+
+async def offset_of(server: GroupServer, group_id: str, topic: str = "a") -> int:
+    wanted = gm.OffsetFetchGroup(group_id, None, -1, (gm.TopicPartitionName(topic, 0),))
+    answer = await server.ask(gm.OFFSET_FETCH, gm.OffsetFetchRequest((wanted,), True))
+    assert answer.groups[0].error_code == 0
+    return int(answer.groups[0].partitions[0].offset)
+
+
+def join(member_id: str = "", session_ms: int = 60_000) -> gm.JoinGroupRequest:
+    protocols = (gm.JoinGroupProtocol("range", b""),)
+    return gm.JoinGroupRequest(
+        "g", session_ms, 60_000, member_id, None, "consumer", protocols, None, False, True
+    )
+
+
+async def stable(server: GroupServer, session_ms: int = 60_000) -> str:
+    """The member of a stable group."""
+    joined = await server.ask(gm.JOIN_GROUP, join(session_ms=session_ms))
+    member_id = str(joined.member_id)
+    assignment = gm.SyncGroupAssignment(member_id, b"all")
+    request = gm.SyncGroupRequest("g", 1, member_id, None, None, None, (assignment,))
+    assert (await server.ask(gm.SYNC_GROUP, request)).assignment == b"all"
+    return member_id
+
+
+async def test_a_restarted_broker_continues_where_the_log_ends() -> None:
+    topic = MemoryTopic()
+    async with serving(topic) as server:
+        for offset in range(100):
+            await server.ask(gm.OFFSET_COMMIT, commit(f"g{offset % 7}", offset))
+        member_id = await stable(server)
+    async with serving(topic) as server:
+        assert [await offset_of(server, f"g{number}") for number in range(7)] == [
+            *(98, 99, 93, 94, 95, 96, 97)
+        ]
+        beat = gm.HeartbeatRequest("g", 1, member_id, None)
+        assert await server.ask(gm.HEARTBEAT, beat) == (0,)
+
+
+async def test_commits_of_one_turn_of_the_loop_are_appended_together() -> None:
+    async with serving(MemoryTopic(1)) as server:
+        sent = [server.send(gm.OFFSET_COMMIT, commit(f"g{each}", each)) for each in range(100)]
+        for each in sent:
+            assert (await each.answered()).partitions[0].error_code == 0
+        assert server.topic.appends_count == 1
+
+
+async def test_commits_do_not_wait_for_each_other() -> None:
+    async with serving() as server:
+        server.topic.held = []
+        sent = []
+        for offset in range(3):
+            sent.append(server.send(gm.OFFSET_COMMIT, commit("g", offset)))
+            await until(lambda: len(server.topic.held or ()) == len(sent))
+        assert await offset_of_unstable(server) == KafkaErrorCode.UNSTABLE_OFFSET_COMMIT
+        server.topic.release()
+        assert [(await each.answered()).partitions[0].error_code for each in sent] == [0, 0, 0]
+        assert await offset_of(server, "g") == 2
+
+
+async def offset_of_unstable(server: GroupServer) -> int:
+    wanted = gm.OffsetFetchGroup("g", None, -1, (gm.TopicPartitionName("a", 0),))
+    answer = await server.ask(gm.OFFSET_FETCH, gm.OffsetFetchRequest((wanted,), True))
+    return int(answer.groups[0].partitions[0].error_code)
+
+
+async def test_a_refused_append_is_reported_to_the_client() -> None:
+    async with serving() as server:
+        server.topic.refusal = KafkaErrorCode.NOT_ENOUGH_REPLICAS
+        answer = await server.ask(gm.OFFSET_COMMIT, commit("g", 1))
+        assert answer.partitions[0].error_code == KafkaErrorCode.COORDINATOR_NOT_AVAILABLE
+        assert await offset_of(server, "g") == -1
+
+
+async def test_while_groups_load_clients_are_told_to_wait() -> None:
+    server = GroupServer(MemoryTopic(1), RealClock())
+    server.coordinator.on_gained(0, 1)  # nothing loads, because `run` does not
+    loading = KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    assert (await server.ask(gm.OFFSET_COMMIT, commit("g", 1))).partitions[0].error_code == loading
+    assert (await server.ask(gm.JOIN_GROUP, join())).error_code == loading
+    sync = gm.SyncGroupRequest("g", 1, "m", None, None, None, ())
+    rejoin = KafkaErrorCode.REBALANCE_IN_PROGRESS
+    assert (await server.ask(gm.SYNC_GROUP, sync)).error_code == rejoin
+    beat = gm.HeartbeatRequest("g", 1, "m", None)
+    assert (await server.ask(gm.HEARTBEAT, beat)).error_code == 0
+    listed = await server.ask(gm.LIST_GROUPS, gm.ListGroupsRequest((), ()))
+    assert listed.error_code == loading
+    server.coordinator.stop()
+    stopped = KafkaErrorCode.COORDINATOR_NOT_AVAILABLE
+    assert (await server.ask(gm.JOIN_GROUP, join())).error_code == stopped
+    listed = await server.ask(gm.LIST_GROUPS, gm.ListGroupsRequest((), ()))
+    assert listed.error_code == stopped
+
+
+async def test_a_long_log_is_loaded_in_portions() -> None:
+    topic = MemoryTopic(1)
+    async with serving(topic) as server:
+        sent = [server.send(gm.OFFSET_COMMIT, commit(f"g{each}", each)) for each in range(1_000)]
+        for each in sent:
+            await each.answered()
+    server = GroupServer(topic, RealClock())
+    turns = 0
+    task = asyncio.ensure_future(server.coordinator.run())
+    server.coordinator.on_gained(0, 1)
+    while server.coordinator.is_loading:
+        turns += 1
+        await asyncio.sleep(0)
+    assert turns > 1_000 / coordinator_host.APPLIED_AT_ONCE
+    assert await offset_of(server, "g432") == 432
+    task.cancel()
+    await asyncio.wait({task})
+
+
+async def test_a_partition_that_moves_takes_its_groups_along() -> None:
+    async with serving() as server:
+        await stable(server)
+        waiting = server.send(gm.JOIN_GROUP, join())
+        partition = server.coordinator.partition_of("g")
+        server.coordinator.on_lost(partition)
+        elsewhere = KafkaErrorCode.NOT_COORDINATOR
+        assert (await waiting.answered()).error_code == elsewhere
+        assert (await server.ask(gm.JOIN_GROUP, join())).error_code == elsewhere
+        server.coordinator.on_gained(partition, 7)
+        await server.coordinator.wait_until_loaded(partition)
+        [group] = (await server.ask(gm.LIST_GROUPS, gm.ListGroupsRequest((), ()))).groups
+        assert group == ("g", "consumer", "Stable", "classic")
+
+
+async def test_an_acknowledgement_after_the_move_still_reaches_the_client() -> None:
+    async with serving() as server:
+        server.topic.held = []
+        sent = server.send(gm.OFFSET_COMMIT, commit("g", 5))
+        await until(lambda: bool(server.topic.held))
+        partition = server.coordinator.partition_of("g")
+        server.coordinator.on_lost(partition)
+        server.coordinator.on_gained(partition, 8)
+        await server.coordinator.wait_until_loaded(partition)
+        server.topic.release()
+        assert (await sent.answered()).partitions[0].error_code == 0
+        assert await offset_of(server, "g") == 5
+
+
+async def test_a_failed_read_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(coordinator_host, "READ_RETRY_SECONDS", 0)
+    topic = MemoryTopic(1)
+    async with serving(topic) as server:
+        await server.ask(gm.OFFSET_COMMIT, commit("g", 5))
+        topic.read_errors = [OSError("disk on fire")]
+        await server.gain_all()
+        assert await offset_of(server, "g") == 5
+        assert "group_load_failed" in server.log.events
+
+
+async def test_records_that_nobody_understands_are_left_out() -> None:
+    topic = MemoryTopic(1)
+    async with serving(topic) as server:
+        await server.ask(gm.OFFSET_COMMIT, commit("g", 5))
+        builder = BatchBuilder()
+        builder.append(1, b"\0\x01\0\xff", b"")
+        builder.append(1, b"\0\x09new", b"")
+        topic.append(0, builder.build(), lambda _code: None)
+        await server.gain_all()
+        assert await offset_of(server, "g") == 5
+        [unreadable] = [
+            values for _, event, values in server.log.records if event == "group_records_unreadable"
+        ]
+        assert unreadable["count"] == 1
+
+
+async def test_a_member_without_heartbeats_is_removed() -> None:
+    async with serving() as server:
+        await stable(server, session_ms=20)
+        groups = server.coordinator.find("g")
+        assert isinstance(groups, PartitionCoordinator)
+        await until(lambda: groups.describe_group("g").state == "Empty")
+
+
+class JumpingClock(RealClock):
+    """A machine that was suspended."""
+
+    def __init__(self) -> None:
+        self.jumped_ms = 0
+
+    def now_ms(self) -> int:
+        return super().now_ms() + self.jumped_ms
+
+
+async def test_heartbeats_that_arrived_during_a_stall_are_read_before_sessions_expire() -> None:
+    clock = JumpingClock()
+    async with serving(clock=clock) as server:
+        member_id = await stable(server, session_ms=1_000)
+        clock.jumped_ms = 60_000
+        server.coordinator._arm_timer()  # the loop wakes up
+        await until(lambda: "group_timers_late" in server.log.events)
+        beat = gm.HeartbeatRequest("g", 1, member_id, None)
+        assert (await server.ask(gm.HEARTBEAT, beat)).error_code == 0
+        await until(lambda: not server.coordinator._is_catching_up)
+        assert (await server.ask(gm.HEARTBEAT, beat)).error_code == 0
+
+
+async def test_offsets_of_deleted_topics_are_removed() -> None:
+    async with serving() as server:
+        await server.ask(gm.OFFSET_COMMIT, commit("g", 1))
+        await server.ask(gm.OFFSET_COMMIT, commit("g", 2, topic="b"))
+        server.coordinator.on_topics_deleted(frozenset({"a"}))
+        await until(lambda: server.topic.appends_count == 3)
+        await server.ask(gm.OFFSET_COMMIT, commit("g", 3, topic="b"))
+        assert [await offset_of(server, "g", topic) for topic in ("a", "b")] == [-1, 3]

@@ -1,0 +1,183 @@
+"""Connections of Kafka clients, whose responses must keep the order of the requests.
+
+Requests are encoded by Kafka's own message definitions, not by the codec of the broker.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from duolog_protocol.batches.record_decoding import decode_records
+from duolog_protocol.batches.records import iter_headers
+from duolog_protocol.error_codes import KafkaErrorCode
+from tests.support import until
+from tests.unit.kbroker.server.network.connections_support import World, broker_world
+from tests.unit.kbroker.server.replication.test_replica_manager import encode
+from tests.unit.protocol.kafka.oracle import Codec
+
+PRODUCE, FETCH, METADATA, API_VERSIONS = Codec(0, 9), Codec(1, 4), Codec(3, 9), Codec(18, 3)
+OPENED: list[asyncio.StreamWriter] = []
+"""Connections of the running test."""
+HELLO = {"ClientSoftwareName": "test", "ClientSoftwareVersion": "1"}
+
+
+class Client:
+    """One connection that may send several requests before it reads a response."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.reader, self.writer = reader, writer
+        self.expected: list[Codec] = []
+
+    def send(self, codec: Codec, body: dict[str, Any], *, is_answered: bool = True) -> None:
+        frame = codec.request(len(self.expected), "client", body)
+        self.writer.write(len(frame).to_bytes(4, "big") + frame)
+        if is_answered:
+            self.expected.append(codec)
+
+    async def responses(self) -> list[dict[str, Any]]:
+        found = []
+        for number, codec in enumerate(self.expected):
+            size = await self.reader.readexactly(4)
+            frame = size + await self.reader.readexactly(int.from_bytes(size, "big"))
+            correlation_id, body = codec.response(frame)
+            assert correlation_id == number
+            found.append(body)
+        self.expected.clear()
+        return found
+
+    async def ask(self, codec: Codec, body: dict[str, Any]) -> dict[str, Any]:
+        self.send(codec, body)
+        (found,) = await self.responses()
+        return found
+
+
+@pytest.fixture
+async def world(tmp_path: Path) -> AsyncIterator[World]:
+    async with broker_world(tmp_path) as found:
+        yield found
+        for writer in OPENED:
+            writer.close()
+        OPENED.clear()
+
+
+async def connect(world: World) -> Client:
+    client = Client(*await asyncio.open_connection("127.0.0.1", world.port))
+    OPENED.append(client.writer)
+    topics = [{"Name": "t"}]
+    found = await client.ask(METADATA, metadata(topics))
+    assert [each["Name"] for each in found["Topics"]] == ["t"]
+    return client
+
+
+def metadata(topics: list[dict[str, Any]] | None) -> dict[str, Any]:
+    return {
+        "Topics": topics,
+        "AllowAutoTopicCreation": True,
+        "IncludeClusterAuthorizedOperations": False,
+        "IncludeTopicAuthorizedOperations": False,
+    }
+
+
+def produce(value: bytes, acks: int = -1, topic: str = "t") -> dict[str, Any]:
+    partition = {"Index": 0, "Records": encode(value)}
+    return {
+        "TransactionalId": None,
+        "Acks": acks,
+        "TimeoutMs": 10_000,
+        "TopicData": [{"Name": topic, "PartitionData": [partition]}],
+    }
+
+
+def fetch(offset: int, wait_ms: int = 10_000) -> dict[str, Any]:
+    partition = {"Partition": 0, "FetchOffset": offset, "PartitionMaxBytes": 1 << 20}
+    return {
+        "ReplicaId": -1,
+        "MaxWaitMs": wait_ms,
+        "MinBytes": 1,
+        "MaxBytes": 1 << 20,
+        "IsolationLevel": 0,
+        "Topics": [{"Topic": "t", "Partitions": [partition]}],
+    }
+
+
+def values(response: dict[str, Any]) -> list[bytes | None]:
+    data = response["Responses"][0]["Partitions"][0]["Records"]
+    return [
+        record.value
+        for position, _ in iter_headers(data)
+        for record in decode_records(data, position)
+    ]
+
+
+async def test_a_client_learns_which_apis_the_broker_has(world: World) -> None:
+    client = await connect(world)
+    found = await client.ask(API_VERSIONS, HELLO)
+    assert found["ErrorCode"] == 0
+    keys = {each["ApiKey"] for each in found["ApiKeys"]}
+    assert {0, 1, 2, 3, 18, 19, 20, 22} <= keys
+
+
+async def test_responses_keep_the_order_of_the_requests(world: World) -> None:
+    client = await connect(world)
+    client.send(FETCH, fetch(0))  # waits for the record that another client produces
+    client.send(METADATA, metadata(None))
+    client.send(PRODUCE, produce(b"second"))
+    client.send(API_VERSIONS, HELLO)
+    await until(lambda: len(world.purgatory) == 1)
+    other = await connect(world)
+    await other.ask(PRODUCE, produce(b"first"))
+    fetched, topics, produced, versions = await client.responses()
+    assert values(fetched) == [b"first"]
+    assert len(topics["Topics"]) == 1
+    assert produced["Responses"][0]["PartitionResponses"][0]["BaseOffset"] == 1
+    assert versions["ErrorCode"] == 0
+
+
+async def test_produce_requests_share_a_sync_and_are_answered_in_order(world: World) -> None:
+    client = await connect(world)
+    for number in range(20):  # more than may be in flight
+        client.send(PRODUCE, produce(b"%d" % number))
+    client.send(FETCH, fetch(0))
+    *produced, fetched = await client.responses()
+    offsets = [each["Responses"][0]["PartitionResponses"][0]["BaseOffset"] for each in produced]
+    assert offsets == list(range(20))
+    assert values(fetched) == [b"%d" % number for number in range(20)]
+
+
+async def test_produce_without_acknowledgement_gets_no_response(world: World) -> None:
+    client = await connect(world)
+    client.send(PRODUCE, produce(b"quiet", acks=0), is_answered=False)
+    assert values(await client.ask(FETCH, fetch(0))) == [b"quiet"]
+    client.send(PRODUCE, produce(b"lost", acks=0, topic="nowhere"), is_answered=False)
+    assert await client.reader.read() == b""  # closed: the only way to report the error
+
+
+async def test_a_request_that_is_refused_as_a_whole_names_the_error(world: World) -> None:
+    client = await connect(world)
+    found = await client.ask(PRODUCE, produce(b"x", acks=7))
+    (partition,) = found["Responses"][0]["PartitionResponses"]
+    assert partition["ErrorCode"] == KafkaErrorCode.INVALID_REQUIRED_ACKS
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        pytest.param(b"\0\0\0\x02ab", id="too short for a header"),
+        pytest.param(b"\0\0\0\x0a\x03\xe7\0\0\0\0\0\x01\xff\xff", id="unknown API"),
+        pytest.param(b"\0\0\0\x0a\0\x03\0\x63\0\0\0\x01\xff\xff", id="unknown version"),
+        pytest.param(b"\0\0\0\x0a\0\x03\0\x01\0\0\0\x01\xff\xff", id="truncated"),
+        pytest.param(b"\0\xff\xff\xff\0\x03\0\x01\0\0\0\x01\xff\xff", id="too large"),
+    ],
+)
+async def test_a_malformed_request_closes_its_connection_only(world: World, frame: bytes) -> None:
+    client = await connect(world)
+    other = await connect(world)
+    client.writer.write(frame)
+    assert await client.reader.read() == b""
+    assert "connection_dropped" in world.log.events
+    assert (await other.ask(API_VERSIONS, HELLO))["ErrorCode"] == 0

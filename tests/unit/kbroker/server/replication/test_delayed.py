@@ -1,0 +1,63 @@
+"""Reads that have to wait for the disk thread never keep out what must not be refused."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from duolog_protocol.broker.broker_messages import FetchPartition, FetchRequest, FetchResponse
+from duolog_protocol.codec import Piece
+from duolog_runtime.disk import InlineDisk
+from kbroker.server.replication.delayed import ColdReads, DelayedFetch
+from kbroker.storage.log_types import MAX_REGIONS
+from tests.unit.kbroker.server.replication.test_replica_manager import World
+
+Pieces = list[Sequence[Piece]]
+
+
+def test_only_so_many_cold_reads_wait_for_the_disk_and_the_rest_is_refused_at_once() -> None:
+    disk = InlineDisk(immediate=False, max_pending=3)
+    reads = ColdReads(disk, max_pending=2)
+    outcomes: list[Pieces | None] = []
+    for _ in range(3):
+        reads.submit(lambda: [(b"x",)], outcomes.append)
+    assert outcomes == [None]
+    disk.submit(lambda: None, lambda _result, _error: None)  # a sync still finds room
+    disk.run_pending()
+    assert outcomes == [None, [(b"x",)], [(b"x",)]]
+    assert reads.pending == 0
+
+
+def test_a_disk_that_refuses_a_cold_read_costs_that_read_only() -> None:
+    disk = InlineDisk(immediate=False, max_pending=0)
+    reads = ColdReads(disk)
+    outcomes: list[Pieces | None] = []
+    reads.submit(list, outcomes.append)
+    assert outcomes == [None]
+    assert reads.pending == 0
+
+
+async def test_a_fetch_does_not_wait_for_records_that_are_in_later_segments(
+    tmp_path: Path,
+) -> None:
+    world = World(tmp_path)
+    await world.lead(0, segment_bytes="100")
+    for number in range(2 * MAX_REGIONS):
+        world.produce(b"%02d" % number)
+    (log,) = world.logs.logs.values()
+    log._tail.clear()
+    size_bytes = log.size_bytes // log.segment_count
+    answers: list[FetchResponse] = []
+
+    def fetch(offset: int) -> bool:
+        partition = FetchPartition("t", 0, -1, offset, -1, -1, 1 << 20)
+        request = FetchRequest(-1, -1, 500, 1 << 20, 1 << 20, 0, 0, -1, "", (partition,))
+        return DelayedFetch(
+            request, world.replicas, ColdReads(world.disk), answers.append
+        ).try_complete()
+
+    assert fetch(0)
+    assert len(answers[0].partitions[0].records) == MAX_REGIONS * size_bytes
+    assert fetch(MAX_REGIONS)
+    assert not fetch(MAX_REGIONS + 1)  # to the end of the log: there may be more soon
+    assert len(answers) == 2

@@ -1,0 +1,489 @@
+"""Followers that copy a partition, elections and failures, on real files.
+
+Most stories are bugs that Apache Kafka had; the docstring names the issue.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from duolog_protocol.broker.broker_messages import LATEST_TIMESTAMP, MAX_TIMESTAMP, FetchPartition
+from duolog_protocol.error_codes import KafkaErrorCode
+
+from .replication_support import KEY, Cluster, Node
+
+
+@pytest.fixture
+async def cluster(tmp_path: Path) -> Cluster:
+    """Broker 1 leads, brokers 2 and 3 follow and are in sync."""
+    found = Cluster(tmp_path)
+    await found.elect(1)
+    return found
+
+
+def fetch_all(cluster: Cluster, *ids: int) -> None:
+    """Fetch until the followers have all records and know the high watermark."""
+    for _ in range(3):
+        for each in ids or cluster.ids:
+            if each not in cluster.dead and cluster.nodes[each] is not leader_of(cluster):
+                cluster.nodes[each].fetch()
+
+
+def leader_of(cluster: Cluster) -> Node:
+    return cluster.nodes[cluster.state.leader_id]
+
+
+async def test_followers_have_the_same_bytes_and_acks_all_waits_for_them(cluster: Cluster) -> None:
+    one, two, three = cluster.nodes.values()
+    produced = one.produce(b"a", b"b")
+    assert (produced.code, one.consume()) == (None, [])
+    two.fetch(2)
+    assert produced.code is None
+    three.fetch(2)
+    assert produced.code == 0
+    assert one.consume() == [b"a", b"b"]
+    two.fetch()
+    assert one.content == two.content == three.content
+    assert two.replica.state.high_watermark == 2
+
+
+async def test_acks_1_waits_for_the_leader_only(cluster: Cluster) -> None:
+    one = cluster.nodes[1]
+    assert one.produce(b"a", acks=1).code == 0
+    assert one.consume() == []
+
+
+async def test_a_follower_acknowledges_records_only_after_its_sync(cluster: Cluster) -> None:
+    one, two, three = cluster.nodes.values()
+    produced = one.produce(b"a")
+    three.fetch(2)
+    two.hold_syncs()
+    two.fetch()
+    assert two.ask() is None  # the record is in the page cache only
+    assert produced.code is None
+    two.disk.run_pending()
+    two.fetch()
+    assert produced.code == 0
+
+
+async def test_with_durability_replicated_no_sync_is_needed(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 2, durability="replicated")
+    one, two = cluster.nodes.values()
+    await cluster.elect(1)
+    one.produce(b"first")
+    two.fetch(2)
+    two.hold_syncs()
+    produced = one.produce(b"a")
+    two.fetch(2)
+    assert produced.code == 0
+
+
+async def test_a_waiting_follower_is_answered_at_the_next_append(cluster: Cluster) -> None:
+    """KAFKA-9952: and not when the high watermark rises."""
+    one, two, three = cluster.nodes.values()
+    waiting = two.ask(wait_ms=500)
+    assert waiting is not None
+    assert not waiting[1].answers
+    one.produce(b"a")
+    assert len(waiting[1].answers) == 1
+    two.fetcher.on_response(waiting[0], waiting[1].answers[0])
+    idle = two.ask(wait_ms=500)
+    three.fetch(2)
+    assert one.replica.state.high_watermark == 1
+    assert idle is not None
+    assert not idle[1].answers
+
+
+async def test_a_new_fetch_of_a_follower_replaces_its_waiting_one(cluster: Cluster) -> None:
+    two = cluster.nodes[2]
+    first = two.ask(wait_ms=500)
+    second = two.ask(wait_ms=500)
+    assert first is not None
+    assert second is not None
+    assert len(first[1].answers) == 1
+    assert not second[1].answers
+
+
+async def test_too_few_replicas_refuse_before_and_after_the_append(tmp_path: Path) -> None:
+    """Jepsen 2013: an isolated leader must not acknowledge what only it has."""
+    cluster = Cluster(tmp_path, min_insync_replicas="2")
+    one, two, _ = cluster.nodes.values()
+    await cluster.elect(1, 1, 2)
+    waiting = one.produce(b"a")
+    cluster.clock.advance(30_001)
+    one.replicas.shrink_isrs()
+    assert waiting.code is None
+    cluster.write_isrs()
+    assert cluster.state.isr == (1,)
+    assert waiting.code == KafkaErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND
+    assert one.produce(b"b").code == KafkaErrorCode.NOT_ENOUGH_REPLICAS
+    assert one.consume() == []
+    two.fetch(2)
+    cluster.write_isrs()
+    assert cluster.state.isr == (1, 2)
+    assert one.consume() == [b"a"]
+
+
+async def test_a_dead_follower_leaves_the_isr_and_returns_when_it_has_caught_up(
+    cluster: Cluster,
+) -> None:
+    one, two, three = cluster.nodes.values()
+    one.produce(b"a")
+    fetch_all(cluster)
+    cluster.kill(3)
+    waiting = one.produce(b"b")
+    two.fetch(2)
+    cluster.clock.advance(30_001)
+    two.fetch()
+    one.replicas.shrink_isrs()
+    cluster.write_isrs()
+    assert (cluster.state.isr, waiting.code) == ((1, 2), 0)
+    cluster.restart(3)
+    await cluster.publish()
+    three.fetch()
+    cluster.write_isrs()
+    assert cluster.state.isr == (1, 2)
+    three.fetch()
+    cluster.write_isrs()
+    assert cluster.state.isr == (1, 2, 3)
+    assert three.values == [b"a", b"b"]
+
+
+async def test_a_follower_that_restarts_keeps_records_above_its_high_watermark(
+    cluster: Cluster,
+) -> None:
+    """KIP-101, scenario 1: truncating to the high watermark lost an acknowledged record."""
+    one, two, _ = cluster.nodes.values()
+    produced = one.produce(b"a")
+    for node in cluster.nodes.values():
+        if node is not one:
+            node.fetch(2)
+    assert produced.code == 0
+    cluster.kill(2)
+    assert two.replica.state.high_watermark <= 1
+    cluster.restart(2)
+    await cluster.publish(2)
+    cluster.kill(1)
+    await cluster.elect(2, 2, 3)
+    assert two.values == [b"a"]
+
+
+async def test_logs_are_equal_after_a_power_failure_of_the_former_leader(
+    cluster: Cluster,
+) -> None:
+    """KIP-101, scenario 2: both logs had another record at offset 1."""
+    one, two, three = cluster.nodes.values()
+    one.produce(b"a")
+    fetch_all(cluster)
+    one.produce(b"lost", acks=1)
+    cluster.kill(1)
+    await cluster.elect(2, 2, 3)
+    produced = two.produce(b"b")
+    three.fetch(3)
+    assert produced.code == 0
+    cluster.restart(1)
+    await cluster.publish(1)
+    one.fetch(3)
+    assert one.content == two.content == three.content
+    assert one.values == [b"a", b"b"]
+    assert "replica_truncated" in one.log.events
+
+
+async def test_logs_are_equal_after_two_fast_elections(cluster: Cluster) -> None:
+    """KIP-279: the last leader does not know the epoch of the first one's records."""
+    one, two, three = cluster.nodes.values()
+    one.produce(b"a")
+    fetch_all(cluster)
+    one.produce(b"x", acks=1)
+    one.produce(b"y", acks=1)
+    await cluster.elect(2, 1, 2, 3, tell=(2,))
+    two.produce(b"z", acks=1)
+    await cluster.elect(3, 1, 2, 3)
+    produced = three.produce(b"b")
+    for _ in range(4):
+        one.fetch()
+        two.fetch()
+    assert produced.code == 0
+    assert one.content == two.content == three.content
+    assert one.values == [b"a", b"b"]
+
+
+async def test_a_former_leader_is_fenced(cluster: Cluster) -> None:
+    """KIP-320: broker 1 and follower 3 have missed the election of broker 2."""
+    one, two, three = cluster.nodes.values()
+    await cluster.elect(2, tell=(2,))
+    stale = one.produce(b"x")
+    three.fetch(2)
+    assert stale.code is None
+    await cluster.publish(3)
+    answer = three.fetch()
+    assert answer is not None
+    assert answer.partitions[0].error_code == 0
+    assert three.values == []
+    assert one.replica.log.log_end_offset == 1
+    await cluster.publish(1)
+    assert stale.code == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+    one.fetch(2)
+    assert (one.values, two.values) == ([], [])
+
+
+async def test_a_fetch_in_another_epoch_moves_nothing(cluster: Cluster) -> None:
+    """The follower knows the newer epoch already, but the leader does not, and the reverse."""
+    one, two, three = cluster.nodes.values()
+    produced = one.produce(b"a")
+    three.fetch(2)
+    await cluster.elect(1, tell=(2,))
+    answer = two.fetch()
+    assert answer is not None
+    assert answer.partitions[0].error_code == KafkaErrorCode.UNKNOWN_LEADER_EPOCH
+    assert two.ask() is None  # it waits before the next try
+    cluster.clock.advance(20)
+    await cluster.publish(1)
+    assert produced.code == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER  # the epoch of its append ended
+    answer = three.fetch()
+    assert answer is not None
+    assert answer.partitions[0].error_code == KafkaErrorCode.FENCED_LEADER_EPOCH
+    await cluster.publish(3)
+    two.fetch(2)
+    three.fetch(2)
+    assert one.consume() == [b"a"]
+
+
+async def test_an_answer_from_before_an_election_is_ignored(cluster: Cluster) -> None:
+    """KAFKA-7786, KAFKA-13207: the follower continues to fetch."""
+    one, two, _ = cluster.nodes.values()
+    one.produce(b"x", acks=1)
+    old = two.ask()
+    assert old is not None
+    await cluster.elect(3)
+    two.fetcher.on_response(old[0], old[1].answers[0])
+    assert two.replica.log.log_end_offset == 0
+    cluster.nodes[3].produce(b"a", acks=1)
+    two.fetch(2)
+    assert two.values == [b"a"]
+
+
+async def test_a_new_leader_does_not_report_a_lower_end_than_its_predecessor(
+    cluster: Cluster,
+) -> None:
+    """KAFKA-2334, KIP-207: it has all records, but has not learned the last high watermark."""
+    one, two, three = cluster.nodes.values()
+    produced = one.produce(b"a")
+    two.fetch()
+    three.fetch(2)
+    two.fetch()
+    assert produced.code == 0
+    assert one.list_offset(LATEST_TIMESTAMP) == (0, 1)
+    two.replica.state.high_watermark = 0  # as if the last answer had been lost
+    cluster.kill(1)
+    await cluster.elect(2, 2, 3)
+    unavailable = (KafkaErrorCode.OFFSET_NOT_AVAILABLE, -1)
+    assert two.list_offset(LATEST_TIMESTAMP) == unavailable
+    assert two.list_offset(MAX_TIMESTAMP) == unavailable
+    assert two.consume(1) == []  # a consumer at the end waits, and is not reset
+    three.fetch(2)
+    assert two.list_offset(LATEST_TIMESTAMP) == (0, 1)
+
+
+async def test_a_restarted_leader_waits_for_an_election(cluster: Cluster) -> None:
+    """It may have lost records that the followers have, and they cannot notice it in its epoch."""
+    one = cluster.nodes[1]
+    cluster.kill(1)
+    cluster.restart(1)
+    await cluster.publish(1)
+    assert one.produce(b"a").code == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+    await cluster.elect(1, 1)
+    assert one.produce(b"a").code == 0
+
+
+async def test_a_broker_that_returns_with_an_empty_disk_is_not_in_sync(cluster: Cluster) -> None:
+    """KIP-903: the leader had decided to add it before it restarted, and the write was delayed."""
+    one, two, _ = cluster.nodes.values()
+    await cluster.elect(1, 1)
+    one.produce(b"a")
+    two.fetch(2)
+    assert len(cluster.changes) == 1
+    cluster.kill(2)
+    two.directory += "-new-disk"
+    cluster.restart(2)
+    await cluster.publish(1)
+    cluster.write_isrs()
+    assert cluster.state.isr == (1,)
+    await cluster.publish(2)
+    two.fetch(2)
+    cluster.write_isrs()
+    assert (cluster.state.isr, two.values) == ((1, 2), [b"a"])
+
+
+async def test_a_follower_below_the_leaders_log_start_begins_there(cluster: Cluster) -> None:
+    """KAFKA-12996"""
+    one, two, three = cluster.nodes.values()
+    one.produce(b"a", b"b")
+    fetch_all(cluster)
+    cluster.kill(3)
+    await cluster.elect(1, 1, 2)
+    for value in (b"c", b"d"):
+        one.produce(value)
+        two.fetch(2)
+    one.replica.log.advance_log_start_offset(3)
+    two.fetch()
+    assert two.replica.log.log_start_offset == 3
+    cluster.restart(3)
+    await cluster.publish()
+    three.fetch(3)
+    assert (three.replica.log.log_start_offset, three.replica.log.log_end_offset) == (3, 4)
+    assert three.replica.state.high_watermark == 4
+    assert three.values == [b"d"]
+
+
+async def test_producers_continue_at_a_new_leader_without_duplicates(cluster: Cluster) -> None:
+    one, two, three = cluster.nodes.values()
+    one.produce(b"a", producer_id=7, producer_epoch=0, base_sequence=0)
+    one.produce(b"b", producer_id=7, producer_epoch=0, base_sequence=1)
+    fetch_all(cluster)
+    cluster.kill(1)
+    await cluster.elect(2, 2, 3)
+    again = two.produce(b"b", producer_id=7, producer_epoch=0, base_sequence=1)
+    three.fetch(2)
+    assert again.answers[0].partitions[0][2:5] == (0, None, 1)
+    gap = two.produce(b"d", producer_id=7, producer_epoch=0, base_sequence=3)
+    assert gap.code == KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+
+
+async def test_followers_delete_and_keep_segments_as_the_leader_does(tmp_path: Path) -> None:
+    cluster = Cluster(tmp_path, 2, segment_bytes="100", retention_bytes="200")
+    one, two = cluster.nodes.values()
+    await cluster.elect(1)
+    for number in range(20):
+        one.produce(b"%02d" % number)
+        two.fetch(2)
+    two.fetch()
+    for node in (one, two):
+        assert node.logs.apply_retention(node.replicas.all_high_watermarks()) > 10
+    assert one.content == two.content
+
+
+async def test_a_damaged_answer_is_not_appended(cluster: Cluster) -> None:
+    one, two, _ = cluster.nodes.values()
+    one.produce(b"a", acks=1)
+    asked = two.ask()
+    assert asked is not None
+    (response,) = asked[1].answers
+    records = bytearray(response.partitions[0].records)
+    records[-1] ^= 1
+    damaged = response._replace(partitions=(response.partitions[0]._replace(records=records),))
+    two.fetcher.on_response(asked[0], damaged)
+    assert two.replica.log.log_end_offset == 0
+    assert two.ask() is None
+    cluster.clock.advance(20)
+    two.fetch()
+    assert two.values == [b"a"]
+
+
+async def test_a_broker_without_a_replica_is_no_follower(cluster: Cluster) -> None:
+    two = cluster.nodes[2]
+    request = two.fetcher.next_request(9, 1)
+    assert request is not None
+    two.cluster.nodes[1].replicas.on_follower_fetch(request)
+    found = two.cluster.nodes[1].replicas.read_as_follower(
+        9, request.partitions[0], 100, min_one_batch=True
+    )
+    assert found.error_code == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert two.replicas.high_watermarks() == {}
+    assert two.replicas.all_high_watermarks() == {KEY: 0}
+
+
+async def test_a_follower_gets_no_records_of_another_topic_with_the_same_name(
+    cluster: Cluster,
+) -> None:
+    """KIP-516."""
+    one, two, _ = cluster.nodes.values()
+    one.produce(b"a")
+    two.replica.topic_id = "B" * 22
+    two.fetch()
+    assert two.values == []
+    assert one.replica.state.followers[2].stored_end_offset == -1
+
+
+@pytest.mark.parametrize("side", ["leader", "follower"])
+async def test_a_throttle_limits_only_replicas_that_are_not_in_sync(
+    tmp_path: Path, side: str
+) -> None:
+    cluster = Cluster(tmp_path, **{f"{side}_replication_throttled_replicas": "0:1,0:2,0:3"})
+    await cluster.elect(1, 1, 2)
+    one, two, three = cluster.nodes.values()
+    one.replicas.leader_throttle.rate = 10_000
+    two.fetcher._throttle.rate = three.fetcher._throttle.rate = 10_000
+    three.fetcher._limits = three.fetcher._limits._replace(max_bytes=3000)
+    for _ in range(50):
+        one.produce(b"x" * 930)  # a batch of 1000 bytes
+    two.fetch(2)
+    assert len(two.values) == 50
+    for _ in range(20):
+        three.fetch(5)
+        cluster.clock.advance(100)
+    assert 20 <= len(three.values) <= 25  # two seconds, and the first fetches
+
+
+async def test_an_epoch_without_records_does_not_move_the_start_of_an_older_one(
+    cluster: Cluster,
+) -> None:
+    one, two, _ = cluster.nodes.values()
+    one.produce(b"a")
+    two.fetch()
+    one.produce(b"b")
+    await cluster.elect(2)
+    await cluster.elect(1)
+    two.fetch(2)
+    assert (two.values, two.replica.log.epochs.entries) == ([b"a", b"b"], [(1, 0)])
+
+
+async def test_a_consumer_reads_from_a_follower_in_its_rack(cluster: Cluster) -> None:
+    """KIP-392."""
+    one, two, _ = cluster.nodes.values()
+    one.produce(b"a")
+    fetch_all(cluster)
+    one.produce(b"not committed")
+    two.fetch()
+
+    def read(node, near, offset=0):
+        position = FetchPartition(*KEY, -1, offset, -1, -1, 1000)
+        return node.replicas.read(position, 1000, min_one_batch=True, near=near)
+
+    assert (read(one, {2}).preferred_replica, read(one, {2}).slice) == (2, None)
+    assert read(one, {1, 2}).slice.end_offset == read(two, {2}).slice.end_offset == 1
+    assert read(two, ()).error_code == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert read(two, {2}, offset=9).error_code == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+
+
+async def test_a_broker_without_a_session_sends_clients_to_the_next_leader(
+    cluster: Cluster,
+) -> None:
+    one = cluster.nodes[1]
+    waiting = one.produce(b"a")
+    one.replicas.fence("the session expired")
+    assert waiting.code == one.list_offset(-1)[0] == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+
+
+async def test_a_follower_copies_a_log_that_begins_inside_a_batch(cluster: Cluster) -> None:
+    """KAFKA-6975."""
+    one = await cluster.elect(1, 1)
+    one.produce(b"a", b"b")
+    one.replica.log.advance_log_start_offset(1)
+    cluster.nodes[2].fetch(3)
+    log = cluster.nodes[2].replica.log
+    assert (log.log_start_offset, log.log_end_offset) == (1, 2)
+
+
+async def test_a_busy_session_reports_high_watermarks_too(cluster: Cluster) -> None:
+    one, two, three = cluster.nodes.values()
+    for _ in range(2):
+        one.produce(b"a")
+        request, context = two.ask(wait_ms=500)
+        two.fetcher.on_response(request, *context.answers)
+        cluster.clock.advance(300)
+    three.fetch(2)
+    (answer,) = two.ask(wait_ms=500)[1].answers
+    assert answer.partitions[0].high_watermark == 2

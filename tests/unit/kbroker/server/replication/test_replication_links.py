@@ -1,0 +1,126 @@
+"""Followers and leaders of two brokers over real sockets."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+from duolog_protocol.broker import broker_messages as kb
+from duolog_protocol.errors import BrokerNotAvailableError
+from duolog_protocol.types import TopicPartition
+from duolog_runtime.clocks import RealClock
+from duolog_runtime.logs import RecordingLogger
+from kbroker.controller.metadata_image import (
+    EMPTY_IMAGE,
+    BrokerInfo,
+    MetadataImage,
+    PartitionImage,
+    TopicImage,
+)
+from kbroker.server.replication.links import ReplicationLinks
+from kbroker.server.replication.replica_fetcher import FetchLimits
+from tests.support import until
+
+from ..network.connections_support import World, ask, broker_world
+from .test_replica_manager import encode
+
+LONG_MS = 60_000
+"""Longer than any test: a fetch that waits so long must be answered or replaced."""
+STATE = PartitionImage((1, 2), 1, 0, (1,), 0, 1, 5)
+
+
+class Isrs:
+    """The ISRs that leaders have written. The first write of each partition fails."""
+
+    def __init__(self) -> None:
+        self.written: dict[str, tuple[int, ...]] = {}
+        self.tried: set[str] = set()
+
+    async def alter(
+        self, key: TopicPartition, isr: tuple[int, ...], partition_epoch: int, _epoch: int
+    ) -> int:
+        if key.topic not in self.tried:
+            self.tried.add(key.topic)
+            raise BrokerNotAvailableError("zkserver is unreachable")
+        assert partition_epoch == 0
+        self.written[key.topic] = isr
+        return 1
+
+
+@asynccontextmanager
+async def linked(world: World, isrs: Isrs) -> AsyncIterator[ReplicationLinks]:
+    links = ReplicationLinks(
+        world.replicas,
+        world.logs,
+        isrs.alter,
+        clock=RealClock(),
+        log=RecordingLogger(),
+        limits=FetchLimits(wait_max_ms=LONG_MS),
+    )
+    world.replicas.replication = links
+    running = asyncio.create_task(links.run())
+    try:
+        yield links
+    finally:
+        running.cancel()
+        with suppress(asyncio.CancelledError):
+            await running
+    await until(lambda: not world.logs.is_syncing)
+
+
+def image(port: int, topics: Mapping[str, PartitionImage]) -> MetadataImage:
+    brokers = {each: BrokerInfo(each, "127.0.0.1", port, None, 1) for each in (1, 2)}
+    return EMPTY_IMAGE._replace(
+        brokers=brokers,
+        topics={name: TopicImage(name, "A" * 22, {0: each}, {}) for name, each in topics.items()},
+    )
+
+
+def end_offset(world: World, topic: str) -> int:
+    return world.logs.logs[TopicPartition(topic, 0)].log_end_offset
+
+
+async def produce(world: World, topic: str) -> int:
+    """Produce a record to all replicas in sync; return its offset."""
+    client = await world.client()
+    partition = kb.ProducePartition(topic, 0, encode(b"a"))
+    request = kb.ProduceRequest(None, -1, LONG_MS, (partition,))
+    response: kb.ProduceResponse = await ask(client, kb.PRODUCE, request)
+    assert response.partitions[0].error_code == 0
+    client.abort()
+    return response.partitions[0].base_offset
+
+
+async def test_a_follower_copies_joins_and_copies_new_partitions_at_once(tmp_path: Path) -> None:
+    async with (
+        broker_world(tmp_path / "1") as leader,
+        broker_world(tmp_path / "2", 2) as follower,
+    ):
+        isrs = Isrs()
+        async with linked(leader, isrs), linked(follower, Isrs()):
+            for topics in ({"t": STATE}, {"t": STATE, "u": STATE}):
+                now = image(leader.port, topics)
+                leader.control.image = now
+                await leader.replicas.apply_image(now)
+                await follower.replicas.apply_image(now)
+                for topic in topics:
+                    offset = await produce(leader, topic)
+                    await until(lambda at=(topic, offset + 1): end_offset(follower, at[0]) == at[1])
+            await until(lambda: isrs.written == {"t": (1, 2), "u": (1, 2)})
+            assert end_offset(follower, "t") == 2
+
+
+async def test_a_follower_finds_a_leader_that_has_restarted_at_another_port(
+    tmp_path: Path,
+) -> None:
+    async with broker_world(tmp_path / "2", 2) as follower, linked(follower, Isrs()):
+        for count in (1, 2):
+            async with broker_world(tmp_path / "1") as leader:
+                state = STATE._replace(leader_epoch=count, state_zxid=5 + count)
+                now = image(leader.port, {"t": state})
+                await leader.replicas.apply_image(now)
+                await follower.replicas.apply_image(now)
+                await produce(leader, "t")
+                await until(lambda at=count: end_offset(follower, "t") == at)

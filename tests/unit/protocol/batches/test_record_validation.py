@@ -1,0 +1,116 @@
+"""What a leader takes from producers, and what it corrects in a batch's header."""
+
+from __future__ import annotations
+
+import pytest
+
+from duolog_protocol.batches.compression import Codec
+from duolog_protocol.batches.record_decoding import decode_records
+from duolog_protocol.batches.record_validation import PLAUSIBLE_AHEAD_MS, check_client_records
+from duolog_protocol.batches.records import (
+    BatchBuilder,
+    CorruptBatchError,
+    check_batch,
+    encode_batch_header,
+)
+from duolog_protocol.errors import InvalidRecordError, InvalidTimestampError
+from tests.unit.protocol.batches.batch_samples import START_MS
+from tests.unit.protocol.batches.test_old_message_sets import MAGIC_1
+
+
+def batch_of(*records: tuple[int, bytes | None], codec: Codec = Codec.NONE) -> bytearray:
+    builder = BatchBuilder()
+    for timestamp, key in records:
+        builder.append(timestamp, key, b"v")
+    return bytearray(builder.build(codec))
+
+
+def claiming(batch: bytearray, max_timestamp: int, records: bytes | None = None) -> bytearray:
+    """The batch under a header with another largest timestamp, or with other records, too."""
+    header = check_batch(batch)
+    return bytearray(
+        encode_batch_header(
+            bytes(batch[61:]) if records is None else records,
+            attributes=header.attributes,
+            last_offset_delta=header.last_offset_delta,
+            base_timestamp=header.base_timestamp,
+            max_timestamp=max_timestamp,
+            producer_id=-1,
+            producer_epoch=-1,
+            base_sequence=-1,
+            records_count=header.records_count,
+        )
+    )
+
+
+@pytest.mark.parametrize("codec", list(Codec))
+@pytest.mark.parametrize(
+    "claimed", [-1, START_MS - 1, START_MS + PLAUSIBLE_AHEAD_MS + 10, (1 << 63) - 1]
+)
+def test_an_impossible_largest_timestamp_is_computed_from_the_records(
+    claimed: int, codec: Codec
+) -> None:
+    honest = batch_of((START_MS, b"a"), (START_MS + 7, b"b"), (START_MS + 3, b"c"), codec=codec)
+    batch = claiming(honest, claimed)
+    header = check_client_records(batch, wall_ms=START_MS)
+    assert header.max_timestamp == START_MS + 7
+    assert batch == honest
+    assert header == check_batch(honest)
+
+
+def test_records_without_timestamps_stay_without() -> None:
+    batch = batch_of((-1, b"a"), (-1, b"b"))
+    assert check_client_records(batch, wall_ms=START_MS).max_timestamp == -1
+    assert [each.timestamp for each in decode_records(batch)] == [-1, -1]
+
+
+def test_an_honest_time_in_the_far_future_is_kept() -> None:
+    batch = batch_of((START_MS * 1000, b"microseconds"))
+    before = bytes(batch)
+    assert check_client_records(batch, wall_ms=START_MS).max_timestamp == START_MS * 1000
+    assert batch == before
+
+
+def test_exactly_one_batch_is_taken() -> None:
+    one = batch_of((START_MS, b"a"))
+    for records, problem in (
+        (bytearray(), "no record batch"),
+        (one + one, "exactly one batch"),
+        (bytearray(MAGIC_1), "magic 1"),
+    ):
+        with pytest.raises(InvalidRecordError, match=problem):
+            check_client_records(records, wall_ms=START_MS)
+    with pytest.raises(CorruptBatchError):
+        check_client_records(one[:-1], wall_ms=START_MS)
+
+
+@pytest.mark.parametrize("codec", list(Codec))
+def test_a_compacted_topic_needs_a_key_in_every_record(codec: Codec) -> None:
+    keyed = batch_of((START_MS, b""), (START_MS, b"k"), codec=codec)
+    header = check_client_records(keyed, wall_ms=START_MS, compacted_partition="t-0")
+    assert header.records_count == 2
+    unkeyed = batch_of((START_MS, b"k"), (START_MS, None), codec=codec)
+    words = "^Compacted topic cannot accept message without key in topic partition t-0$"
+    with pytest.raises(InvalidRecordError, match=words):
+        check_client_records(unkeyed, wall_ms=START_MS, compacted_partition="t-0")
+    check_client_records(unkeyed, wall_ms=START_MS)
+
+
+def test_every_timestamp_must_be_within_the_limits_of_the_topic() -> None:
+    limits = {"wall_ms": START_MS, "before_max_ms": 5, "after_max_ms": 7}
+    for times in ([START_MS - 5, START_MS + 7], [-1, START_MS], [-1]):
+        check_client_records(batch_of(*[(each, b"k") for each in times]), **limits)
+    for times in ([START_MS, START_MS - 6, START_MS], [START_MS, START_MS + 8]):
+        with pytest.raises(InvalidTimestampError, match="5 ms before and 7 ms after"):
+            check_client_records(batch_of(*[(each, b"k") for each in times]), **limits)
+    late = batch_of((START_MS + 8, b"k"))
+    with pytest.raises(InvalidTimestampError, match=f"timestamp {START_MS + 8} is too far"):
+        check_client_records(late, wall_ms=START_MS, after_max_ms=7)
+
+
+def test_sealed_damage_is_no_reason_to_retry() -> None:
+    batch = batch_of((START_MS, b"a"))
+    records = bytearray(batch[61:])
+    records[0] ^= 2  # the record's length
+    with pytest.raises(InvalidRecordError, match="length of record 0 does not match"):
+        check_client_records(claiming(batch, -1, bytes(records)), wall_ms=START_MS)
