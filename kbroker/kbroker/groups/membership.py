@@ -39,6 +39,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from ..coordination.append_errors import store_error
 from ..coordination.timers import Timer
 from .errors import join_error, sync_error
+from .initial_delay import InitialDelay
 from .members import Client, JoinReply, Member, Members, SyncReply
 from .offsets_topic_records import GroupKey, GroupValue, StoredMember
 from .subscriptions import CONSUMER_PROTOCOL_TYPE, subscribed_topics
@@ -47,11 +48,6 @@ from .surroundings import Surroundings
 NEW_MEMBER_JOIN_TIMEOUT_MS: Final = 5 * 60_000
 """Maximum wait of a new member's JoinGroup request. The member sends no heartbeats yet, so only
 this limit removes a client that has given up."""
-ARRIVALS_WAIT_MS: Final = 250
-"""Maximum time that the first generation waits for clients that are about to join.
-
-Consumers that start together then need one rebalance. Kafka has `group.initial.rebalance.delay.ms`
-for this purpose only, which delays a single consumer as well."""
 MAX_PENDING_MEMBERS: Final = 10_000
 """Maximum number of unused member ids of a group."""
 MIN_REPEATED_JOIN_MS: Final = 1_000
@@ -75,9 +71,7 @@ class Membership:
 
     __slots__ = (
         "_around",
-        "_arrivals_end_ms",
-        "_has_new_member",
-        "_initial_delay_left_ms",
+        "_initial_delay",
         "_is_storing",
         "_phase_timer",
         "_unapplied_count",
@@ -107,12 +101,7 @@ class Membership:
         self._around = around
         self._phase_timer = Timer(self._on_phase_expired)
         """Ends the wait for JoinGroup requests, and later for SyncGroup requests."""
-        self._initial_delay_left_ms: int | None = None
-        """Time by which the initial rebalance delay may still be extended; None after the delay."""
-        self._has_new_member = False
-        """A member joined during this delay, which extends it."""
-        self._arrivals_end_ms: int | None = None
-        """Until then, the first generation may wait for clients that are about to join."""
+        self._initial_delay: InitialDelay | None = None
         self._unsynced: set[str] = set()
         """Members that have not sent SyncGroup in this generation."""
         self._is_storing = False
@@ -188,8 +177,8 @@ class Membership:
             on_session_expired=self._on_session_expired,
         )
         member.is_new = True
-        if self.state is GroupState.PREPARING and self.generation_id == 0:
-            self._has_new_member = True
+        if self._initial_delay is not None and self.generation_id == 0:
+            self._initial_delay.has_new_member = True
         members = self.members
         self._forget_pending(member_id)
         if not members.by_id:
@@ -309,10 +298,8 @@ class Membership:
         self._unsynced.clear()
         wait_ms = members.rebalance_timeout_ms
         if self.state is GroupState.EMPTY:
-            delay_ms = around.settings.group_initial_rebalance_delay_ms
-            self._initial_delay_left_ms = max(wait_ms - delay_ms, 0)
-            self._has_new_member = False
-            wait_ms = delay_ms
+            self._initial_delay = InitialDelay(around, wait_ms)
+            wait_ms = around.settings.group_initial_rebalance_delay_ms
         self._enter(GroupState.PREPARING)
         around.timers.arm(self._phase_timer, wait_ms)
         around.log.info(
@@ -324,32 +311,13 @@ class Membership:
         self._try_complete_join()
 
     def _try_complete_join(self) -> None:
-        around, members = self._around, self.members
-        if self._initial_delay_left_ms is not None:
-            return
-        wait_ms = 0
-        if self._arrivals_end_ms is not None:
-            wait_ms = self._arrivals_end_ms - around.clock.now_ms()
-            if members.have_all_joined:
-                wait_ms = min(wait_ms, around.arrivals.wait_ms(self.group_id, len(members)))
-        elif not members.have_all_joined:
-            return
-        if wait_ms > 0:
-            around.timers.arm(self._phase_timer, wait_ms)
-        else:
+        if self._initial_delay is None:
+            if self.members.have_all_joined:
+                self._complete_join()
+        elif wait_ms := self._initial_delay.arrivals_wait_ms(self.group_id, self.members):
+            self._around.timers.arm(self._phase_timer, wait_ms)
+        elif wait_ms is not None:
             self._complete_join()
-
-    def _on_initial_delay_expired(self, left_ms: int) -> None:
-        """Extend the delay if members joined during it, else begin the first generation."""
-        delay_ms = min(self._around.settings.group_initial_rebalance_delay_ms, left_ms)
-        if self._has_new_member and delay_ms > 0:
-            self._has_new_member = False
-            self._initial_delay_left_ms = left_ms - delay_ms
-            self._around.timers.arm(self._phase_timer, delay_ms)
-            return
-        self._initial_delay_left_ms = None
-        self._arrivals_end_ms = self._around.clock.now_ms() + ARRIVALS_WAIT_MS
-        self._try_complete_join()
 
     def _complete_join(self) -> None:
         """Begin the next generation with the members that joined, and all static members."""
@@ -364,7 +332,7 @@ class Membership:
             return
         around.timers.cancel(self._phase_timer)
         around.arrivals.clear(self.group_id)
-        self._arrivals_end_ms = None
+        self._initial_delay = None
         self._is_storing = False
         self.generation_id += 1
         if not members.by_id:
@@ -563,13 +531,12 @@ class Membership:
 
     def _on_phase_expired(self) -> None:
         if self.state is GroupState.PREPARING:
-            left_ms = self._initial_delay_left_ms
-            if left_ms is not None:
-                self._on_initial_delay_expired(left_ms)
-            elif self._arrivals_end_ms is not None:
-                self._try_complete_join()
-            else:
+            if self._initial_delay is None:
                 self._complete_join()
+            elif extension_ms := self._initial_delay.extend():
+                self._around.timers.arm(self._phase_timer, extension_ms)
+            else:
+                self._try_complete_join()
         elif self._unsynced:
             for member_id in self._unsynced.copy():
                 self._remove(member_id)
