@@ -26,7 +26,6 @@ from duolog_protocol.errors import (
     DiskFullError,
     Error,
     StorageError,
-    TransportError,
 )
 from duolog_runtime.boot import machine_boot_id
 from duolog_runtime.clocks import Clock
@@ -41,7 +40,7 @@ from ..config import BrokerConfig
 from ..controller.listeners import Listener
 from ..controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from ..partitions.purgatory import Purgatory
-from ..storage.checkpoints import MetaProperties, write_atomically
+from ..storage.checkpoints import MetaProperties
 from ..storage.continuity import Continuity
 from ..storage.log_types import NO_ROOM
 from .apis.admin_apis import AdminApis
@@ -53,8 +52,9 @@ from .apis.topic_apis import TopicApis
 from .apis.transaction_apis import TransactionApis
 from .control.broker_settings import BrokerSettings
 from .control.cluster_control import ClusterControl
-from .control.controller_link import ControllerLink
 from .control.registration import Registration
+from .control.session_file import SESSION_FILE as SESSION_FILE  # noqa: PLC0414 - a public name
+from .control.session_file import ClientId, SessionFile
 from .control.topic_creation import TopicCreation
 from .coordinators.group_coordinator import GroupCoordinator
 from .coordinators.internal_topic import InternalTopic
@@ -67,8 +67,8 @@ from .network.connections import Connections, Limits
 from .replication.links import ReplicationLinks
 from .replication.replica_fetcher import FetchLimits
 from .replication.replica_manager import ReplicaManager
+from .timers import DeadlineTimer, Periodic, run_periodically
 
-SESSION_FILE: Final = "zookeeper-session"
 STOP_SECONDS: Final = 5.0
 HAND_OVER_SECONDS: Final = 5.0
 PRODUCER_CHECK_SECONDS: Final = 600.0
@@ -102,7 +102,6 @@ class Broker:
         self._servers: list[asyncio.Server] = []
         self._boot_id = boot_id or machine_boot_id()
         self._continuity: Continuity | None = None
-        self._files = files
         self._disk = disk
         self._clock = clock
         self._rng = rng
@@ -111,11 +110,8 @@ class Broker:
         self._loop = asyncio.get_running_loop()
         self._halted: asyncio.Future[None] = self._loop.create_future()
         self._purgatory = Purgatory(config.max_delayed_operations)
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_ms: int | None = None
+        self._timer = DeadlineTimer(self._purgatory.deadline_ms, self._purgatory.expire, clock)
         self._zk: ZkClient | None = None
-        self._remembering = False
-        self._remember_next: ZkClient | None = None
         topic_defaults = config.topic_defaults()
         self.logs = LogManager(
             files,
@@ -151,6 +147,7 @@ class Broker:
             memory_bytes=config.log_cleaner_dedupe_buffer_size,
             max_bytes_per_second=config.log_cleaner_io_max_bytes_per_second or float("inf"),
         )
+        self._session = SessionFile(files, config.data, disk, log, self.logs.on_background_error)
         self._addresses = Addresses()
         self.connections: Connections | None = None
         self.control: ClusterControl | None = None
@@ -192,13 +189,7 @@ class Broker:
                 rule = f"the data directory belongs to broker {owner.broker_id}"
                 raise ConfigError("broker_id", broker_id, rule)
             broker_id = owner.broker_id
-        zk = ZkClient(
-            config.zookeeper,
-            session_timeout=config.zookeeper_session_timeout_ms / 1000,
-            rng=self._rng,
-            clock=self._clock,
-            client_name="kbroker",
-        )
+        zk = self._new_zk_client()
         connections = self._new_connections(tasks)
         self.connections = connections
         try:
@@ -213,7 +204,7 @@ class Broker:
             await connections.end_pending()
             connections.close()
             if await zk.close():
-                self._forget_session()  # if it is not closed, the next process closes it
+                self._session.remove()  # if it is not closed, the next process closes it
             await self._close_logs()
             if self._halted.done():
                 self._halted.result()  # raises the error of a sync that failed meanwhile
@@ -224,7 +215,7 @@ class Broker:
             self._stop_coordinators()
             zk.remove_listener(self._on_session_state)
             zk.abandon()  # has no effect after `close`
-            self._cancel_timer()
+            self._timer.cancel()
             if self._metrics is not None:
                 await self._metrics.close()
 
@@ -271,11 +262,11 @@ class Broker:
             await asyncio.wait({connecting})
             return
         connecting.result()
+        jobs = self._upkeep(self.control)
         children = [
             tasks.create_task(self.control.run(), name="control"),
             tasks.create_task(self._admit_kafka_clients(), name="admission"),
-            tasks.create_task(self._upkeep(), name="upkeep"),
-            tasks.create_task(self._rebalance_leaders(self.control), name="rebalance"),
+            tasks.create_task(run_periodically(jobs, self._clock), name="upkeep"),
             tasks.create_task(self._groups.run(), name="groups"),
             tasks.create_task(self.transactions.coordinator.run(), name="transactions"),
             tasks.create_task(self._replication.run(), name="replication"),
@@ -307,12 +298,27 @@ class Broker:
         await self.control.registered.wait()
         self.connections.release_kafka_clients()
 
+    def _new_zk_client(self, client_id: ClientId | None = None) -> ZkClient:
+        return ZkClient(
+            self.config.zookeeper,
+            session_timeout=self.config.zookeeper_session_timeout_ms / 1000,
+            rng=self._rng,
+            clock=self._clock,
+            client_name="kbroker",
+            client_id=client_id,
+        )
+
     async def _connect(self, zk: ZkClient) -> None:
-        await self._end_former_session()
-        await zk.start(timeout=self.config.zookeeper_connection_timeout_ms / 1000)
-        self._remember_session(zk)
+        timeout = self.config.zookeeper_connection_timeout_ms / 1000
+        await self._session.close_former(self._new_zk_client, timeout)
+        await zk.start(timeout=timeout)
+        self._session.store(zk.client_id)
         self._zk = zk
         zk.add_listener(self._on_session_state)
+
+    def _on_session_state(self, _state: SessionState) -> None:
+        if self._zk is not None:
+            self._session.store(self._zk.client_id)
 
     def _new_connections(self, tasks: asyncio.TaskGroup) -> Connections:
         config = self.config
@@ -410,7 +416,7 @@ class Broker:
             self._purgatory,
             self._disk,
             transactions,
-            arm_timer=self._arm_timer,
+            arm_timer=self._timer.arm,
             clock=self._clock,
             max_fetch_bytes=config.fetch_max_bytes,
             response_memory=connections.response_memory,
@@ -428,7 +434,7 @@ class Broker:
         )
 
     def _internal_topic(
-        self, control: ControllerLink, creation: TopicCreation, name: str, partitions: int
+        self, control: ClusterControl, creation: TopicCreation, name: str, partitions: int
     ) -> InternalTopic:
         return InternalTopic(
             self.replicas,
@@ -436,7 +442,7 @@ class Broker:
             creation,
             self._purgatory,
             self._disk,
-            arm_timer=self._arm_timer,
+            arm_timer=self._timer.arm,
             clock=self._clock,
             new_partitions=partitions,
             commit_timeout_ms=self.config.offsets_commit_timeout_ms,
@@ -444,7 +450,7 @@ class Broker:
         )
 
     def _new_group_coordinator(
-        self, control: ControllerLink, creation: TopicCreation
+        self, control: ClusterControl, creation: TopicCreation
     ) -> GroupCoordinator:
         config = self.config
         topic = self._internal_topic(
@@ -467,133 +473,32 @@ class Broker:
         self._addresses.broker_id = broker_id
         self._log.info("broker_identified", broker_id=broker_id, cluster_id=cluster_id)
 
-    # ---- the session of the previous process ---------------------------------------------------
-
-    async def _end_former_session(self) -> None:
-        """Close the zkserver session of the previous process that used this data directory.
-
-        The lock on the directory proves that the process has ended. Its registration would
-        otherwise block this broker until the session expires, which also happens if this fails.
-        """
-        path = f"{self.config.data}/{SESSION_FILE}"
-        if not self._files.exists(path):
-            return
-        file = self._files.open(path)
-        try:
-            text = file.pread(256, 0).decode("ascii", "replace")
-        finally:
-            file.close()
-        number, _, password = text.strip().partition(":")
-        try:
-            client_id = int(number, 16), bytes.fromhex(password)
-        except ValueError:
-            self._log.warning("session_file_unreadable", path=path)
-            return
-        former = ZkClient(
-            self.config.zookeeper,
-            session_timeout=self.config.zookeeper_session_timeout_ms / 1000,
-            rng=self._rng,
-            clock=self._clock,
-            client_name="kbroker",
-            client_id=client_id,
-        )
-        try:
-            await former.start(timeout=self.config.zookeeper_connection_timeout_ms / 1000)
-            await former.close()
-            self._log.info("former_session_closed", session_id=f"{client_id[0]:#x}")
-        except TransportError as error:
-            self._log.warning("former_session_not_closed", error=str(error))
-        except Error as error:
-            self._log.info("former_session_gone", reason=str(error))
-
-    def _on_session_state(self, _state: SessionState) -> None:
-        if self._zk is not None:
-            self._remember_session(self._zk)
-
-    def _remember_session(self, zk: ZkClient) -> None:
-        """Save the session for the next process, in the disk thread, one write at a time."""
-        client_id = zk.client_id
-        if client_id is None:
-            return
-        text = f"{client_id[0]:x}:{client_id[1].hex()}\n"
-        path = f"{self.config.data}/{SESSION_FILE}"
-        if self._remembering:
-            self._remember_next = zk
-            return
-
-        def remembered(_result: None, error: BaseException | None) -> None:
-            self._remembering = False
-            if error is not None:
-                self.logs.on_background_error("session_not_remembered", error)
-            following, self._remember_next = self._remember_next, None
-            if following is not None:
-                self._remember_session(following)
-
-        self._remembering = True
-        self._disk.submit(lambda: write_atomically(self._files, path, text.encode()), remembered)
-
-    def _forget_session(self) -> None:
-        path = f"{self.config.data}/{SESSION_FILE}"
-        if self._files.exists(path):
-            self._files.unlink(path)
-
     def _defer(self, callback: Callable[[], None]) -> None:
         self._loop.call_soon(callback)
 
-    # ---- timers --------------------------------------------------------------------------------
-
-    async def _upkeep(self) -> None:
-        """Run the periodic tasks: retention, checkpoints, compaction, expiry of producers."""
-        config = self.config
-        now_ms = self._clock.now_ms()
-        retention_ms = now_ms + min(30_000, config.log_retention_check_interval_ms)
-        checkpoint_ms = now_ms + config.log_flush_offset_checkpoint_interval_ms
-        producers_ms = now_ms + int(PRODUCER_CHECK_SECONDS * 1000)
-        compaction_ms = now_ms + config.log_cleaner_backoff_ms
-        while True:
-            next_ms = min(retention_ms, checkpoint_ms, producers_ms, compaction_ms)
-            await asyncio.sleep(max(next_ms - self._clock.now_ms(), 1) / 1000)
-            now_ms = self._clock.now_ms()
-            if now_ms >= retention_ms:
-                self.logs.apply_retention(self.replicas.all_high_watermarks())
-                retention_ms = now_ms + config.log_retention_check_interval_ms
-            if now_ms >= checkpoint_ms:
-                self.logs.unlink_deleted()
-                self.logs.checkpoint(self.replicas.all_high_watermarks())
-                checkpoint_ms = now_ms + config.log_flush_offset_checkpoint_interval_ms
-            if now_ms >= compaction_ms:
-                self.cleaner.start()
-                compaction_ms = now_ms + config.log_cleaner_backoff_ms
-            if now_ms >= producers_ms:
-                self.replicas.expire_producers(config.producer_id_expiration_ms)
-                producers_ms = now_ms + int(PRODUCER_CHECK_SECONDS * 1000)
-
-    async def _rebalance_leaders(self, control: ClusterControl) -> None:
-        while self.config.auto_leader_rebalance_enable:
-            await asyncio.sleep(self.config.leader_imbalance_check_interval_seconds)
-            control.rebalance_leaders_soon()
-
-    def _arm_timer(self) -> None:
-        """Set the timer to the next deadline of a delayed operation."""
-        deadline_ms = self._purgatory.deadline_ms()
-        if deadline_ms is None or (self._timer_ms is not None and self._timer_ms <= deadline_ms):
-            return
-        self._cancel_timer()
-        self._timer_ms = deadline_ms
-        delay_ms = max(deadline_ms - self._clock.now_ms(), 0)
-        self._timer = self._loop.call_later(delay_ms / 1000, self._on_timer)
-
-    def _on_timer(self) -> None:
-        self._timer = self._timer_ms = None
-        try:
-            self._purgatory.expire(self._clock.now_ms())
-        finally:
-            self._arm_timer()
-
-    def _cancel_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = self._timer_ms = None
+    def _upkeep(self, control: ClusterControl) -> list[Periodic]:
+        """Return the periodic jobs."""
+        config, logs, replicas = self.config, self.logs, self.replicas
+        retention_ms = config.log_retention_check_interval_ms
+        checkpoint_ms = config.log_flush_offset_checkpoint_interval_ms
+        jobs = [
+            Periodic(
+                lambda: logs.apply_retention(replicas.all_high_watermarks()),
+                retention_ms,
+                first_ms=min(30_000, retention_ms),
+            ),
+            Periodic(logs.unlink_deleted, checkpoint_ms),
+            Periodic(lambda: logs.checkpoint(replicas.all_high_watermarks()), checkpoint_ms),
+            Periodic(self.cleaner.start, config.log_cleaner_backoff_ms),
+            Periodic(
+                lambda: replicas.expire_producers(config.producer_id_expiration_ms),
+                int(PRODUCER_CHECK_SECONDS * 1000),
+            ),
+        ]
+        if config.auto_leader_rebalance_enable:
+            interval_ms = int(config.leader_imbalance_check_interval_seconds * 1000)
+            jobs.append(Periodic(control.rebalance_leaders_soon, interval_ms))
+        return jobs
 
     # ---- stopping ------------------------------------------------------------------------------
 
@@ -610,12 +515,9 @@ class Broker:
         assert self.connections is not None
         deadline = self._loop.time() + STOP_SECONDS
         while self.connections.in_flight_count and self._loop.time() < deadline:
-            if not self._disk_is_busy():
+            if not self.logs.is_syncing:
                 self._purgatory.expire(self._clock.now_ms() + MAX_WAIT_MS)
             await asyncio.sleep(0.005)
-
-    def _disk_is_busy(self) -> bool:
-        return self.logs.is_syncing
 
     async def _close_logs(self) -> None:
         epoch = self.replicas.broker_epoch

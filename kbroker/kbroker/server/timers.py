@@ -1,0 +1,69 @@
+"""Timers of the broker: deadlines of pure state machines, and periodic jobs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+from duolog_runtime.clocks import Clock
+
+
+class DeadlineTimer:
+    """One timer of the event loop for the earliest of many deadlines."""
+
+    def __init__(
+        self, deadline_ms: Callable[[], int | None], expire: Callable[[int], object], clock: Clock
+    ) -> None:
+        """`deadline_ms` returns the earliest deadline; `expire` receives the current time."""
+        self._deadline_ms = deadline_ms
+        self._expire = expire
+        self._clock = clock
+        self._loop = asyncio.get_running_loop()
+        self._handle: asyncio.TimerHandle | None = None
+        self._armed_ms: int | None = None
+
+    def arm(self) -> None:
+        """Set the timer to the earliest deadline, unless it fires before then."""
+        deadline_ms = self._deadline_ms()
+        if deadline_ms is None or (self._armed_ms is not None and self._armed_ms <= deadline_ms):
+            return
+        self.cancel()
+        self._armed_ms = deadline_ms
+        delay_ms = max(deadline_ms - self._clock.now_ms(), 0)
+        self._handle = self._loop.call_later(delay_ms / 1000, self._fire)
+
+    def _fire(self) -> None:
+        self._handle = self._armed_ms = None
+        try:
+            self._expire(self._clock.now_ms())
+        finally:
+            self.arm()
+
+    def cancel(self) -> None:
+        """Stop the timer until the next `arm`."""
+        if self._handle is not None:
+            self._handle.cancel()
+            self._handle = self._armed_ms = None
+
+
+class Periodic(NamedTuple):
+    """A job that runs at an interval."""
+
+    run: Callable[[], object]
+    interval_ms: int
+    first_ms: int | None = None
+    """Delay of the first run; None means `interval_ms`."""
+
+
+async def run_periodically(jobs: Sequence[Periodic], clock: Clock) -> None:
+    """Run the jobs until cancelled. Jobs that are due together run in the given order."""
+    now_ms = clock.now_ms()
+    due_ms = [now_ms + (job.first_ms or job.interval_ms) for job in jobs]
+    while True:
+        await asyncio.sleep(max(min(due_ms) - clock.now_ms(), 1) / 1000)
+        now_ms = clock.now_ms()
+        for index, job in enumerate(jobs):
+            if now_ms >= due_ms[index]:
+                job.run()
+                due_ms[index] = now_ms + job.interval_ms
