@@ -1,6 +1,6 @@
 # Every target installs what it needs in .venv first.
 #
-# make run           run the demo: start both servers, stream records, kill the broker, check that none is lost
+# make run           run the demo: start three brokers, stream records, kill a leader, check that none is lost
 # make test          run the tests on both event loops (JOBS=3 processes; ARGS="-k NAME" selects tests)
 # make test-long     run the tests that check whether the simulations reach rare situations
 # make check         run the linter, the formatter check and the type checker

@@ -1,9 +1,9 @@
-"""The demo of `make run`: stream text through both servers and kill the broker meanwhile.
+"""The demo of `make run`: stream text through three brokers and kill a leader meanwhile.
 
-The records are the lines of the Python files of the interpreter's standard library, keyed by file.
-The first pass checks that every record comes back, by count, order per key, and checksum. In the
-middle of the second pass the broker's process is killed (SIGKILL) and restarted. No acknowledged
-record may be lost, duplicated, or reordered. The pair then keeps serving until Ctrl-C.
+The records are lines of the Python files of the interpreter's standard library, keyed by file. In
+the middle of the stream, the leader of partition 0 is killed (SIGKILL). Another broker takes over,
+and the killed broker restarts and catches up. No acknowledged record may be lost, duplicated, or
+reordered. The cluster then keeps serving until Ctrl-C.
 
 Exit status: 0 on success; 1 if a record was lost, duplicated, or reordered.
 """
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import itertools
 import os
 import signal
 import sys
@@ -21,16 +22,20 @@ import time
 import zlib
 from array import array
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition, ZkClient
+from duolog.values import PartitionDescription
 from duolog_protocol.errors import Error
 from duolog_runtime.tasks import loop_factory
 
-from .processes import Pair
+from .processes import POLL_SECONDS, Pair
 
+BROKERS: Final = 3
 PARTITIONS: Final = 4
+PROGRESS_STEPS: Final = 8
+RECOVERY_SECONDS: Final = 60.0
 Sequences = dict[bytes, "array[int]"]
 """Key -> checksums of its lines, in order."""
 
@@ -51,7 +56,9 @@ def main() -> int:
 def _options() -> argparse.Namespace:
     found = argparse.ArgumentParser(prog="make run ARGS=...", description=__doc__)
     found.add_argument("--exit", action="store_true", help="exit after the checks")
-    found.add_argument("--limit", type=int, help="maximum number of lines to send")
+    found.add_argument(
+        "--limit", type=int, default=200_000, help="maximum number of lines (default: 200000)"
+    )
     found.add_argument(
         "--data", metavar="DIR", help="data directory, kept after the run (default: temporary)"
     )
@@ -66,12 +73,13 @@ async def _run(options: argparse.Namespace, data: str) -> int:
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     started = time.perf_counter()
-    pair = Pair(data, port=options.port, zk_port=options.zk_port)
+    pair = Pair(data, port=options.port, zk_port=options.zk_port, brokers=BROKERS)
     async with pair:
         seconds = time.perf_counter() - started
         print(f"zkserver  {pair.zookeeper}   (process {pair.zkserver.pid})")
-        print(f"kbroker   {pair.bootstrap_servers}   (process {pair.kbroker.pid})")
-        print(f"both started in {seconds:.2f} s; data in {data}", flush=True)
+        for broker_id, broker in enumerate(pair.kbrokers, 1):
+            print(f"kbroker {broker_id} {broker.address}   (process {broker.pid})")
+        print(f"started in {seconds:.2f} s; data in {data}", flush=True)
         proof = asyncio.create_task(_proof(options, pair), name="proof")
         stopping = asyncio.create_task(stop.wait(), name="stop")
         await asyncio.wait({proof, stopping}, return_when=asyncio.FIRST_COMPLETED)
@@ -102,20 +110,15 @@ async def _proof(options: argparse.Namespace, pair: Pair) -> int:
     size = sum(len(value) for _, value in lines)
     files = len({key for key, _ in lines})
     print(f"{len(lines):,} lines of {files:,} files, {size / 1e6:.1f} MB", flush=True)
-    faults = 0
-    for topic, kill in (("stdlib-1", False), ("stdlib-2", True)):
-        async with Admin(bootstrap_servers=pair.bootstrap_servers) as admin:
-            configs = {"durability": options.durability}
-            await admin.create_topics(
-                [NewTopic(topic, num_partitions=PARTITIONS, topic_configs=configs)]
-            )
+    async with Admin(bootstrap_servers=pair.bootstrap_servers) as admin:
+        taken = await admin.list_topics()  # `--data` keeps the topics of earlier runs
+        topic = next(name for run in itertools.count(1) if (name := f"stdlib-{run}") not in taken)
+        configs = {"durability": options.durability}
+        await admin.create_topics(NewTopic(topic, PARTITIONS, topic_configs=configs))
         print(f"\n{topic}: {PARTITIONS} partitions, durability={options.durability}, acks=all")
-        if not kill:
-            await _show_registration(pair)
-        sent = await _produce(pair, topic, lines, kill=kill)
-        received = await _consume(pair, topic, len(lines))
-        faults += _compare(sent, received)
-    return 1 if faults else 0
+        await _show_registration(pair)
+        sent = await _produce(pair, admin, topic, lines)
+    return 1 if _compare(sent, await _consume(pair, topic, len(lines))) else 0
 
 
 def _lines(limit: int | None) -> Iterator[tuple[bytes, bytes]]:
@@ -138,13 +141,14 @@ def _lines(limit: int | None) -> Iterator[tuple[bytes, bytes]]:
 
 
 async def _produce(
-    pair: Pair, topic: str, lines: list[tuple[bytes, bytes]], *, kill: bool
+    pair: Pair, admin: Admin, topic: str, lines: list[tuple[bytes, bytes]]
 ) -> Sequences:
     """Send all lines and return the acknowledged ones, by key. Raises Error if any send failed."""
     killing: asyncio.Task[None] | None = None
     failed: list[BaseException] = []
     acknowledged = 0
-    half = len(lines) // 2
+    half, step = len(lines) // 2, max(len(lines) // PROGRESS_STEPS, 1)
+    leader_id = (await admin.describe_topics(topic))[0].partitions[0].leader_id
 
     def on_done(future: asyncio.Future[Any]) -> None:
         nonlocal acknowledged, killing
@@ -153,22 +157,28 @@ async def _produce(
             failed.append(error)
             return
         acknowledged += 1
-        if kill and killing is None and acknowledged >= half:
-            killing = asyncio.ensure_future(_kill_and_restart(pair, acknowledged))
+        if acknowledged % step == 0:
+            print(f"  {acknowledged / len(lines):<9.0%} {acknowledged:,} acknowledged", flush=True)
+        if killing is None and acknowledged >= half:
+            killing = asyncio.create_task(_kill_and_restart(pair, admin, topic, leader_id))
 
     started = time.perf_counter()
     sent: Sequences = {}
-    async with Producer(
-        bootstrap_servers=pair.bootstrap_servers, acks="all", linger_ms=5, batch_size=64 * 1024
-    ) as producer:
-        for key, value in lines:
-            future = await producer.send(topic, value, key=key)
-            future.add_done_callback(on_done)
-            sent.setdefault(key, array("I")).append(zlib.crc32(value))
-        await producer.flush()
-    seconds = time.perf_counter() - started
-    if killing is not None:
-        await killing
+    try:
+        async with Producer(
+            bootstrap_servers=pair.bootstrap_servers, acks="all", linger_ms=5, batch_size=64 * 1024
+        ) as producer:
+            for key, value in lines:
+                future = await producer.send(topic, value, key=key)
+                future.add_done_callback(on_done)
+                sent.setdefault(key, array("I")).append(zlib.crc32(value))
+            await producer.flush()
+        seconds = time.perf_counter() - started
+        if killing is not None:
+            await killing
+    finally:
+        if killing is not None:
+            killing.cancel()  # after Ctrl-C, no broker may start again
     print(
         f"  sent      {acknowledged:,} acknowledged in {seconds:.2f} s: "
         f"{acknowledged / seconds:,.0f} records/s",
@@ -179,15 +189,32 @@ async def _produce(
     return sent
 
 
-async def _kill_and_restart(pair: Pair, acknowledged: int) -> None:
-    await pair.kbroker.kill()
-    killed = time.perf_counter()
-    await pair.kbroker.start()
-    print(
-        f"  kill -9   the broker after {acknowledged:,} acknowledgements; its port was open again "
-        f"{time.perf_counter() - killed:.2f} s later (process {pair.kbroker.pid})",
-        flush=True,
-    )
+async def _kill_and_restart(pair: Pair, admin: Admin, topic: str, broker_id: int) -> None:
+    """Kill the leader of partition 0, and start it again once other brokers lead."""
+    broker = pair.kbrokers[broker_id - 1]
+    await broker.kill()
+    print(f"  kill -9   broker {broker_id}, the leader of partition 0", flush=True)
+    await _report(admin, topic, "failover", lambda each: each.leader_id not in (-1, broker_id))
+    await broker.start()
+    print(f"  restart   broker {broker_id} (process {broker.pid})", flush=True)
+    await _report(admin, topic, "recovery", lambda each: len(each.isr) == BROKERS)
+
+
+async def _report(
+    admin: Admin, topic: str, step: str, is_done: Callable[[PartitionDescription], bool]
+) -> None:
+    """Wait until a step is done for all partitions, and print the state of partition 0."""
+    started = time.perf_counter()
+    while True:
+        partitions = (await admin.describe_topics(topic))[0].partitions
+        seconds = time.perf_counter() - started
+        if all(map(is_done, partitions)):
+            break
+        if seconds > RECOVERY_SECONDS:
+            raise Error(f"the {step} did not end within {RECOVERY_SECONDS} s: {partitions}")
+        await asyncio.sleep(POLL_SECONDS)
+    state = f"broker {partitions[0].leader_id} leads, {sorted(partitions[0].isr)} are in sync"
+    print(f"  {step}  after {seconds:.2f} s: {state}", flush=True)
 
 
 async def _consume(pair: Pair, topic: str, expected: int) -> Sequences:

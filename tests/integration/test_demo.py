@@ -86,5 +86,7 @@ def test_the_demo_runs_with_real_processes_and_a_kill() -> None:
         check=False,
     )
     assert ended.returncode == 0, ended.stdout + ended.stderr
-    assert ended.stdout.count("0 lost, 0 reordered, 0 duplicated") == 2
-    assert "kill -9   the broker after" in ended.stdout
+    assert "3,000 of 3,000" in ended.stdout
+    assert "0 lost, 0 reordered, 0 duplicated" in ended.stdout
+    assert "kill -9   broker" in ended.stdout
+    assert "[1, 2, 3] are in sync" in ended.stdout
