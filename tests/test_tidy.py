@@ -49,6 +49,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
         "tools": {"tree", "core", "storage"},
     },
     "kbroker": {
+        "access": set(),
         "partitions": set(),
         "coordination": set(),
         "groups": {"partitions", "coordination"},
@@ -58,7 +59,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
         "server": {
             *("partitions", "groups", "transactions", "controller", "coordination"),
             "storage",
-            "config",
+            *("access", "config", "security_config", "security_files", "oauth"),
         },
     },
 }

@@ -7,12 +7,12 @@ from typing import Final, Literal
 
 from duolog.core.zk_session import parse_hosts
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.config import is_loopback
 
 from .controller.listeners import ALL_INTERFACES, PLAINTEXT, Listener, parse_listeners
 from .groups.settings import GroupSettings
 from .partitions.setting_types import INT64_MAX, InvalidSettingError, text_of
 from .partitions.topic_config import TopicConfig
+from .security_config import check_security
 
 TOPIC_DEFAULTS: Final = {
     "cleanup.policy": "log.cleanup.policy",
@@ -76,7 +76,7 @@ class BrokerConfig:
     """Listener to which other brokers connect; empty means the first one (Kafka:
     `inter.broker.listener.name`)."""
     insecure: bool = False
-    """Allow a non-loopback address, although clients are not authenticated."""
+    """Allow a non-loopback address, although its listener has no login or exposes passwords."""
     data: str = ""
     """Directory for the logs (Kafka: `log.dirs` with a single directory)."""
     zookeeper: str = "127.0.0.1:2181"
@@ -254,6 +254,80 @@ class BrokerConfig:
     `replica.lag.time.max.ms`)."""
     seed: int = -1
     """Seed of the random generator, for tests; -1 means a random seed."""
+    listener_security_protocol_map: str = ""
+    """Protocol of each listener that is not named after one: NAME:PROTOCOL[,...], with PLAINTEXT,
+    SSL, SASL_PLAINTEXT or SASL_SSL; empty means PLAINTEXT (Kafka: same name)."""
+    listener_overrides: str = ""
+    """Certificates and mechanisms of single listeners: NAME.SETTING=VALUE[;...] (Kafka:
+    `listener.name.NAME.SETTING`)."""
+    security_inter_broker_protocol: str = ""
+    """Name of the listener for other brokers, if it is that of a protocol (Kafka: same name)."""
+    metrics_host: str = ""
+    """Address for HTTP metrics, which need no login; empty means `host`."""
+    ssl_keystore_location: str = ""
+    """PEM file with the certificate chain and the private key (Kafka: same name)."""
+    ssl_keystore_type: str = "PEM"
+    """Format of the keystore; the content of the file decides (Kafka: same name)."""
+    ssl_key_location: str = ""
+    """PEM file with the private key, if it is not in the keystore."""
+    ssl_key_password_file: str = ""
+    """File with the password of an encrypted key (Kafka: `ssl.key.password` has the password)."""
+    ssl_truststore_location: str = ""
+    """PEM file with the authorities of clients and of other brokers (Kafka: same name)."""
+    ssl_truststore_type: str = "PEM"
+    """Format of the truststore; the content of the file decides (Kafka: same name)."""
+    ssl_client_auth: Literal["none", "requested", "required"] = "none"
+    """Whether clients of SSL listeners present a certificate (Kafka: same name)."""
+    ssl_principal_mapping_rules: str = "DEFAULT"
+    """Rules that derive a user name from the subject of a certificate:
+    RULE:PATTERN/REPLACEMENT/[L|U][,...][,DEFAULT] (Kafka: same name)."""
+    ssl_endpoint_identification_algorithm: str = "https"
+    """Check of the host name in the certificates of other brokers; empty disables it (Kafka: same
+    name)."""
+    sasl_enabled_mechanisms: str = "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512"
+    """Mechanisms of SASL listeners; OAUTHBEARER is also available (Kafka: same name)."""
+    sasl_users_file: str = ""
+    """File with lines USER=PASSWORD for PLAIN and SCRAM, such as the first user and the brokers."""
+    sasl_inter_broker_user: str = ""
+    """User of `sasl_users_file` as which brokers log in to each other; it is a super user."""
+    sasl_mechanism_inter_broker_protocol: Literal["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512"] = (
+        "SCRAM-SHA-256"
+    )
+    """Mechanism with which this broker logs in to other brokers (Kafka: same name)."""
+    sasl_server_max_receive_size: int = 32 * 1024
+    """Maximum size of a request before the login, in bytes; 524288 in Kafka (same name)."""
+    sasl_oauthbearer_jwks_endpoint_url: str = ""
+    """URL of the public keys that sign tokens: https, http or file (Kafka: same name)."""
+    sasl_oauthbearer_jwks_endpoint_refresh_ms: int = 3_600_000
+    """Time after which the keys are loaded again (Kafka: same name)."""
+    sasl_oauthbearer_expected_audience: str = ""
+    """Audiences of which a token must name one, separated by commas (Kafka: same name)."""
+    sasl_oauthbearer_expected_issuer: str = ""
+    """Issuer that a token must name; empty means any issuer (Kafka: same name)."""
+    sasl_oauthbearer_sub_claim_name: str = "sub"
+    """Claim of a token that has the user name (Kafka: same name)."""
+    sasl_oauthbearer_clock_skew_seconds: int = 30
+    """Maximum difference between the clocks of issuer and broker (Kafka: same name)."""
+    connections_max_reauth_ms: int = 0
+    """Time after which a SASL client must log in again; 0 means never (Kafka: same name)."""
+    connection_failed_authentication_delay_ms: int = 100
+    """Delay of the response to a failed login (Kafka: same name)."""
+    authentication_timeout_ms: int = 10_000
+    """Maximum time for the TLS handshake and the login of a connection."""
+    max_unauthenticated_connections: int = 1_000
+    """Maximum number of unfinished logins; above it, the address with the most loses its oldest."""
+    max_connections_per_ip_overrides: str = ""
+    """`max_connections_per_ip` of single addresses: IP_ADDRESS:COUNT[,...] (Kafka: same name)."""
+    authorizer_class_name: str = ""
+    """StandardAuthorizer or AclAuthorizer enables ACLs; empty disables them (Kafka: same name)."""
+    super_users: str = ""
+    """Principals exempt from ACL checks: User:NAME[;...] (Kafka: `super.users`)."""
+    allow_everyone_if_no_acl_found: bool = False
+    """Allow all operations on a resource that has no ACL (Kafka: same name)."""
+    quota_window_size_seconds: int = 1
+    """Time for which a client can save an unused byte or connection rate (Kafka: same name)."""
+    controller_quota_window_num: int = 11
+    """Seconds for which a client can save an unused rate of topic changes (Kafka: same name)."""
 
     def __post_init__(self) -> None:
         if not self.data:
@@ -264,6 +338,7 @@ class BrokerConfig:
             rule = "must be at least 0, or -1 for a generated id"
             raise ConfigError("broker_id", self.broker_id, rule)
         self._check_listeners()
+        check_security(self)
         selector = self.replica_selector_class
         if selector and selector.rpartition(".")[2] != "RackAwareReplicaSelector":
             raise ConfigError(
@@ -322,13 +397,6 @@ class BrokerConfig:
 
     def _check_listeners(self) -> None:
         opened = self.opened_listeners()
-        hosts = [("host", self.host), *[("listeners", each.host) for each in opened.values()]]
-        for setting, host in hosts:
-            if not is_loopback(host) and not self.insecure:
-                rule = (
-                    "is not a loopback address, and clients are not authenticated: add --insecure"
-                )
-                raise ConfigError(setting, host, rule)
         ports = [each.port for each in opened.values() if each.port]
         if len(set(ports)) < len(ports):
             raise ConfigError("listeners", self.listeners, "must have different ports")
@@ -339,9 +407,15 @@ class BrokerConfig:
             if each.host in ALL_INTERFACES:
                 rule = "must have a host to which clients can connect"
                 raise ConfigError("advertised_listeners", str(each), rule)
-        name = self.inter_broker_listener_name
-        if name and name.upper() not in opened:
-            raise ConfigError("inter_broker_listener_name", name, unknown)
+        for setting in ("inter_broker_listener_name", "security_inter_broker_protocol"):
+            name = getattr(self, setting)
+            if name and name.upper() not in opened:
+                raise ConfigError(setting, name, unknown)
+
+    def inter_broker_listener(self) -> str:
+        """Return the name of the listener to which other brokers connect."""
+        name = self.inter_broker_listener_name or self.security_inter_broker_protocol
+        return name.upper() or next(iter(self.opened_listeners()))
 
     def opened_listeners(self) -> dict[str, Listener]:
         """Return the addresses to listen on, by name. Raises ConfigError."""

@@ -119,6 +119,15 @@ def _check_bool(value: Any, _cursor: Cursor) -> Any:
 BOOL: Final = FieldType(_check_bool)
 
 
+def _check_float(value: Any, _cursor: Cursor) -> Any:
+    if type(value) not in (float, int):
+        raise _wrong("a number", value)
+    return float(value)
+
+
+FLOAT: Final = FieldType(_check_float)
+
+
 def string(max_bytes: int = MAX_STRING_BYTES, *, nullable: bool = False) -> FieldType:
     """A UTF-8 string of at most `max_bytes` bytes."""
     kind = f"a string of at most {max_bytes} bytes" + (" or null" if nullable else "")

@@ -9,8 +9,10 @@ from __future__ import annotations
 from types import NoneType, UnionType
 from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
 
+from .apis import Api
 from .codec import (
     BOOL,
+    FLOAT,
     INT64,
     FieldType,
     Schema,
@@ -28,6 +30,25 @@ MAX_LIST_BYTES: Final = 64 * 1024 * 1024
 MAX_LIST_ENTRIES: Final = 1_000_000
 INLINE_COUNT: Final = 16
 """Maximum number of elements of a list that is encoded in the header."""
+
+
+class DerivedApi(Api[Any, Any]):
+    """An API whose schemas are derived on first use, so that a process starts sooner."""
+
+    __slots__ = ("classes",)
+
+    def __init__(self, key: int, name: str, request: type[Any], response: type[Any]) -> None:
+        unset: Any = None
+        super().__init__(key, name, unset, unset)
+        del self.request, self.response
+        self.classes = request, response
+
+    def __getattr__(self, name: str) -> Any:
+        """Fill the empty slots `request` and `response`."""
+        if name not in ("request", "response"):
+            raise AttributeError(name)
+        self.request, self.response = map(schema_of, self.classes)
+        return getattr(self, name)
 
 
 def schema_of(cls: type[Any]) -> Schema[Any]:
@@ -50,6 +71,8 @@ def _field(annotation: Any) -> FieldType:
         return BOOL
     if annotation is int and not nullable:
         return INT64
+    if annotation is float and not nullable:
+        return FLOAT
     if annotation is str:
         return string(MAX_TEXT_BYTES, nullable=nullable)
     if annotation is bytes:

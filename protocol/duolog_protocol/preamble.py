@@ -15,6 +15,8 @@ FRAMING_VERSION: Final = 1
 PREAMBLE: Final = MAGIC + bytes([FRAMING_VERSION, 0, 0, 0])
 PREAMBLE_BYTES: Final = len(PREAMBLE)
 _TLS_HANDSHAKE: Final = 0x16
+_LENGTH_FIRST_BYTE_LAST: Final = 0x08
+"""A first frame has less than 144 MiB; greater first bytes are those of text or of TLS."""
 
 
 class Caller(Enum):
@@ -38,7 +40,7 @@ def classify(first: bytes) -> Caller:
         return Caller.NATIVE
     if all(97 <= byte <= 122 for byte in first[:4]):
         return Caller.FOUR_LETTER_WORD
-    if first[0] == 0:
+    if first[0] <= _LENGTH_FIRST_BYTE_LAST:
         return Caller.LENGTH_PREFIXED
     return Caller.STRANGER
 

@@ -454,6 +454,8 @@ def _unknown(name: str, value: object, source: str, known: list[str]) -> ConfigE
     bare = {_bare(each): each for each in known}
     near = difflib.get_close_matches(_bare(name), bare, 1, 0.5)
     hint = f"; did you mean {bare[near[0]]}?" if near else "; --help lists all settings"
+    if re.search("password|secret|jaas|_key$", _bare(name)):
+        value = "(hidden)"
     return ConfigError(name, value, f"is unknown (from {source}){hint}")
 
 

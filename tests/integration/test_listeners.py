@@ -28,7 +28,7 @@ async def test_a_client_gets_the_addresses_of_its_own_listener():
     [
         ({"listeners": "localhost:9092"}, "NAME://HOST:PORT"),
         ({"listeners": "A://:9092"}, "--insecure"),
-        ({"listeners": "SSL://localhost:9092"}, "no TLS"),
+        ({"listeners": "SSL://localhost:9092"}, "ssl_keystore_location"),
         ({"listeners": "A://localhost:1,a://localhost:2"}, "A twice"),
         ({"listeners": "A://localhost:1,B://[::1]:1"}, "different ports"),
         ({"advertised_listeners": "B://localhost:1"}, "name of a listener: PLAINTEXT"),

@@ -9,11 +9,11 @@ import re
 from dataclasses import dataclass, field, fields
 from typing import Final, Literal
 
+from duolog_protocol.distinguished_name import is_name
 from duolog_protocol.errors import ConfigError
 from duolog_protocol.zk.zk_messages import MAX_DATA_BYTES
 from duolog_runtime.config import is_loopback, require
 
-from .access.distinguished_name import is_name
 from .core.config import DEFAULT_FRAME_BYTES
 from .zab.members import Member, parse_members, require_possible
 

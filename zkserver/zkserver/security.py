@@ -5,20 +5,16 @@ Secrets are never logged. Errors name the file and the line, but not the content
 
 from __future__ import annotations
 
-import os
 from random import Random
-from typing import Final
 
-from duolog_protocol.errors import ConfigError
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
 from duolog_runtime.tls_context import PeerTls, ServerTls, TlsFiles
+from duolog_runtime.users_file import read_users
 
 from .access.auth import AuthProviders, AuthSettings
 from .access.sasl_digest import SaslUsers
 from .config import ServerConfig
-
-MAX_USERS_FILE_BYTES: Final = 4 * 1024 * 1024
 
 
 def load_auth(config: ServerConfig, rng: Random) -> AuthProviders:
@@ -68,47 +64,3 @@ def load_peer_tls(config: ServerConfig, clock: Clock, log: Logger) -> PeerTls | 
         prefix="peer_tls_",
     )
     return PeerTls(files, clock, log)
-
-
-def read_users(path: str) -> dict[str, str]:
-    """Read a file with a line `user=password` for each user. Empty lines and lines with # are
-    ignored.
-
-    Everything after the first `=` is the password, including spaces. Only the owner may have access
-    to the file. Raises ConfigError.
-    """
-    try:
-        with open(path, "rb") as file:
-            if os.fstat(file.fileno()).st_mode & 0o077:
-                rule = "contains passwords but can be read by other users: run chmod 600 on it"
-                raise ConfigError("sasl_users_file", path, rule)
-            content = file.read(MAX_USERS_FILE_BYTES + 1)
-        text = content.decode()
-    except OSError as error:
-        rule = f"cannot be read: {error.strerror or error}"
-        raise ConfigError("sasl_users_file", path, rule) from error
-    except UnicodeDecodeError:
-        raise ConfigError("sasl_users_file", path, "is not UTF-8") from None
-    if len(content) > MAX_USERS_FILE_BYTES:
-        raise ConfigError("sasl_users_file", path, f"is larger than {MAX_USERS_FILE_BYTES} bytes")
-    users: dict[str, str] = {}
-    for number, line in enumerate(text.replace("\r\n", "\n").split("\n"), 1):
-        if not line.strip() or line.lstrip().startswith("#"):
-            continue
-        user, equals, password = line.partition("=")
-        user = user.strip()
-        problem = (
-            "is not user=password"
-            if not equals or not user
-            else "has no password"
-            if not password
-            else "contains a user for the second time"
-            if user in users
-            else None
-        )
-        if problem is not None:
-            raise ConfigError("sasl_users_file", path, f"line {number} {problem}")
-        users[user] = password
-    if not users:
-        raise ConfigError("sasl_users_file", path, "contains no users")
-    return users

@@ -12,7 +12,6 @@ from duolog_protocol.errors import ConfigError
 
 PLAINTEXT: Final = "PLAINTEXT"
 ALL_INTERFACES: Final = ("0.0.0.0", "::")
-_SECURED: Final = ("SSL", "SASL_PLAINTEXT", "SASL_SSL")
 _LISTENER: Final = re.compile(r"([\w-]+)://\[?([\w.:%-]*)\]?:(\d{1,5})", re.ASCII)
 
 
@@ -43,9 +42,6 @@ def parse_listeners(setting: str, text: str) -> dict[str, Listener]:
         listener = parse_listener(part)
         if listener is None:
             raise ConfigError(setting, part, "must be NAME://HOST:PORT")
-        if listener.name in _SECURED:
-            rule = f"kbroker has no TLS and no SASL: use {PLAINTEXT} or a name of your own"
-            raise ConfigError(setting, part, rule)
         if listeners.setdefault(listener.name, listener) is not listener:
             raise ConfigError(setting, text, f"has {listener.name} twice: use different names")
     return listeners

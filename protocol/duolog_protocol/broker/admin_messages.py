@@ -9,8 +9,8 @@ It has a separate key, because the native API with key 32 supports only topics.
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from ..apis import AnyApi, Api
-from ..derived_schema import schema_of
+from ..apis import AnyApi
+from ..derived_schema import DerivedApi
 
 
 class ResourceType(IntEnum):
@@ -402,32 +402,28 @@ class DescribeLogDirsResponse(NamedTuple):
     log_dirs: tuple[LogDir, ...]
 
 
-def _api(key: int, name: str, request: type, response: type) -> AnyApi:
-    return Api(key, name, schema_of(request), schema_of(response))
-
-
-DELETE_RECORDS: Final = _api(21, "DeleteRecords", DeleteRecordsRequest, DeleteRecordsResponse)
-OFFSET_FOR_LEADER_EPOCH: Final = _api(
+DELETE_RECORDS: Final = DerivedApi(21, "DeleteRecords", DeleteRecordsRequest, DeleteRecordsResponse)
+OFFSET_FOR_LEADER_EPOCH: Final = DerivedApi(
     23, "OffsetForLeaderEpoch", OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse
 )
-DESCRIBE_LOG_DIRS: Final = _api(
+DESCRIBE_LOG_DIRS: Final = DerivedApi(
     35, "DescribeLogDirs", DescribeLogDirsRequest, DescribeLogDirsResponse
 )
-CREATE_PARTITIONS: Final = _api(
+CREATE_PARTITIONS: Final = DerivedApi(
     37, "CreatePartitions", CreatePartitionsRequest, CreatePartitionsResponse
 )
-ELECT_LEADERS: Final = _api(43, "ElectLeaders", ElectLeadersRequest, ElectLeadersResponse)
-ALTER_CONFIGS: Final = _api(44, "AlterConfigs", AlterConfigsRequest, AlterConfigsResponse)
-ALTER_REASSIGNMENTS: Final = _api(
+ELECT_LEADERS: Final = DerivedApi(43, "ElectLeaders", ElectLeadersRequest, ElectLeadersResponse)
+ALTER_CONFIGS: Final = DerivedApi(44, "AlterConfigs", AlterConfigsRequest, AlterConfigsResponse)
+ALTER_REASSIGNMENTS: Final = DerivedApi(
     45, "AlterPartitionReassignments", AlterReassignmentsRequest, AlterReassignmentsResponse
 )
-LIST_REASSIGNMENTS: Final = _api(
+LIST_REASSIGNMENTS: Final = DerivedApi(
     46, "ListPartitionReassignments", ListReassignmentsRequest, ListReassignmentsResponse
 )
-DESCRIBE_CLUSTER: Final = _api(
+DESCRIBE_CLUSTER: Final = DerivedApi(
     60, "DescribeCluster", DescribeClusterRequest, DescribeClusterResponse
 )
-DESCRIBE_RESOURCES: Final = _api(
+DESCRIBE_RESOURCES: Final = DerivedApi(
     1032, "DescribeResources", DescribeResourcesRequest, DescribeResourcesResponse
 )
 

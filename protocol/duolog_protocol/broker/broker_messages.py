@@ -29,7 +29,9 @@ from ..codec import (
 )
 
 MAX_FRAME_BYTES: Final = 100 * 1024 * 1024
-"""Maximum frame size (`socket.request.max.bytes`)."""
+"""Default of the maximum size of a request (`socket.request.max.bytes`)."""
+MAX_RESPONSE_BYTES: Final = (1 << 31) - 1
+"""Maximum size of any frame, whatever the settings of the broker."""
 MAX_TOPIC_NAME_BYTES: Final = 249
 MAX_PARTITIONS_PER_REQUEST: Final = 10_000
 MAX_TOPICS_PER_REQUEST: Final = 10_000
@@ -49,7 +51,7 @@ MAX_TIMESTAMP: Final = -3
 # INVALID_TOPIC_EXCEPTION and not a closed connection.
 _TOPIC: Final = string(1024)
 _TEXT: Final = string(1024, nullable=True)
-_BATCHES: Final = records(MAX_FRAME_BYTES)
+_BATCHES: Final = records(MAX_RESPONSE_BYTES)
 
 
 def _short_or_long_list(of: FieldType, max_count: int) -> FieldType:

@@ -8,8 +8,8 @@ these messages. `error_code` fields are `KafkaErrorCode`s.
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from typing import Final, NamedTuple
 
-from ..apis import AnyApi, Api
-from ..derived_schema import schema_of
+from ..apis import AnyApi
+from ..derived_schema import DerivedApi
 
 GROUP_KEY_TYPE: Final = 0
 TRANSACTION_KEY_TYPE: Final = 1
@@ -355,23 +355,21 @@ class OffsetDeleteResponse(NamedTuple):
     partitions: tuple[PartitionResult, ...]
 
 
-def _api(key: int, name: str, request: type, response: type) -> AnyApi:
-    return Api(key, name, schema_of(request), schema_of(response))
-
-
-OFFSET_COMMIT: Final = _api(8, "OffsetCommit", OffsetCommitRequest, OffsetCommitResponse)
-OFFSET_FETCH: Final = _api(9, "OffsetFetch", OffsetFetchRequest, OffsetFetchResponse)
-FIND_COORDINATOR: Final = _api(
+OFFSET_COMMIT: Final = DerivedApi(8, "OffsetCommit", OffsetCommitRequest, OffsetCommitResponse)
+OFFSET_FETCH: Final = DerivedApi(9, "OffsetFetch", OffsetFetchRequest, OffsetFetchResponse)
+FIND_COORDINATOR: Final = DerivedApi(
     10, "FindCoordinator", FindCoordinatorRequest, FindCoordinatorResponse
 )
-JOIN_GROUP: Final = _api(11, "JoinGroup", JoinGroupRequest, JoinGroupResponse)
-HEARTBEAT: Final = _api(12, "Heartbeat", HeartbeatRequest, HeartbeatResponse)
-LEAVE_GROUP: Final = _api(13, "LeaveGroup", LeaveGroupRequest, LeaveGroupResponse)
-SYNC_GROUP: Final = _api(14, "SyncGroup", SyncGroupRequest, SyncGroupResponse)
-DESCRIBE_GROUPS: Final = _api(15, "DescribeGroups", DescribeGroupsRequest, DescribeGroupsResponse)
-LIST_GROUPS: Final = _api(16, "ListGroups", ListGroupsRequest, ListGroupsResponse)
-DELETE_GROUPS: Final = _api(42, "DeleteGroups", DeleteGroupsRequest, DeleteGroupsResponse)
-OFFSET_DELETE: Final = _api(47, "OffsetDelete", OffsetDeleteRequest, OffsetDeleteResponse)
+JOIN_GROUP: Final = DerivedApi(11, "JoinGroup", JoinGroupRequest, JoinGroupResponse)
+HEARTBEAT: Final = DerivedApi(12, "Heartbeat", HeartbeatRequest, HeartbeatResponse)
+LEAVE_GROUP: Final = DerivedApi(13, "LeaveGroup", LeaveGroupRequest, LeaveGroupResponse)
+SYNC_GROUP: Final = DerivedApi(14, "SyncGroup", SyncGroupRequest, SyncGroupResponse)
+DESCRIBE_GROUPS: Final = DerivedApi(
+    15, "DescribeGroups", DescribeGroupsRequest, DescribeGroupsResponse
+)
+LIST_GROUPS: Final = DerivedApi(16, "ListGroups", ListGroupsRequest, ListGroupsResponse)
+DELETE_GROUPS: Final = DerivedApi(42, "DeleteGroups", DeleteGroupsRequest, DeleteGroupsResponse)
+OFFSET_DELETE: Final = DerivedApi(47, "OffsetDelete", OffsetDeleteRequest, OffsetDeleteResponse)
 
 GROUP_APIS: Final[dict[int, AnyApi]] = {
     api.key: api

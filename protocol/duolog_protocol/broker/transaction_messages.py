@@ -8,8 +8,8 @@ here each partition names its topic. `error_code` fields are `KafkaErrorCode`s. 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from typing import Final, NamedTuple
 
-from ..apis import AnyApi, Api
-from ..derived_schema import schema_of
+from ..apis import AnyApi
+from ..derived_schema import DerivedApi
 from .group_messages import OffsetCommitPartition, PartitionResult, TopicPartitionName
 
 
@@ -213,30 +213,26 @@ class ListTransactionsResponse(NamedTuple):
     transactions: tuple[ListedTransaction, ...]
 
 
-def _api(key: int, name: str, request: type, response: type) -> AnyApi:
-    return Api(key, name, schema_of(request), schema_of(response))
-
-
-ADD_PARTITIONS_TO_TXN: Final = _api(
+ADD_PARTITIONS_TO_TXN: Final = DerivedApi(
     24, "AddPartitionsToTxn", AddPartitionsToTxnRequest, AddPartitionsToTxnResponse
 )
-ADD_OFFSETS_TO_TXN: Final = _api(
+ADD_OFFSETS_TO_TXN: Final = DerivedApi(
     25, "AddOffsetsToTxn", AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
 )
-END_TXN: Final = _api(26, "EndTxn", EndTxnRequest, EndTxnResponse)
-WRITE_TXN_MARKERS: Final = _api(
+END_TXN: Final = DerivedApi(26, "EndTxn", EndTxnRequest, EndTxnResponse)
+WRITE_TXN_MARKERS: Final = DerivedApi(
     27, "WriteTxnMarkers", WriteTxnMarkersRequest, WriteTxnMarkersResponse
 )
-TXN_OFFSET_COMMIT: Final = _api(
+TXN_OFFSET_COMMIT: Final = DerivedApi(
     28, "TxnOffsetCommit", TxnOffsetCommitRequest, TxnOffsetCommitResponse
 )
-DESCRIBE_PRODUCERS: Final = _api(
+DESCRIBE_PRODUCERS: Final = DerivedApi(
     61, "DescribeProducers", DescribeProducersRequest, DescribeProducersResponse
 )
-DESCRIBE_TRANSACTIONS: Final = _api(
+DESCRIBE_TRANSACTIONS: Final = DerivedApi(
     65, "DescribeTransactions", DescribeTransactionsRequest, DescribeTransactionsResponse
 )
-LIST_TRANSACTIONS: Final = _api(
+LIST_TRANSACTIONS: Final = DerivedApi(
     66, "ListTransactions", ListTransactionsRequest, ListTransactionsResponse
 )
 

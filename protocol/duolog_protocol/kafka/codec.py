@@ -13,17 +13,14 @@ import struct
 from collections.abc import Callable, Collection
 from typing import Any, Final, NamedTuple, NoReturn
 
-from ..apis import API_VERSIONS, AnyApi, ApiVersionRange
-from ..broker.admin_messages import ADMIN_APIS
-from ..broker.broker_messages import BROKER_APIS, FETCH, INIT_PRODUCER_ID, PRODUCE
-from ..broker.group_messages import GROUP_APIS
+from ..apis import API_VERSIONS, ApiVersionRange
+from ..broker.broker_messages import FETCH, INIT_PRODUCER_ID, PRODUCE
+from ..broker.catalog import ALL_APIS, DECLARED_APIS
 from ..broker.sasl_messages import (
-    SASL_APIS,
     SASL_AUTHENTICATE,
     SaslAuthenticateRequest,
     SaslAuthenticateResponse,
 )
-from ..broker.transaction_messages import TRANSACTION_APIS
 from ..codec import Piece
 from ..error_codes import KafkaErrorCode
 from ..errors import DecodeError, LocalProtocolError
@@ -50,9 +47,6 @@ _HEADER: Final = struct.Struct(">iih")
 _HEADER_BYTES: Final = _HEADER.size
 _unpack_header = _HEADER.unpack_from
 _VERSION_BITS: Final = 16
-_NATIVE: Final[dict[int, AnyApi]] = (
-    BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS | SASL_APIS
-)
 _new: Final = tuple.__new__
 """Creates a named tuple directly, which takes half the time of a call of its class."""
 _PRODUCE_KEY: Final = PRODUCE.key.to_bytes(2, "big")
@@ -202,7 +196,7 @@ class KafkaCodec:
         if call.key == API_VERSIONS.key:
             message: Any = KafkaApiVersionsResponse(())
         else:
-            message = ERROR_RESPONSES[call.key](call.message, code, text)
+            message = refusal(call.key, call.message, code, text)
         return _write(call.header, message, code, throttle_time_ms)
 
     def _plan(self, code: int) -> Plan | None:
@@ -237,6 +231,12 @@ class KafkaCodec:
         return _write(header, message, KafkaErrorCode.UNSUPPORTED_VERSION, 0)
 
 
+def refusal(key: int, request: Any, code: int, text: str) -> Any:
+    """Return the native response that reports an error for everything in a native request."""
+    declared = DECLARED_APIS.get(key)
+    return (ERROR_RESPONSES[key] if declared is None else declared.refusal)(request, code, text)
+
+
 _PLANS: Final[dict[tuple[int, int], Plan]] = {}
 
 
@@ -246,7 +246,7 @@ def _compile(layout: Layout, version: int) -> Plan:
     if found is not None:
         return found
     key = layout.native_key
-    native = _NATIVE[key]
+    native = ALL_APIS[key]
     conversion = CONVERSIONS.get(layout.key, Conversion())
     if version > conversion.last_version:
         conversion = Conversion()

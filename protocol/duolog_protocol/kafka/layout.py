@@ -3,7 +3,7 @@
     message = field *("," field)
     field   = name type ["?"] ["@" versions] ["#" tag] ["=" default]
     type    = b h i l          ; integers of 8, 16, 32, 64 bits
-            | z                ; boolean
+            | d z              ; floating-point number of 64 bits, boolean
             | s y r            ; string, bytes, record batches
             | u                ; topic id; the message has it as text
             | t                ; topic id; the message has the name of the topic instead
@@ -26,7 +26,8 @@ and offset. `*partition [i]` does the same for a list of simple values.
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple
+from types import UnionType
+from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin
 
 LAST_VERSION: Final = 1 << 15
 LIST: Final = "[]"
@@ -36,9 +37,10 @@ EMPTY_LIST: Final = "-"
 TRUE: Final = "true"
 ABSENT: Final = ""
 
+_LETTERS: Final = {int: "l", float: "d", bool: "z", str: "s", bytes: "y"}
 _CLOSING: Final = {"[": "]", "{": "}", "<": ">"}
 _NAME: Final = re.compile(r"\s*(?P<flat>\*)?(?P<name>[a-z_0-9]*)\s*")
-_SIMPLE_TYPE: Final = re.compile(r"(true|[bhilzsyrut-])(?=[\]}>,?@#=\s]|$)")
+_SIMPLE_TYPE: Final = re.compile(r"(true|[bhildzsyrut-])(?=[\]}>,?@#=\s]|$)")
 _SUFFIX: Final = re.compile(
     r"(?P<null>\?)?(?:@(?P<first>\d+)(?:(?P<open>\+)|-(?P<last>\d+))?)?(?:#(?P<tag>\d+))?"
     r"(?:=(?P<default>[^,\]}>\s]+))?\s*"
@@ -62,6 +64,25 @@ class Field(NamedTuple):
     tag: int | None
     default: str
     """A Python literal, or empty."""
+
+
+def layout_of(cls: type[Any]) -> str:
+    """Return the description of a message class of a `DeclaredApi`."""
+    return ", ".join([f"{name} {_type_of(each)}" for name, each in cls.__annotations__.items()])
+
+
+def _type_of(annotation: Any) -> str:
+    if annotation in _LETTERS:
+        return _LETTERS[annotation]
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if origin is Annotated:
+        notes = "".join(arguments[1:])
+        return notes if notes[0].isalpha() else _type_of(arguments[0]) + notes
+    if origin is UnionType:
+        return f"{_type_of(arguments[0])}?"
+    if origin is not tuple:
+        raise TypeError(f"{annotation} is not supported in a message")
+    return f"[{(layout_of if hasattr(arguments[0], '_fields') else _type_of)(arguments[0])}]"
 
 
 def parse(text: str) -> tuple[Field, ...]:

@@ -1,7 +1,8 @@
 """The APIs of Kafka 3.9 that the codec supports: versions and layouts of their messages.
 
 `layout` explains the notation. The versions are those of a Kafka broker in ZooKeeper mode. If only
-the native message has a field, its layout gives a constant value: `operation =0`.
+the native message has a field, its layout gives a constant value: `operation =0`. A
+`DeclaredApi` needs no entry here: its layout follows from its classes.
 
 Source: Kafka `clients/src/main/resources/common/message/*.json`.
 """
@@ -10,6 +11,9 @@ from __future__ import annotations
 
 import re
 from typing import Final, NamedTuple
+
+from ..broker.catalog import DECLARED_APIS
+from .layout import layout_of
 
 LAYOUTS: Final = """
 0 Produce 0-11 flexible 9
@@ -264,7 +268,13 @@ def _layouts(text: str) -> dict[int, Layout]:
             int(flexible) if flexible.isdigit() else int(last) + 1,
             *(int(native or key), request, response),
         )
-    return found
+    for api in DECLARED_APIS.values():
+        request, response = map(layout_of, api.classes)
+        found[api.key] = Layout(
+            *(api.key, api.name, api.kafka_versions[0], api.kafka_versions[-1], api.flexible_from),
+            *(api.key, request, f"throttle_time_ms i, {response}"),
+        )
+    return dict(sorted(found.items()))
 
 
 KAFKA_APIS: Final = _layouts(LAYOUTS)

@@ -18,9 +18,9 @@ from .wire import MAX_LIST_ELEMENTS, Problems, RequestTopics, read_tags, read_va
 ReadRequest = Callable[[bytes | bytearray, int, int, RequestTopics | None], Any]
 """(buffer, start, end, topics) -> message. Raises DecodeError."""
 
-_FIXED: Final = {"b": "b", "h": "h", "i": "i", "l": "q", "z": "?", "u": "16s", "t": "16s"}
+_FIXED: Final = {each: each for each in "bhid"} | {"l": "q", "z": "?", "u": "16s", "t": "16s"}
 _INTEGERS: Final = ("b", "h", "i", "l")
-_SIZES: Final = {"b": 1, "h": 2, "i": 4, "q": 8, "?": 1, "16s": 16, "B": 1}
+_SIZES: Final = {"b": 1, "h": 2, "i": 4, "q": 8, "d": 8, "?": 1, "16s": 16, "B": 1}
 _TOPIC_IDS: Final = {"t": "topics.name", "u": "topic_id_text"}
 _TEXT: Final = ".decode('utf-8', 'replace')"
 """Invalid UTF-8 is replaced, as in Kafka."""

@@ -29,7 +29,7 @@ WriteResponse = Callable[[int, Any, int, int, Mapping[str, bytes] | None], list[
 `error_code` and `throttle_time_ms` are used if the message class has no such field.
 """
 
-_FIXED: Final = {"b": "b", "h": "h", "i": "i", "l": "q", "z": "?", "u": "16s", "t": "16s"}
+_FIXED: Final = {each: each for each in "bhid"} | {"l": "q", "z": "?", "u": "16s", "t": "16s"}
 _INTEGERS: Final = ("b", "h", "i", "l")
 _ARGUMENTS: Final = {"error_code": "error_code", "throttle_time_ms": "throttle_time_ms"}
 

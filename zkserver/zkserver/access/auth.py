@@ -38,9 +38,9 @@ from ipaddress import AddressValueError, IPv6Address
 from random import Random
 from typing import Final, NamedTuple
 
+from duolog_protocol.distinguished_name import is_name
 from duolog_protocol.types import Acl
 
-from .distinguished_name import is_name
 from .sasl_digest import DigestExchange, SaslUsers
 
 Identity = tuple[str, str]

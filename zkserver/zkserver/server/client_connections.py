@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, Protocol
 
 from duolog_protocol.codec import Piece
 from duolog_protocol.connection import MAX_FRAME_BYTES_UNKNOWN_PEER
+from duolog_protocol.distinguished_name import subject_name
 from duolog_protocol.errors import DecodeError, RemoteProtocolError
 from duolog_protocol.preamble import Caller
 from duolog_protocol.zk.jute_codec import JuteCodec
@@ -25,7 +26,6 @@ from duolog_runtime.logs import Logger
 from duolog_runtime.tls import TlsLayer, TlsState
 from duolog_runtime.tls_context import ServerTls
 from zkserver.access.auth import AuthProviders
-from zkserver.access.distinguished_name import subject_name
 from zkserver.core.connection import Connection
 from zkserver.core.events import ConnectionLost, Event, Received, Request
 

@@ -11,10 +11,8 @@ from duolog_protocol.apis import (
     ApiVersionsResponse,
     api_ranges,
 )
-from duolog_protocol.broker.admin_messages import ADMIN_APIS
 from duolog_protocol.broker.broker_messages import BROKER_APIS
-from duolog_protocol.broker.group_messages import GROUP_APIS
-from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS
+from duolog_protocol.broker.catalog import ALL_APIS
 
 from .requests import Handler, RequestContext
 
@@ -29,8 +27,7 @@ class Apis:
         for family in handlers:
             assert not self.handlers.keys() & family.keys(), family
             self.handlers |= family
-        known = BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS
-        self.served: dict[int, AnyApi] = {key: known[key] for key in sorted(self.handlers)}
+        self.served: dict[int, AnyApi] = {key: ALL_APIS[key] for key in sorted(self.handlers)}
         assert self.served.keys() >= BROKER_APIS.keys()
         self._versions = ApiVersionsResponse(
             "kbroker", version, api_ranges(self.served), (), max_frame_bytes

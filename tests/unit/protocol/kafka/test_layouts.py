@@ -12,11 +12,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 
 import pytest
 
-from duolog_protocol.broker.admin_messages import ADMIN_APIS
-from duolog_protocol.broker.broker_messages import BROKER_APIS
-from duolog_protocol.broker.group_messages import GROUP_APIS
-from duolog_protocol.broker.sasl_messages import SASL_APIS
-from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS
+from duolog_protocol.broker.catalog import ALL_APIS as NATIVE
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.kafka.codec import KafkaCall, KafkaCodec
 from duolog_protocol.kafka.layouts import KAFKA_APIS
@@ -32,12 +28,12 @@ from .oracle import (
     topic_id_text,
 )
 
-NATIVE = BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS | SASL_APIS
 EVERY = [
     pytest.param(key, version, id=f"{layout.name}-{version}")
     for key, layout in KAFKA_APIS.items()
     for version in range(layout.min_version, layout.max_version + 1)
 ]
+ACL_NAMES = {f"{name}_filter": name for name in NATIVE[29].request.cls._fields}
 NATIVE_NAMES = {
     0: {"name": "topic", "index": "partition"},
     1: {"partition_index": "partition", "epoch": "leader_epoch", "topic_id": "topic"},
@@ -97,6 +93,9 @@ NATIVE_NAMES = {
         "committed_leader_epoch": "leader_epoch",
         "committed_metadata": "metadata",
     },
+    29: ACL_NAMES,
+    30: {"resource_pattern_type": "pattern_type"},
+    31: ACL_NAMES,
     32: {
         "resource_name": "name",
         "configuration_keys": "keys",
@@ -189,7 +188,7 @@ def sample_response(kind: Any, values: count[int], elements: int, name: str = ""
     value = next(values)
     if name == "topic_id":
         return topic_id_text(value.to_bytes(16, "big"))
-    return value if kind is int else f"text {value}" if kind is str else b"data %d" % value
+    return f"text {value}" if kind is str else b"data %d" % value if kind is bytes else value
 
 
 def response_for(call: KafkaCall, key: int, version: int) -> Any:
@@ -242,6 +241,8 @@ def test_a_request_arrives_with_every_value_in_its_field(key: int, version: int)
     body, call = sample_call(key, version)
     assert call.client_id == "me"
     received = {value: path.rpartition(".")[2] for path, value in leaves(call.message)}
+    if key in (29, 30, 31) and version == 0:
+        assert received.pop(3) == "pattern_type", "literal"
     for path, sent in leaves(body):
         if sent is None or sent == bytes(16):
             continue

@@ -14,7 +14,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from duolog_protocol.errors import DecodeError
+from .errors import DecodeError
 
 MAX_NAME_CHARS: Final = 1024
 """Maximum length of a subject; an ACL entry can hold no more."""

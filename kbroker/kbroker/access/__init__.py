@@ -1,0 +1,1 @@
+"""Decides about access: principals, SASL exchanges, ACLs, quotas. Pure."""
