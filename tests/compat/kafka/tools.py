@@ -22,13 +22,13 @@ from .runs import Outcome
 
 VERSION: Final = "3.9.1"
 RUN_SECONDS: Final = 120
-POM: Final = f"""\
+POM: Final = """\
 <project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
 <groupId>local</groupId><artifactId>tools</artifactId><version>1</version><dependencies>
 <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId>
-<version>{VERSION}</version></dependency>
+<version>{version}</version></dependency>
 <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka-tools</artifactId>
-<version>{VERSION}</version></dependency></dependencies></project>
+<version>{version}</version></dependency></dependencies></project>
 """
 TOPIC: Final = "tools"
 GROUP: Final = "tools-group"
@@ -204,15 +204,16 @@ OFFLINE: Final = (
 """Tools that read the files of a broker that has stopped."""
 
 
-def class_path() -> str:
-    """Fetch the tools and return their class path. Raises NotRunError."""
+def class_path(version: str = VERSION) -> str:
+    """Fetch Apache Kafka with its tools and return the class path. Raises NotRunError."""
+    pom = POM.format(version=version)
 
     def build(folder: Path) -> None:
-        (folder / "pom.xml").write_text(POM)
+        (folder / "pom.xml").write_text(pom)
         copy = ["dependency:copy-dependencies", "-DoutputDirectory=lib"]
         run(["mvn", "-q", "-B", *copy], folder)
 
-    return f"{prepared('tools', [POM], build)}/lib/*"
+    return f"{prepared(f'kafka-{version}', [pom], build)}/lib/*"
 
 
 async def run_tools(pair: Pair, data: str) -> dict[str, Outcome]:
