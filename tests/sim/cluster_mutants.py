@@ -28,7 +28,7 @@ from kbroker.server.replication import replica
 from kbroker.server.replication.follower_fetches import FollowerFetches
 from kbroker.server.replication.replica import Replica
 from kbroker.server.replication.replica_fetcher import ReplicaFetcher
-from kbroker.server.replication.replica_manager import ReplicaManager
+from kbroker.server.replication.replica_roles import ReplicaRoles
 
 from . import cluster_scenarios as scenarios
 from .cluster_scenarios import Scenario, Scene
@@ -118,14 +118,14 @@ _mutant(
     "epoch_not_recorded",
     "A new leader records its epoch only with its first record (KAFKA-7415).",
     scenarios.leader_without_records,
-    Edit(ReplicaManager, "_take_role", "log.assign_epoch(partition.leader_epoch)", "pass"),
+    Edit(ReplicaRoles, "_take_role", "log.assign_epoch(partition.leader_epoch)", "pass"),
 )
 _mutant(
     "same_leader_new_epoch_ignored",
     "A follower ignores a new epoch of the same leader (KAFKA-7164).",
     scenarios.former_controller_writes,
     Edit(
-        ReplicaManager,
+        ReplicaRoles,
         "_awaits_election",
         "return False",
         "return partition.leader_id == replica.state.leader.leader_id",
@@ -198,7 +198,7 @@ _mutant(
     "restarted_leader_continues",
     "A restarted broker obeys a state that was meant for its previous process (KAFKA-7235).",
     scenarios.leader_restarts_unnoticed,
-    Edit(ReplicaManager, "_awaits_election", "not is_steady", "False"),
+    Edit(ReplicaRoles, "_awaits_election", "not is_steady", "False"),
 )
 _mutant(
     "isr_without_broker_epochs",
@@ -234,7 +234,7 @@ _mutant(
     "serves_without_session",
     "A leader accepts records after its session has expired.",
     scenarios.leader_loses_zkserver,
-    Edit(ReplicaManager, "fence", "self._fenced = reason", "return"),
+    Edit(ReplicaRoles, "fence", "self._table.fenced = reason", "return"),
 )
 _mutant(
     "stopping_broker_stays_in_isr",

@@ -145,6 +145,7 @@ class Machine:
             clock=self.clock,
             log=self.log,
             max_lag_ms=MAX_LAG_MS,
+            replication=self,
         )
         self.apis = DataApis(
             self.replicas,
@@ -159,7 +160,6 @@ class Machine:
         self.is_running = True
         self.logs.open_directory()
         self.replicas.identify(self.broker_id)
-        self.replicas.replication = self
 
     def _halt(self, error: Exception) -> None:
         raise Violation(f"broker {self.broker_id} stopped: {error}")
@@ -303,7 +303,7 @@ class ReplicasWorld:
             if replica.state.pending_change is not change:
                 del machine.changes[key]
                 continue
-            isr = machine.replicas.isr_to_write(replica, change)
+            isr = machine.replicas.isrs.to_write(replica, change)
             leader = machine.broker_id, change.leader_epoch
             min_isr = int(self.configs["min.insync.replicas"])
             try:
@@ -320,7 +320,7 @@ class ReplicasWorld:
                 self.mark("ISR without response")
                 continue
             del machine.changes[key]
-            machine.replicas.on_isr_written(replica, change, isr, self.state.partition_epoch)
+            machine.replicas.isrs.on_written(replica, change, isr, self.state.partition_epoch)
             self.mark("ISR written")
 
     async def _publish(self, machine: Machine) -> None:
@@ -508,7 +508,7 @@ class ReplicasWorld:
         """Let time pass, and the broker notice what it does only now and then."""
         machine.clock.advance(self.rng.choice([1, 20, 200, 1000]))
         machine.purgatory.expire(machine.clock.now_ms())
-        machine.replicas.shrink_isrs()
+        machine.replicas.isrs.shrink_all()
         if machine.broker_id not in self.registered:
             machine.replicas.fence("the session expired")
             self._register(machine)

@@ -137,11 +137,6 @@ class Partition:
         return self.leader.leader_epoch
 
     @property
-    def last_stable_offset(self) -> int:
-        """End offset (exclusive) of the records that `read_committed` consumers can read."""
-        return self.high_watermark
-
-    @property
     def knows_high_watermark(self) -> bool:
         """Whether the high watermark has reached all records of earlier leader epochs.
 

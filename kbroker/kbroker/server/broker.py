@@ -67,6 +67,7 @@ from .network.connections import Connections, Limits
 from .replication.links import ReplicationLinks
 from .replication.replica_fetcher import FetchLimits
 from .replication.replica_manager import ReplicaManager
+from .replication.replica_table import ReplicaTable
 from .timers import DeadlineTimer, Periodic, run_periodically
 
 STOP_SECONDS: Final = 5.0
@@ -126,6 +127,20 @@ class Broker:
             max_producer_ids=config.max_producer_ids_per_partition,
             halt=self._halt,
         )
+        table = ReplicaTable()
+        self._replication = ReplicationLinks(
+            table,
+            self.logs,
+            clock=self._clock,
+            log=self._log,
+            limits=FetchLimits(
+                config.replica_fetch_wait_max_ms,
+                config.replica_fetch_max_bytes,
+                config.replica_fetch_response_max_bytes,
+                config.replica_fetch_backoff_ms,
+            ),
+            lag_check_seconds=config.replica_lag_time_max_ms / 2000,
+        )
         self.replicas = ReplicaManager(
             self.logs,
             disk,
@@ -135,8 +150,10 @@ class Broker:
             log=log,
             defer=self._defer,
             max_lag_ms=config.replica_lag_time_max_ms,
+            table=table,
+            replication=self._replication,
+            is_rack_aware=bool(config.replica_selector_class),
         )
-        self.replicas.is_rack_aware = bool(config.replica_selector_class)
         self.cleaner = LogCleaner(
             self.logs,
             compaction or disk,
@@ -151,7 +168,6 @@ class Broker:
         self._addresses = Addresses()
         self.connections: Connections | None = None
         self.control: ClusterControl | None = None
-        self._replication: ReplicationLinks | None = None
         self._groups: GroupCoordinator | None = None
         self.transactions: TransactionApis | None = None
         self._metrics: HttpServer | None = None
@@ -252,7 +268,7 @@ class Broker:
     async def _run(self, tasks: asyncio.TaskGroup, zk: ZkClient, stop: asyncio.Event) -> None:
         """Connect to zkserver and serve until `stop` is set or the log directory fails."""
         assert self.control is not None and self._groups is not None
-        assert self._replication is not None and self.transactions is not None
+        assert self.transactions is not None
         await self._start_metrics()
         stopping = tasks.create_task(stop.wait(), name="stop")
         connecting = tasks.create_task(self._connect(zk), name="connect")
@@ -269,7 +285,10 @@ class Broker:
             tasks.create_task(run_periodically(jobs, self._clock), name="upkeep"),
             tasks.create_task(self._groups.run(), name="groups"),
             tasks.create_task(self.transactions.coordinator.run(), name="transactions"),
-            tasks.create_task(self._replication.run(), name="replication"),
+            tasks.create_task(
+                self._replication.run(self.replicas.isrs, self.control.alter_isr),
+                name="replication",
+            ),
         ]
         ends: list[asyncio.Future[Any]] = [stopping, self._halted]
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
@@ -364,7 +383,7 @@ class Broker:
     ) -> None:
         """Create the control plane and the handlers, which need the port of the broker."""
         config = self.config
-        throttles = self.replicas.leader_throttle, self.replicas.follower_throttle
+        throttles = self.replicas.table.leader_throttle, self.replicas.table.follower_throttle
         settings = BrokerSettings(replace(config, port=self.port), throttles)
         self.control = control = ClusterControl(
             zk,
@@ -377,20 +396,6 @@ class Broker:
             rng=self._rng,
             log=self._log,
             on_identity=self._on_identity,
-        )
-        self._replication = self.replicas.replication = ReplicationLinks(
-            self.replicas,
-            self.logs,
-            control.alter_isr,
-            clock=self._clock,
-            log=self._log,
-            limits=FetchLimits(
-                config.replica_fetch_wait_max_ms,
-                config.replica_fetch_max_bytes,
-                config.replica_fetch_response_max_bytes,
-                config.replica_fetch_backoff_ms,
-            ),
-            lag_check_seconds=config.replica_lag_time_max_ms / 2000,
         )
         topic_creation = TopicCreation(control, config)
         config_apis = ConfigApis(control, control, settings, self._addresses)

@@ -235,9 +235,9 @@ def _replicas(broker: BrokerView) -> Iterator[Row]:
     text = "Led partitions with fewer replicas in sync than min.insync.replicas"
     yield gauge(f"{prefix}_underminisrpartitioncount", text, below)
     text = "Times that this broker has removed replicas from an ISR"
-    yield counter(f"{prefix}_isrshrinks_total", text, broker.replicas.isr_shrinks_count)
+    yield counter(f"{prefix}_isrshrinks_total", text, broker.replicas.isrs.shrinks_count)
     text = "Times that this broker has added replicas to an ISR"
-    yield counter(f"{prefix}_isrexpands_total", text, broker.replicas.isr_expansions_count)
+    yield counter(f"{prefix}_isrexpands_total", text, broker.replicas.isrs.expansions_count)
     text = "Replicas of this broker whose log is not open"
     yield gauge(f"{prefix}_offlinereplicacount", text, missing)
 

@@ -26,9 +26,9 @@ from duolog_protocol.kafka.conversions import RejectedRecords
 from duolog_runtime.disk import DiskExecutor
 
 from ..network.response_memory import ResponseMemory
+from .follower_news import appended_key
 from .replica import READ_COMMITTED, Appended, Read
 from .replica_manager import ReplicaManager
-from .replica_roles import appended_key
 
 Answer = Callable[[Any], None]
 """Sends the response to one request; does nothing if the connection has ended."""

@@ -106,7 +106,7 @@ class _SessionFetch(DelayedFetch):
         ]
         session.news.clear()
         super().on_expired()
-        self._replica_manager.expand_isrs(self._request.replica_id)
+        self._replica_manager.isrs.expand_all(self._request.replica_id)
 
     def end(self) -> None:
         """Answer without any partition, because the next fetch of the session has arrived."""
@@ -165,8 +165,7 @@ class FollowerFetches:
         self._clock = clock
         self._sessions: dict[int, _Session] = {}
         self._last_id = 0
-        replicas.on_news = self._on_news
-        replicas.on_dropped = self._on_dropped
+        replicas.news.listen(self)
 
     def begin(self, request: FetchRequest, answer: Answer) -> DelayedFetch:
         """Return the operation that answers a fetch. Raises BrokerError if its session is unknown.
@@ -222,13 +221,13 @@ class FollowerFetches:
         ]
         return request._replace(partitions=tuple(partitions))
 
-    def _on_dropped(self, key: TopicPartition) -> None:
+    def on_dropped(self, key: TopicPartition) -> None:
         """Fence the positions in a deleted log, so that a new log cannot use them."""
         for session in self._sessions.values():
             if key in session.positions:
                 session.positions[key] = _fenced(session.positions[key])
 
-    def _on_news(self, keys: Iterable[TopicPartition]) -> None:
+    def on_news(self, keys: Iterable[TopicPartition]) -> None:
         """Answer the waiting fetches of these partitions: they have new records or another role."""
         for session in self._sessions.values():
             news = [key for key in keys if key in session.positions]

@@ -34,9 +34,10 @@ from duolog_runtime.logs import Logger
 from ...controller.metadata_image import BrokerInfo
 from ...partitions.partition import IsrChange
 from ..logs.log_manager import LogManager
+from .isrs import Isrs
 from .replica import Replica
 from .replica_fetcher import DEFAULT_LIMITS, FetchLimits, ReplicaFetcher
-from .replica_manager import ReplicaManager
+from .replica_table import ReplicaTable
 
 CONNECT_SECONDS: Final = 10.0
 RECONNECT_MS: Final = 50
@@ -106,9 +107,8 @@ class ReplicationLinks:
 
     def __init__(
         self,
-        replicas: ReplicaManager,
+        replicas: ReplicaTable,
         logs: LogManager,
-        alter_isr: AlterIsr,
         *,
         clock: Clock,
         log: Logger,
@@ -117,7 +117,6 @@ class ReplicationLinks:
     ) -> None:
         self._replicas = replicas
         self._logs = logs
-        self._alter_isr = alter_isr
         self._clock = clock
         self._log = log
         self._limits = limits
@@ -132,14 +131,14 @@ class ReplicationLinks:
         self._wanted = asyncio.Event()
         """Set when there are changes of ISRs to write."""
 
-    async def run(self) -> None:
+    async def run(self, isrs: Isrs, alter_isr: AlterIsr) -> None:
         """Fetch, write ISRs and look for followers that lag, until the call is cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 self._tasks = tasks
                 try:
                     self._fetch_from_all()
-                    await self._maintain_isrs()
+                    await self._maintain_isrs(isrs, alter_isr)
                 finally:
                     self._tasks = None
         finally:
@@ -332,22 +331,24 @@ class ReplicationLinks:
         self._changes[replica.key] = (replica, change)
         self._wanted.set()
 
-    async def _maintain_isrs(self) -> None:
+    async def _maintain_isrs(self, isrs: Isrs, alter_isr: AlterIsr) -> None:
         next_check_ms = self._clock.now_ms()
         while True:
             now_ms = self._clock.now_ms()
             if now_ms >= next_check_ms:
-                self._replicas.shrink_isrs()
+                isrs.shrink_all()
                 next_check_ms = now_ms + int(self._lag_check_seconds * 1000)
             with suppress(TimeoutError):
                 async with asyncio.timeout((next_check_ms - now_ms) / 1000):
                     await self._wanted.wait()
             if self._changes:
-                await self._write_isrs()
+                await self._write_isrs(isrs, alter_isr)
 
-    async def _write_isrs(self) -> None:
+    async def _write_isrs(self, isrs: Isrs, alter_isr: AlterIsr) -> None:
         changes = list(self._changes.items())[:MAX_ISR_WRITES]
-        results = await asyncio.gather(*[self._write_isr(*each) for _, each in changes])
+        results = await asyncio.gather(
+            *[self._write_isr(isrs, alter_isr, *each) for _, each in changes]
+        )
         for (key, each), is_done in zip(changes, results, strict=True):
             if is_done and self._changes.get(key) is each:
                 del self._changes[key]
@@ -356,13 +357,15 @@ class ReplicationLinks:
         elif not all(results):
             await asyncio.sleep(ISR_RETRY_SECONDS)
 
-    async def _write_isr(self, replica: Replica, change: IsrChange) -> bool:
+    async def _write_isr(
+        self, isrs: Isrs, alter_isr: AlterIsr, replica: Replica, change: IsrChange
+    ) -> bool:
         """Write one change. Returns false if the result is unknown, so that a retry is needed."""
         if replica.state.pending_change is not change:
             return True  # newer metadata came first
-        isr = self._replicas.isr_to_write(replica, change)
+        isr = isrs.to_write(replica, change)
         try:
-            partition_epoch = await self._alter_isr(
+            partition_epoch = await alter_isr(
                 replica.key, isr, change.partition_epoch, change.leader_epoch
             )
         except BrokerError as error:
@@ -375,5 +378,5 @@ class ReplicationLinks:
                 error=str(error),
             )
             return error.code in _FINAL
-        self._replicas.on_isr_written(replica, change, isr, partition_epoch)
+        isrs.on_written(replica, change, isr, partition_epoch)
         return True

@@ -7,7 +7,8 @@ Source: Kafka `ReplicaManager`.
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections import Counter
+from collections.abc import Callable, Container
 
 from duolog_protocol.batches.records import CorruptBatchError
 from duolog_protocol.broker.broker_messages import (
@@ -25,27 +26,105 @@ from duolog_protocol.errors import (
     StorageError,
 )
 from duolog_protocol.types import LeaderAndEpoch, TopicPartition
+from duolog_runtime.clocks import Clock
+from duolog_runtime.disk import DiskExecutor
+from duolog_runtime.logs import Logger
 
+from ...controller.metadata_image import MetadataImage
 from ...partitions.old_consumers import old_fetch_problem
 from ...partitions.partition import ACKS_LEADER, NO_LEADER
+from ...partitions.purgatory import Purgatory
 from ...partitions.record_errors import RECORD_ERROR_CODES, record_errors
+from ...partitions.topic_config import TopicConfig
 from ...storage.log import LogSlice
+from ..logs.log_manager import LogManager
+from .follower_news import FollowerNews
+from .isrs import Isrs
 from .replica import ACKS_ALL, NO_OFFSET, Appended, Origin, Read, Replica, refused, unread
-from .replica_roles import ReplicaRoles
+from .replica_roles import ReplicaRoles, Replication
+from .replica_table import ReplicaTable
 
 
-class ReplicaManager(ReplicaRoles):
-    """Passes appends and reads to the replica of their partition."""
+class ReplicaManager:
+    """Passes appends and reads to the replica of their partition, and metadata to `roles`."""
+
+    def __init__(
+        self,
+        logs: LogManager,
+        disk: DiskExecutor,
+        purgatory: Purgatory,
+        topic_defaults: TopicConfig,
+        *,
+        clock: Clock,
+        log: Logger,
+        defer: Callable[[Callable[[], None]], None] = lambda callback: callback(),
+        max_lag_ms: int = 30_000,
+        table: ReplicaTable | None = None,
+        replication: Replication | None = None,
+        is_rack_aware: bool = False,
+    ) -> None:
+        """`defer` calls a function at the end of this turn of the event loop.
+
+        `max_lag_ms` is `replica.lag.time.max.ms`. Without `replication`, no follower fetches. With
+        `is_rack_aware`, consumers may read from a follower in their rack.
+        """
+        self.table = table = table or ReplicaTable()
+        write_isr = None if replication is None else replication.write_isr
+        self.isrs = Isrs(table, purgatory, write_isr, clock=clock, log=log, max_lag_ms=max_lag_ms)
+        self.news = FollowerNews(table, purgatory, clock, defer)
+        self.roles = roles = ReplicaRoles(
+            table,
+            logs,
+            disk,
+            purgatory,
+            topic_defaults,
+            isrs=self.isrs,
+            news=self.news,
+            replication=replication,
+            clock=clock,
+            log=log,
+        )
+        self.identify, self.listen = roles.identify, roles.listen
+        self.apply_image, self.fence, self.unfence = roles.apply_image, roles.fence, roles.unfence
+        self.get = table.replicas.get
+        """Returns the replica of a partition, None if this broker has none."""
+        self.append_errors: Counter[int] = Counter()
+        """Number of partitions in responses to Produce that had an error, by error code."""
+        self.read_errors: Counter[int] = Counter()
+        """The same for Fetch."""
+        self._replicas = table.replicas
+        self._logs = logs
+        self._clock = clock
+        self._log = log
+        self._is_rack_aware = is_rack_aware
+
+    @property
+    def broker_id(self) -> int:
+        """The id of this broker, -1 before `identify`."""
+        return self.table.broker_id
+
+    @property
+    def broker_epoch(self) -> int:
+        """The epoch of this broker's last registration, -1 before the first."""
+        return self.table.broker_epoch
+
+    @property
+    def fenced(self) -> str | None:
+        """Reason to refuse produce requests; None while the broker is registered."""
+        return self.table.fenced
+
+    @property
+    def image(self) -> MetadataImage:
+        """The newest image; it may not be applied completely yet."""
+        return self.table.image
 
     def _elsewhere(self, topic: str, number: int) -> tuple[KafkaErrorCode, LeaderAndEpoch]:
         """Return error code and leader for a partition that has no open replica here."""
-        partition = self._image.partition(topic, number)
+        partition = self.table.image.partition(topic, number)
         if partition is None:
             return KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, NO_LEADER
         leader = LeaderAndEpoch(partition.leader_id, partition.leader_epoch)
-        if self._broker_id in partition.replicas and (
-            topic in self._refused_configs or topic in self._incomplete
-        ):
+        if self.table.broker_id in partition.replicas and self.roles.is_offline(topic):
             return KafkaErrorCode.KAFKA_STORAGE_ERROR, leader
         return KafkaErrorCode.NOT_LEADER_OR_FOLLOWER, leader
 
@@ -60,8 +139,8 @@ class ReplicaManager(ReplicaRoles):
         if replica is None:
             code, leader = self._elsewhere(topic, partition)
             return refused(code, f"{topic}-{partition} has no replica on this broker", leader)
-        if self._fenced is not None and replica.state.is_leader:
-            return refused(KafkaErrorCode.BROKER_NOT_AVAILABLE, self._fenced)
+        if self.table.fenced is not None and replica.state.is_leader:
+            return refused(KafkaErrorCode.BROKER_NOT_AVAILABLE, self.table.fenced)
         try:
             return replica.append(records, acks, self._clock.wall_ms(), origin)
         except CorruptBatchError as error:
@@ -118,9 +197,9 @@ class ReplicaManager(ReplicaRoles):
 
     def brokers_in(self, rack: str) -> set[int]:
         """Return the brokers of a rack; none if consumers must read from the leaders."""
-        if not self.is_rack_aware or self._fenced is not None:
+        if not self._is_rack_aware or self.table.fenced is not None:
             return set()
-        return {each.broker_id for each in self._image.brokers.values() if each.rack == rack}
+        return {each.broker_id for each in self.table.image.brokers.values() if each.rack == rack}
 
     def fetch_problem(self, topic: str, partition: int, version: int) -> int:
         """Return the error for a consumer with an old version of Fetch, or 0."""
@@ -173,7 +252,7 @@ class ReplicaManager(ReplicaRoles):
             if replica is not None and replica.on_follower_fetch(
                 replica_id, request.replica_epoch, each, now_ms
             ):
-                self._expand_isr(replica, replica_id)
+                self.isrs.expand(replica, replica_id)
                 if each.fetch_offset == replica.log.log_end_offset:
                     complete.add(replica.key)
         return complete
@@ -199,14 +278,14 @@ class ReplicaManager(ReplicaRoles):
         replica = self._replicas.get((request.topic, request.partition))
         if replica is None:
             return unread(*self._elsewhere(request.topic, request.partition))
-        state, throttle = replica.state, self.leader_throttle
+        state, throttle = replica.state, self.table.leader_throttle
         is_throttled = (
             replica_id not in state.isr
             and request.fetch_offset < state.high_watermark
             and throttle.applies_to(
                 replica.config.leader_replication_throttled_replicas,
                 request.partition,
-                self._broker_id,
+                self.table.broker_id,
             )
         )
         if is_throttled:

@@ -10,11 +10,10 @@ Source: Kafka `ReplicaManager`.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Final, Protocol
+from typing import Protocol
 
 from duolog_protocol.errors import (
     ConfigError,
@@ -28,7 +27,6 @@ from duolog_runtime.logs import Logger
 
 from ...controller.leader_election import steady_members
 from ...controller.metadata_image import (
-    EMPTY_IMAGE,
     BrokerInfo,
     MetadataImage,
     PartitionImage,
@@ -38,12 +36,14 @@ from ...controller.topic_names import TRANSACTION_STATE
 from ...partitions.partition import NO_LEADER, IsrChange
 from ...partitions.producer_state import ProducerStates
 from ...partitions.purgatory import Purgatory
-from ...partitions.throttle import Throttle
 from ...partitions.topic_config import Durability, TopicConfig
 from ...storage.log import Log
 from ...storage.log_types import NO_ROOM
 from ..logs.log_manager import LogManager
+from .follower_news import FollowerNews
+from .isrs import Isrs
 from .replica import Replica
+from .replica_table import ReplicaTable
 
 
 class LeadershipListener(Protocol):
@@ -78,16 +78,8 @@ class Replication(Protocol):
         ...
 
     def write_isr(self, replica: Replica, change: IsrChange) -> None:
-        """Write a change of the ISR, then call `on_isr_written`."""
+        """Write a change of the ISR, then call `Isrs.on_written`."""
         ...
-
-
-APPENDED: Final = "appended"
-
-
-def appended_key(key: tuple[str, int]) -> tuple[str, int, str]:
-    """Return the key of the purgatory that changes with every append to a partition."""
-    return (*key, APPENDED)
 
 
 class ReplicaRoles:
@@ -95,97 +87,62 @@ class ReplicaRoles:
 
     def __init__(
         self,
+        table: ReplicaTable,
         logs: LogManager,
         disk: DiskExecutor,
         purgatory: Purgatory,
         topic_defaults: TopicConfig,
         *,
+        isrs: Isrs,
+        news: FollowerNews,
+        replication: Replication | None,
         clock: Clock,
         log: Logger,
-        defer: Callable[[Callable[[], None]], None] = lambda callback: callback(),
-        max_lag_ms: int = 30_000,
     ) -> None:
-        """`defer` calls a function at the end of this turn of the event loop.
-
-        `max_lag_ms` is `replica.lag.time.max.ms`.
-        """
-        self.replication: Replication | None = None
-        """None in a broker without other brokers: then no follower fetches."""
-        self.on_news: Callable[[Iterable[TopicPartition]], None] = lambda _keys: None
-        """Called with partitions that have new records for followers, or another role."""
-        self.on_dropped: Callable[[TopicPartition], None] = lambda _key: None
-        """Called with a partition whose log is deleted."""
-        self.is_rack_aware = False
-        """Whether consumers may read from a follower in their rack."""
-        self.leader_throttle = Throttle()
-        self.follower_throttle = Throttle()
-        self._defer = defer
-        self._max_lag_ms = max_lag_ms
-        self._appended: dict[TopicPartition, None] = {}
-        """Partitions with new records that no follower has been told about."""
+        """Without `replication`, no follower fetches."""
+        self._table = table
+        self._replicas = table.replicas
+        self._isrs = isrs
+        self._news = news
+        self._replication = replication
         self._logs = logs
         self._disk = disk
         self._purgatory = purgatory
         self._topic_defaults = topic_defaults
         self._clock = clock
         self._log = log
-        self._replicas: dict[tuple[str, int], Replica] = {}
-        self.get = self._replicas.get
-        """Returns the replica of a partition, None if this broker has none."""
-        self._image = EMPTY_IMAGE
-        """The image that was applied last."""
         self._listeners: dict[str, LeadershipListener] = {}
-        self._broker_id = -1
-        self._fenced: str | None = "the broker has not registered yet"
         self._incomplete: set[str] = set()
         """Topics with partitions that could not be opened."""
         self._refused_configs: set[str] = set()
         """Topics with invalid settings, which another tool may have written. They are offline."""
         self._strays_checked = False
-        self.broker_epoch = -1
-        self.append_errors: Counter[int] = Counter()
-        """Number of partitions in responses to Produce that had an error, by error code."""
-        self.read_errors: Counter[int] = Counter()
-        """The same for Fetch."""
-        self.isr_shrinks_count = 0
-        self.isr_expansions_count = 0
-
-    # ---- changes of the image ------------------------------------------------------------------
 
     def identify(self, broker_id: int) -> None:
         """Set the id of this broker, before the first image."""
-        assert self._broker_id in {-1, broker_id}, (self._broker_id, broker_id)
-        self._broker_id = broker_id
+        assert self._table.broker_id in {-1, broker_id}, (self._table.broker_id, broker_id)
+        self._table.broker_id = broker_id
 
     def fence(self, reason: str) -> None:
         """See DataPlane."""
-        self._fenced = reason
+        self._table.fenced = reason
         for replica in self._replicas.values():
             if replica.state.followers:
                 self._resign(replica, LeaderAndEpoch(-1, replica.state.leader_epoch))
 
     def unfence(self, broker_epoch: int) -> None:
         """See DataPlane."""
-        assert broker_epoch > self.broker_epoch, (broker_epoch, self.broker_epoch)
-        self.broker_epoch = broker_epoch
-        self._fenced = None
-        if self.replication is not None:
-            self.replication.on_brokers(self._image.brokers)  # the leaders need the new epoch
+        assert broker_epoch > self._table.broker_epoch, (broker_epoch, self._table.broker_epoch)
+        self._table.broker_epoch = broker_epoch
+        self._table.fenced = None
+        if self._replication is not None:
+            self._replication.on_brokers(
+                self._table.image.brokers
+            )  # the leaders need the new epoch
 
-    @property
-    def broker_id(self) -> int:
-        """The id of this broker, -1 before `identify`."""
-        return self._broker_id
-
-    @property
-    def fenced(self) -> str | None:
-        """Reason to refuse produce requests; None while the broker is registered."""
-        return self._fenced
-
-    @property
-    def image(self) -> MetadataImage:
-        """The newest image; it may not be applied completely yet."""
-        return self._image
+    def is_offline(self, topic: str) -> bool:
+        """Return whether a topic has invalid settings or partitions that could not be opened."""
+        return topic in self._refused_configs or topic in self._incomplete
 
     def listen(self, topic: str, listener: LeadershipListener) -> None:
         """Register the listener of a topic, before the first image."""
@@ -193,7 +150,7 @@ class ReplicaRoles:
 
     async def apply_image(self, image: MetadataImage) -> bool:
         """See DataPlane. Calls must not overlap. Raises StorageError if a log is damaged."""
-        known, self._image = self._image, image
+        known, self._table.image = self._table.image, image
         if not self._strays_checked:
             await self._put_strays_aside(image)
             self._strays_checked = True
@@ -217,9 +174,9 @@ class ReplicaRoles:
                 complete = False
         self._incomplete &= image.topics.keys()
         if image.brokers is not known.brokers and image.brokers != known.brokers:
-            if self.replication is not None:
-                self.replication.on_brokers(image.brokers)
-            self.shrink_isrs()
+            if self._replication is not None:
+                self._replication.on_brokers(image.brokers)
+            self._isrs.shrink_all()
         return complete
 
     async def _apply_topic(self, topic: TopicImage) -> bool:
@@ -228,7 +185,7 @@ class ReplicaRoles:
         moved: list[TopicPartition] = []
         for number, partition in topic.partitions.items():
             key = TopicPartition(topic.name, number)
-            if self._broker_id in partition.replicas:
+            if self._table.broker_id in partition.replicas:
                 mine[key] = partition
             elif key in self._replicas:
                 moved.append(key)
@@ -289,9 +246,9 @@ class ReplicaRoles:
         If it led the partition again in the same epoch, its followers could not notice that. The
         controller elects a leader in a new epoch.
         """
-        if partition.leader_id != self._broker_id or len(partition.replicas) == 1:
+        if partition.leader_id != self._table.broker_id or len(partition.replicas) == 1:
             return False
-        is_steady = self._broker_id in steady_members(partition, self._image.brokers)
+        is_steady = self._table.broker_id in steady_members(partition, self._table.image.brokers)
         return not replica.state.is_leader and not is_steady
 
     def _update_isrs(self, partitions: Mapping[TopicPartition, PartitionImage]) -> None:
@@ -353,14 +310,14 @@ class ReplicaRoles:
             config,
             partial(self._purgatory.on_changed, key),
             self._logs.sync_soon,
-            self._on_appended,
+            self._news.on_appended,
             self._logs.high_watermark(key),
             self._syncs_transactions,
         )
 
     def _syncs_transactions(self) -> bool:
         """Return whether the decisions of transactions are synced, and so must their batches be."""
-        topic = self._image.topics.get(TRANSACTION_STATE)
+        topic = self._table.image.topics.get(TRANSACTION_STATE)
         default = self._topic_defaults.durability.value
         durability = default if topic is None else topic.configs.get("durability", default)
         return durability != Durability.REPLICATED.value
@@ -368,9 +325,9 @@ class ReplicaRoles:
     def _take_role(self, replica: Replica, partition: PartitionImage) -> None:
         leader = LeaderAndEpoch(partition.leader_id, partition.leader_epoch)
         log, has_led = replica.log, replica.state.is_leader
-        if partition.leader_id == self._broker_id:
-            if self.replication is not None:
-                self.replication.unfollow(replica)
+        if partition.leader_id == self._table.broker_id:
+            if self._replication is not None:
+                self._replication.unfollow(replica)
             log.assign_epoch(partition.leader_epoch)
             replica.state.has_eligible = bool(partition.eligible)
             replica.state.lead(
@@ -385,8 +342,8 @@ class ReplicaRoles:
             replica.sync_as_new_leader()
         else:
             replica.state.leave(leader)
-            if self.replication is not None:
-                self.replication.follow(replica)
+            if self._replication is not None:
+                self._replication.follow(replica)
         self._log.info(
             "leadership_changed",
             topic=replica.key.topic,
@@ -396,11 +353,11 @@ class ReplicaRoles:
             log_end_offset=log.log_end_offset,
         )
         self._purgatory.on_changed(replica.key)
-        self._tell_followers([replica.key])
+        self._news.publish([replica.key])
         listener = self._listeners.get(replica.key.topic)
         if listener is None:
             return
-        if partition.leader_id == self._broker_id:
+        if partition.leader_id == self._table.broker_id:
             listener.on_gained(replica.key.partition, partition.leader_epoch)
         elif has_led:
             listener.on_lost(replica.key.partition)
@@ -410,7 +367,7 @@ class ReplicaRoles:
         key, has_led = replica.key, replica.state.is_leader
         replica.state.leave(leader)
         self._purgatory.on_changed(key)
-        self._tell_followers([key])
+        self._news.publish([key])
         if has_led and key.topic in self._listeners:
             self._listeners[key.topic].on_lost(key.partition)
 
@@ -422,9 +379,9 @@ class ReplicaRoles:
         """Delete replicas, with one write of the checkpoints for all of them."""
         for key in keys:
             replica = self._replicas.pop(key)
-            self.on_dropped(key)
-            if self.replication is not None:
-                self.replication.unfollow(replica)
+            self._news.on_dropped(key)
+            if self._replication is not None:
+                self._replication.unfollow(replica)
             self._resign(replica, NO_LEADER)
         logs = {key: self._logs.forget(key) for key in keys}
         if logs:
@@ -442,7 +399,9 @@ class ReplicaRoles:
             strays: list[TopicPartition] = []
             for key in self._logs.partitions_on_disk():
                 state = image.partition(*key)
-                if key.topic in image.unreadable or (state and self._broker_id in state.replicas):
+                if key.topic in image.unreadable or (
+                    state and self._table.broker_id in state.replicas
+                ):
                     continue
                 strays.append(key)
                 is_moved = state is not None and state.was_reassigned
@@ -454,90 +413,3 @@ class ReplicaRoles:
             self._logs.forget_checkpoints(strays)
 
         await run_on_disk(self._disk, put_aside)
-
-    # ---- replication ---------------------------------------------------------------------------
-
-    def expand_isrs(self, replica_id: int) -> None:
-        """Add a follower to the ISRs that it can join, for example because a write has ended."""
-        for replica in self._replicas.values():
-            state = replica.state
-            if replica_id in state.followers and replica_id not in state.isr:
-                self._expand_isr(replica, replica_id)
-
-    def _expand_isr(self, replica: Replica, replica_id: int) -> None:
-        if replica_id not in replica.state.isr:
-            follower = self._image.brokers.get(replica_id)
-            epoch = None if follower is None or follower.is_stopping else follower.epoch
-            change = replica.state.expansion(
-                replica_id,
-                epoch,
-                replica.log.log_end_offset,
-                self._clock.now_ms(),
-                self._max_lag_ms,
-            )
-            self._change_isr(replica, change)
-
-    def shrink_isrs(self) -> None:
-        """Remove the followers that are out of sync from the ISRs of the led partitions."""
-        for replica in self._replicas.values():
-            if replica.state.followers:
-                self._shrink_isr(replica)
-
-    def _shrink_isr(self, replica: Replica) -> None:
-        change = replica.state.shrinkage(
-            replica.log.log_end_offset,
-            self._clock.now_ms(),
-            self._max_lag_ms,
-            self._registered_epochs(),
-        )
-        self._change_isr(replica, change)
-
-    def _registered_epochs(self) -> dict[int, int]:
-        return {each.broker_id: each.epoch for each in self._image.brokers.values()}
-
-    def _change_isr(self, replica: Replica, change: IsrChange | None) -> None:
-        if change is not None and self.replication is not None and self._fenced is None:
-            replica.state.begin_change(change)
-            self.replication.write_isr(replica, change)
-
-    def isr_to_write(self, replica: Replica, change: IsrChange) -> tuple[int, ...]:
-        """Return the ISR of a change that is about to be written, perhaps again.
-
-        A follower that stops, or has restarted since the decision to add it, is omitted (KIP-903).
-        """
-        brokers = self._image.brokers.values()
-        epochs = {each.broker_id: each.epoch for each in brokers if not each.is_stopping}
-        return replica.state.eligible(change, epochs)
-
-    def on_isr_written(
-        self, replica: Replica, change: IsrChange, isr: tuple[int, ...], partition_epoch: int
-    ) -> None:
-        """Apply an ISR that `Replication.write_isr` has written."""
-        before = replica.state.isr
-        if replica.state.pending_change is change:
-            replica.state.end_change(change, isr, partition_epoch)
-            self._purgatory.on_changed(replica.key)
-            self.isr_shrinks_count += len(isr) < len(before)
-            self.isr_expansions_count += len(isr) > len(before)
-            topic, partition = replica.key
-            self._log.info("isr_changed", topic=topic, partition=partition, isr=isr, before=before)
-            self._shrink_isr(replica)
-            for each in replica.state.followers:
-                self._expand_isr(replica, each)
-
-    def _on_appended(self, key: TopicPartition) -> None:
-        """Answer the waiting fetches of followers, after all requests of this turn."""
-        self._replicas[key].state.on_appended(self._clock.now_ms())
-        is_first = not self._appended
-        self._appended[key] = None
-        if is_first:
-            self._defer(self._wake_followers)
-
-    def _wake_followers(self) -> None:
-        appended, self._appended = self._appended, {}
-        self._tell_followers(appended)
-
-    def _tell_followers(self, keys: Collection[TopicPartition]) -> None:
-        for key in keys:
-            self._purgatory.on_changed(appended_key(key))
-        self.on_news(keys)

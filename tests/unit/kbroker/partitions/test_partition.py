@@ -20,7 +20,7 @@ def led(stored_end_offset: int = 0) -> Partition:
 @pytest.mark.parametrize("acks", [1, -1])
 def test_records_are_visible_and_acknowledged_once_they_are_stored(acks: int) -> None:
     partition = led(3)
-    assert (partition.high_watermark, partition.last_stable_offset) == (3, 3)
+    assert partition.high_watermark == 3
     assert not partition.is_acknowledged(10, acks)
     assert partition.on_stored(6)
     assert partition.high_watermark == 6

@@ -35,7 +35,13 @@ from kbroker.server.logs.log_manager import LogManager
 from kbroker.server.network.addresses import Addresses
 from kbroker.server.network.api_table import Apis
 from kbroker.server.network.connections import Connections, Limits
+from kbroker.server.replication.links import ReplicationLinks
+from kbroker.server.replication.replica_fetcher import FetchLimits
 from kbroker.server.replication.replica_manager import ReplicaManager
+from kbroker.server.replication.replica_table import ReplicaTable
+
+LONG_MS = 60_000
+"""Longer than any test: a fetch that waits so long must be answered or replaced."""
 
 
 class FakeControl:
@@ -111,6 +117,14 @@ class World:
             halt=self._halt,
         )
         self.logs.open_directory()
+        table = ReplicaTable()
+        self.links = ReplicationLinks(
+            table,
+            self.logs,
+            clock=clock,
+            log=RecordingLogger(),
+            limits=FetchLimits(wait_max_ms=LONG_MS),
+        )
         self.replicas = ReplicaManager(
             self.logs,
             self.disk,
@@ -118,6 +132,8 @@ class World:
             TopicConfig(),
             clock=clock,
             log=log,
+            table=table,
+            replication=self.links,
         )
         self.replicas.identify(broker_id)
         self.replicas.unfence(1)

@@ -111,11 +111,16 @@ class Node:
         )
         self.logs.open_directory()
         self.replicas = ReplicaManager(
-            self.logs, self.disk, self.purgatory, TopicConfig(), clock=clock, log=log
+            self.logs,
+            self.disk,
+            self.purgatory,
+            TopicConfig(),
+            clock=clock,
+            log=log,
+            replication=self,
         )
         self.replicas.identify(self.broker_id)
         self.replicas.unfence(self.epoch)
-        self.replicas.replication = self
         self.source, self.source_epoch = -1, -1
         """Id and broker epoch of the leader."""
         self.fetcher = self._new_fetcher()
@@ -289,9 +294,9 @@ class Cluster:
         while self.changes:
             node, replica, change = self.changes.pop(0)
             if change.partition_epoch == self.state.partition_epoch:
-                isr = node.replicas.isr_to_write(replica, change)
+                isr = node.replicas.isrs.to_write(replica, change)
                 self._write(self.state.leader_id, self.state.leader_epoch, isr)
-                node.replicas.on_isr_written(replica, change, isr, self.state.partition_epoch)
+                node.replicas.isrs.on_written(replica, change, isr, self.state.partition_epoch)
 
     def kill(self, broker_id: int) -> None:
         self.nodes[broker_id].kill()

@@ -568,7 +568,7 @@ async def test_a_partition_whose_listener_breaks_costs_no_other_its_sync(world: 
     other = image(0)
     partition = other.topics["t"].partitions[0]
     topic = other.topics["t"]._replace(partitions={0: partition, 1: partition})
-    world.replicas._disk = InlineDisk()
+    world.replicas.roles._disk = InlineDisk()
     await world.replicas.apply_image(other._replace(topics={"t": topic}))
     world.logs._defer = world.deferred.append  # type: ignore[assignment]
     first, second = world.produce(b"a"), world.produce(b"b", partition=1)

@@ -113,7 +113,7 @@ async def test_too_few_replicas_refuse_before_and_after_the_append(tmp_path: Pat
     await cluster.elect(1, 1, 2)
     waiting = one.produce(b"a")
     cluster.clock.advance(30_001)
-    one.replicas.shrink_isrs()
+    one.replicas.isrs.shrink_all()
     assert waiting.code is None
     cluster.write_isrs()
     assert cluster.state.isr == (1,)
@@ -137,7 +137,7 @@ async def test_a_dead_follower_leaves_the_isr_and_returns_when_it_has_caught_up(
     two.fetch(2)
     cluster.clock.advance(30_001)
     two.fetch()
-    one.replicas.shrink_isrs()
+    one.replicas.isrs.shrink_all()
     cluster.write_isrs()
     assert (cluster.state.isr, waiting.code) == ((1, 2), 0)
     cluster.restart(3)
@@ -414,7 +414,7 @@ async def test_a_throttle_limits_only_replicas_that_are_not_in_sync(
     cluster = Cluster(tmp_path, **{f"{side}_replication_throttled_replicas": "0:1,0:2,0:3"})
     await cluster.elect(1, 1, 2)
     one, two, three = cluster.nodes.values()
-    one.replicas.leader_throttle.rate = 10_000
+    one.replicas.table.leader_throttle.rate = 10_000
     two.fetcher._throttle.rate = three.fetcher._throttle.rate = 10_000
     three.fetcher._limits = three.fetcher._limits._replace(max_bytes=3000)
     for _ in range(50):

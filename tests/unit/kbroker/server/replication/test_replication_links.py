@@ -10,8 +10,6 @@ from pathlib import Path
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.errors import BrokerNotAvailableError
 from duolog_protocol.types import TopicPartition
-from duolog_runtime.clocks import RealClock
-from duolog_runtime.logs import RecordingLogger
 from kbroker.controller.metadata_image import (
     EMPTY_IMAGE,
     BrokerInfo,
@@ -20,14 +18,11 @@ from kbroker.controller.metadata_image import (
     TopicImage,
 )
 from kbroker.server.replication.links import ReplicationLinks
-from kbroker.server.replication.replica_fetcher import FetchLimits
 from tests.support import until
 
-from ..network.connections_support import World, ask, broker_world
+from ..network.connections_support import LONG_MS, World, ask, broker_world
 from .test_replica_manager import encode
 
-LONG_MS = 60_000
-"""Longer than any test: a fetch that waits so long must be answered or replaced."""
 STATE = PartitionImage((1, 2), 1, 0, (1,), 0, 1, 5)
 
 
@@ -51,16 +46,8 @@ class Isrs:
 
 @asynccontextmanager
 async def linked(world: World, isrs: Isrs) -> AsyncIterator[ReplicationLinks]:
-    links = ReplicationLinks(
-        world.replicas,
-        world.logs,
-        isrs.alter,
-        clock=RealClock(),
-        log=RecordingLogger(),
-        limits=FetchLimits(wait_max_ms=LONG_MS),
-    )
-    world.replicas.replication = links
-    running = asyncio.create_task(links.run())
+    links = world.links
+    running = asyncio.create_task(links.run(world.replicas.isrs, isrs.alter))
     try:
         yield links
     finally:

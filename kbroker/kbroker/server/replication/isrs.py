@@ -1,0 +1,109 @@
+"""Changes of the ISRs of the partitions that this broker leads.
+
+`partitions.partition` decides each change. Source: Kafka `Partition.maybeShrinkIsr`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from duolog_runtime.clocks import Clock
+from duolog_runtime.logs import Logger
+
+from ...partitions.partition import IsrChange
+from ...partitions.purgatory import Purgatory
+from .replica import Replica
+from .replica_table import ReplicaTable
+
+
+class Isrs:
+    """Adds followers to ISRs and removes them, and counts the changes."""
+
+    def __init__(
+        self,
+        table: ReplicaTable,
+        purgatory: Purgatory,
+        write: Callable[[Replica, IsrChange], None] | None,
+        *,
+        clock: Clock,
+        log: Logger,
+        max_lag_ms: int,
+    ) -> None:
+        """`write` stores a change and then calls `on_written`; without it, no ISR changes."""
+        self._table = table
+        self._purgatory = purgatory
+        self._write = write
+        self._clock = clock
+        self._log = log
+        self._max_lag_ms = max_lag_ms
+        self.shrinks_count = 0
+        self.expansions_count = 0
+
+    def expand_all(self, replica_id: int) -> None:
+        """Add a follower to the ISRs that it can join, for example because a write has ended."""
+        for replica in self._table.replicas.values():
+            state = replica.state
+            if replica_id in state.followers and replica_id not in state.isr:
+                self.expand(replica, replica_id)
+
+    def expand(self, replica: Replica, replica_id: int) -> None:
+        """Add a follower to the ISR of one partition if it has caught up."""
+        if replica_id not in replica.state.isr:
+            follower = self._table.image.brokers.get(replica_id)
+            epoch = None if follower is None or follower.is_stopping else follower.epoch
+            change = replica.state.expansion(
+                replica_id,
+                epoch,
+                replica.log.log_end_offset,
+                self._clock.now_ms(),
+                self._max_lag_ms,
+            )
+            self._change(replica, change)
+
+    def shrink_all(self) -> None:
+        """Remove the followers that are out of sync from the ISRs of the led partitions."""
+        for replica in self._table.replicas.values():
+            if replica.state.followers:
+                self._shrink(replica)
+
+    def _shrink(self, replica: Replica) -> None:
+        change = replica.state.shrinkage(
+            replica.log.log_end_offset,
+            self._clock.now_ms(),
+            self._max_lag_ms,
+            self._registered_epochs(),
+        )
+        self._change(replica, change)
+
+    def _registered_epochs(self) -> dict[int, int]:
+        return {each.broker_id: each.epoch for each in self._table.image.brokers.values()}
+
+    def _change(self, replica: Replica, change: IsrChange | None) -> None:
+        if change is not None and self._write is not None and self._table.fenced is None:
+            replica.state.begin_change(change)
+            self._write(replica, change)
+
+    def to_write(self, replica: Replica, change: IsrChange) -> tuple[int, ...]:
+        """Return the ISR of a change that is about to be written, perhaps again.
+
+        A follower that stops, or has restarted since the decision to add it, is omitted (KIP-903).
+        """
+        brokers = self._table.image.brokers.values()
+        epochs = {each.broker_id: each.epoch for each in brokers if not each.is_stopping}
+        return replica.state.eligible(change, epochs)
+
+    def on_written(
+        self, replica: Replica, change: IsrChange, isr: tuple[int, ...], partition_epoch: int
+    ) -> None:
+        """Apply an ISR that was written."""
+        before = replica.state.isr
+        if replica.state.pending_change is change:
+            replica.state.end_change(change, isr, partition_epoch)
+            self._purgatory.on_changed(replica.key)
+            self.shrinks_count += len(isr) < len(before)
+            self.expansions_count += len(isr) > len(before)
+            topic, partition = replica.key
+            self._log.info("isr_changed", topic=topic, partition=partition, isr=isr, before=before)
+            self._shrink(replica)
+            for each in replica.state.followers:
+                self.expand(replica, each)
