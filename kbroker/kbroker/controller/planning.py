@@ -430,9 +430,9 @@ def apply_topic(image: MetadataImage, topic: TopicImage) -> MetadataImage:
     return image._replace(topics={**image.topics, topic.name: topic})
 
 
-def apply_deletion(image: MetadataImage, name: str) -> MetadataImage:
-    """Return the image without a topic."""
-    return image._replace(
-        topics={each: topic for each, topic in image.topics.items() if each != name},
-        unreadable=image.unreadable - {name},
-    )
+def apply_deletion(image: MetadataImage, *names: str) -> MetadataImage:
+    """Return the image without these topics."""
+    topics = dict(image.topics)
+    for name in names:
+        topics.pop(name, None)
+    return image._replace(topics=topics, unreadable=image.unreadable.difference(names))

@@ -52,9 +52,10 @@ from .apis.topic_apis import TopicApis
 from .apis.transaction_apis import TransactionApis
 from .control.broker_settings import BrokerSettings
 from .control.cluster_control import ClusterControl
+from .control.registrar import Registrar
 from .control.registration import Registration
 from .control.session_file import SESSION_FILE as SESSION_FILE  # noqa: PLC0414 - a public name
-from .control.session_file import ClientId, SessionFile
+from .control.session_file import ClientId, SessionFile, close_session
 from .control.topic_creation import TopicCreation
 from .coordinators.group_coordinator import GroupCoordinator
 from .coordinators.internal_topic import InternalTopic
@@ -327,10 +328,14 @@ class Broker:
             client_id=client_id,
         )
 
-    async def _connect(self, zk: ZkClient) -> None:
+    async def _close_session(self, client_id: ClientId) -> None:
         timeout = self.config.zookeeper_connection_timeout_ms / 1000
-        await self._session.close_former(self._new_zk_client, timeout)
-        await zk.start(timeout=timeout)
+        await close_session(self._new_zk_client(client_id), timeout, self._log)
+
+    async def _connect(self, zk: ZkClient) -> None:
+        if former := self._session.read():
+            await self._close_session(former)
+        await zk.start(timeout=self.config.zookeeper_connection_timeout_ms / 1000)
         self._session.store(zk.client_id)
         self._zk = zk
         zk.add_listener(self._on_session_state)
@@ -385,17 +390,18 @@ class Broker:
         config = self.config
         throttles = self.replicas.table.leader_throttle, self.replicas.table.follower_throttle
         settings = BrokerSettings(replace(config, port=self.port), throttles)
-        self.control = control = ClusterControl(
+        registrar = Registrar(
             zk,
             self._registration(broker_id),
-            self.replicas,
-            settings,
-            default_partitions=config.num_partitions,
             known_cluster_id=cluster_id,
             clock=self._clock,
             rng=self._rng,
             log=self._log,
             on_identity=self._on_identity,
+            close_session=self._close_session,
+        )
+        self.control = control = ClusterControl(
+            zk, registrar, self.replicas, settings, clock=self._clock, rng=self._rng, log=self._log
         )
         topic_creation = TopicCreation(control, config)
         config_apis = ConfigApis(control, control, settings, self._addresses)

@@ -41,8 +41,8 @@ class ControlPlane(Protocol):
         """Create topics. Returns once this broker leads its partitions of them.
 
         An error of one topic does not affect the others. Raises BrokerError for the whole request
-        (NOT_CONTROLLER, BROKER_NOT_AVAILABLE). If the call is cancelled, the controller completes
-        a topic whose creation has started.
+        (NOT_CONTROLLER, BROKER_NOT_AVAILABLE). The work continues after the timeout, and if the
+        call is cancelled. Requests take effect in the order of the calls.
         """
         ...
 

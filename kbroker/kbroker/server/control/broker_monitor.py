@@ -46,6 +46,7 @@ class BrokerMonitor:
         """One task for each broker that is watched; it ends when the broker is dead."""
         self._dead: set[tuple[int, int]] = set()
         """Id and epoch of the watched brokers that are dead."""
+        self._unreported: set[tuple[int, int]] = set()
 
     def follow(self, brokers: Iterable[BrokerInfo]) -> None:
         """Watch exactly these brokers."""
@@ -64,6 +65,13 @@ class BrokerMonitor:
     def is_dead(self, broker_id: int, epoch: int) -> bool:
         """Return whether this registration belongs to a dead broker."""
         return (broker_id, epoch) in self._dead
+
+    def report(self, brokers: Iterable[BrokerInfo]) -> None:
+        """Log the dead brokers, except those whose newest registration announces their stop."""
+        for each in brokers:
+            if (each.broker_id, each.epoch) in self._unreported and not each.is_stopping:
+                self._log.warning("broker_dead", broker_id=each.broker_id, epoch=each.epoch)
+        self._unreported.clear()
 
     async def _watch(self, broker: BrokerInfo) -> None:
         was_reached = False
@@ -97,7 +105,7 @@ class BrokerMonitor:
                 if link is not None:
                     link.abort()
             if was_reached and silent_parts >= _SLICES:
-                self._log.warning("broker_dead", broker_id=broker.broker_id, epoch=broker.epoch)
+                self._unreported.add((broker.broker_id, broker.epoch))
                 self._dead.add((broker.broker_id, broker.epoch))
                 self._on_dead()
                 return

@@ -42,24 +42,8 @@ class SessionFile:
         self._is_writing = False
         self._next: ClientId | None = None
 
-    async def close_former(
-        self, new_client: Callable[[ClientId], ZkClient], timeout_seconds: float
-    ) -> None:
-        """Close the stored session. If this fails, the session expires later."""
-        client_id = self._read()
-        if client_id is None:
-            return
-        former = new_client(client_id)
-        try:
-            await former.start(timeout=timeout_seconds)
-            await former.close()
-            self._log.info("former_session_closed", session_id=f"{client_id[0]:#x}")
-        except TransportError as error:
-            self._log.warning("former_session_not_closed", error=str(error))
-        except Error as error:
-            self._log.info("former_session_gone", reason=str(error))
-
-    def _read(self) -> ClientId | None:
+    def read(self) -> ClientId | None:
+        """Return the session of the previous process, if it was not closed."""
         if not self._files.exists(self._path):
             return None
         file = self._files.open(self._path)
@@ -96,3 +80,18 @@ class SessionFile:
         """Delete the file, after the session was closed."""
         if self._files.exists(self._path):
             self._files.unlink(self._path)
+
+
+async def close_session(former: ZkClient, timeout_seconds: float, log: Logger) -> None:
+    """Close the session that a client was created to resume. If this fails, it expires later."""
+    session_id, _ = former.client_id or (0, b"")
+    try:
+        await former.start(timeout=timeout_seconds)
+        await former.close()
+        log.info("former_session_closed", session_id=f"{session_id:#x}")
+    except TransportError as error:
+        log.warning("former_session_not_closed", error=str(error))
+    except Error as error:
+        log.info("former_session_gone", reason=str(error))
+    finally:
+        former.abandon()

@@ -39,6 +39,7 @@ class TopicChanges:
         """Whether the next `take` returns None: all topics count as changed."""
         self._newest_zxids: dict[tuple[str, int | None], int] = {}
         """zxid of the last change by (topic, partition); partition None means the topic itself."""
+        self._ignored_zxids: dict[str, int] = {}
 
     async def watch(self) -> None:
         """Set the watches, unless they are active. New watches make all topics count as changed."""
@@ -65,6 +66,10 @@ class TopicChanges:
         """Treat all topics as changed."""
         self._are_all_changed = True
 
+    def ignore(self, topic: str, zxid: int) -> None:
+        """Leave out the creation of a topic by this broker, which puts it into the image itself."""
+        self._ignored_zxids[topic] = zxid
+
     def take(self, image: MetadataImage) -> Changed | None:
         """Return the topics that changed since the last call; None means all topics.
 
@@ -72,6 +77,7 @@ class TopicChanges:
         its image. A caller that fails to read the returned topics must call `mark_all`.
         """
         newest, self._newest_zxids = self._newest_zxids, {}
+        ignored, self._ignored_zxids = self._ignored_zxids, {}
         if self._are_all_changed:
             self._are_all_changed = False
             return None
@@ -79,7 +85,8 @@ class TopicChanges:
         numbers: dict[str, set[int]] = {}
         for (topic, number), zxid in newest.items():
             if number is None:
-                changed[topic] = None
+                if ignored.get(topic) != zxid or topic not in image.topics:
+                    changed[topic] = None
             elif (state := image.partition(topic, number)) is None:
                 changed[topic] = None  # the topic has new partitions
             elif state.state_zxid < zxid:
@@ -108,7 +115,9 @@ class TopicChanges:
         """
         match path.split("/"):
             case [topic] if topic:
-                self._newest_zxids[topic, None] = zxid
+                # Topics and settings have separate streams, which are not in order with each other.
+                known = self._newest_zxids.get((topic, None), zxid)
+                self._newest_zxids[topic, None] = max(known, zxid)
             case [topic, "partitions", number, "state"] if number.isdecimal():
                 self._newest_zxids[topic, int(number)] = zxid
             case _:

@@ -22,7 +22,6 @@ from duolog_protocol.errors import (
     NoNodeError,
     NotEmptyError,
     RolledBackError,
-    TransportError,
 )
 from duolog_runtime.logs import Logger
 
@@ -127,7 +126,7 @@ class ZnodeWriter:
             if change.expected_epoch == decide.NO_STATE:
                 partition = znodes.partition_path(change.topic, change.partition)
                 transaction.create(partition, b"")
-                transaction.create(change.path, change.data)
+                transaction.create(change.path, change.data, include_data=True)
             else:
                 transaction.set_data(change.path, change.data, change.expected_epoch)
         for name, data in changed_topics(image, changes).items():
@@ -139,19 +138,14 @@ class ZnodeWriter:
             for topic in {change.topic for change in changes}:
                 await self._create_fenced(znodes.partitions_path(topic))
             results = await self._commit_fenced(transaction)
-        made = [change for change in changes if change.expected_epoch == decide.NO_STATE]
-        stats = dict(
-            zip(made, await self._reader.stats([change.path for change in made]), strict=True)
-        )
         written: list[tuple[StateChange, int, int]] = []
-        at = 1
-        for change in changes:
-            stat = stats.get(change, results[at])
-            if stat is None:
-                raise TransportError(f"{change.path} was deleted immediately after it was written")
+        new_count = 0
+        for at, change in enumerate(changes, 1):
+            is_new = change.expected_epoch == decide.NO_STATE
+            new_count += is_new
+            stat = results[at + new_count][1] if is_new else results[at + new_count]
             written.append((change, stat.version, stat.mzxid))
-            at += 2 if change in stats else 1
-        self._log.info("leaders_elected", partitions=len(changes), new=len(made))
+        self._log.info("leaders_elected", partitions=len(changes), new=new_count)
         return decide.apply_states(image, written)
 
     async def remove_registration(self, broker_id: int) -> None:
@@ -164,8 +158,8 @@ class ZnodeWriter:
         except NoNodeError:
             return  # its session has ended
 
-    async def write_topic(self, plan: TopicPlan) -> None:
-        """Write a new topic and its settings in one transaction.
+    async def write_topic(self, plan: TopicPlan) -> int:
+        """Write a new topic and its settings in one transaction, and return its zxid.
 
         `write_elections` then writes the partition states. Raises NodeExistsError, ControllerLost.
         """
@@ -175,7 +169,7 @@ class ZnodeWriter:
         transaction.create(znodes.topic_path(plan.name), plan.topic_data)
         transaction.create(znodes.partitions_path(plan.name), b"")
         transaction.set_data(znodes.TOPICS, b"")  # see `isr_writer`
-        await self._commit_fenced(transaction)
+        return int((await self._commit_fenced(transaction))[-1].mzxid)
 
     async def write_partitions(
         self, topic: str, topic_id: str, replicas: Mapping[int, tuple[int, ...]], version: int
@@ -209,7 +203,7 @@ class ZnodeWriter:
         """
         await self._create_fenced(znodes.delete_topic_path(name))
 
-    async def finish_deletion(self, image: MetadataImage, name: str) -> MetadataImage:
+    async def finish_deletion(self, name: str) -> None:
         """Delete a topic's znodes, and the request last, so that a restart repeats the deletion.
 
         Every write checks the controller epoch, because the next controller may already have
@@ -230,7 +224,6 @@ class ZnodeWriter:
                 f"topic {name!r} is not deleted: another client keeps changing its znodes"
             )
         self._log.info("topic_deleted", topic=name)
-        return decide.apply_deletion(image, name)
 
     async def _delete_states(self, name: str) -> None:
         """Delete most znodes of a topic in few transactions, without reading each partition."""
@@ -288,13 +281,6 @@ class ZnodeWriter:
         except NodeExistsError:
             return
 
-    async def create_if_missing(self, path: str, data: bytes) -> None:
-        """Create a znode, and its parents, if it does not exist."""
-        try:
-            await self._zk.create(path, data, makepath=True)
-        except NodeExistsError:
-            return
-
     def _fenced(self) -> Transaction:
         """Start a transaction that fails if this broker is not the controller any more."""
         transaction = self._zk.transaction()
@@ -306,6 +292,14 @@ class ZnodeWriter:
         if isinstance(results[0], BadVersionError):
             raise ControllerLost
         return first_error_raised(results)
+
+
+async def create_if_missing(zk: ZkClient, path: str, data: bytes) -> None:
+    """Create a znode, and its parents, if it does not exist."""
+    try:
+        await zk.create(path, data, makepath=True)
+    except NodeExistsError:
+        return
 
 
 def first_error_raised(results: Iterable[Any]) -> list[Any]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
@@ -35,11 +36,15 @@ from duolog_protocol.errors import (
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import RealClock
 from duolog_runtime.logs import RecordingLogger
+from kbroker.config import BrokerConfig
 from kbroker.controller import znodes
 from kbroker.controller.metadata_image import MetadataImage
-from kbroker.partitions.topic_config import TopicConfig
-from kbroker.server.control import controller_link
-from kbroker.server.control.controller_link import ControllerLink, Registration
+from kbroker.server.control import admin_queue, controller_link
+from kbroker.server.control.broker_settings import BrokerSettings
+from kbroker.server.control.cluster_control import ClusterControl
+from kbroker.server.control.registrar import Registrar
+from kbroker.server.control.registration import Registration
+from kbroker.server.control.session_file import close_session
 from tests.support import until
 
 LONG_MS = 20_000
@@ -77,18 +82,19 @@ class Broker:
         self.zk = ZkClient(zookeeper, session_timeout=session)
         self.notes = Notes()
         self.log = RecordingLogger()
-        self.link = ControllerLink(
+        parts = {"clock": RealClock(), "rng": random.Random(1), "log": self.log}
+        registrar = Registrar(
             self.zk,
             Registration(broker_id, "127.0.0.1", 9092, None),
-            self.notes,
-            TopicConfig(),
-            default_partitions=1,
             known_cluster_id=known_cluster_id,
-            clock=RealClock(),
-            rng=random.Random(1),
-            log=self.log,
             on_identity=self._on_identity,
+            close_session=lambda old: close_session(
+                ZkClient(zookeeper, client_id=old), 5, self.log
+            ),
+            **parts,
         )
+        settings = BrokerSettings(BrokerConfig(data="/"))
+        self.control = ClusterControl(self.zk, registrar, self.notes, settings, **parts)
         self.task: asyncio.Task[None] | None = None
 
     async def _on_identity(self, broker_id: int, cluster_id: str) -> None:
@@ -96,12 +102,12 @@ class Broker:
 
     async def start(self) -> None:
         await self.zk.start()
-        self.task = asyncio.create_task(self.link.run(), name="control")
+        self.task = asyncio.create_task(self.control.run(), name="control")
 
     async def registered(self) -> None:
         """Until it serves, or has failed."""
         assert self.task is not None
-        waiting = asyncio.ensure_future(self.link.registered.wait())
+        waiting = asyncio.ensure_future(self.control.registered.wait())
         ends = {waiting, self.task}
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED, timeout=20)
         assert waiting.done() or self.task.done(), self.log.records
@@ -117,15 +123,31 @@ class Broker:
 
     async def create(self, name: str, partitions: int = 1) -> CreateTopicResponse:
         request = NewTopicRequest(name, partitions, 1, (), ())
-        (made,) = await self.link.create_topics((request,), LONG_MS, False)
+        (made,) = await self.control.create_topics((request,), LONG_MS, False)
         return made
 
+    @asynccontextmanager
+    async def busy(self) -> AsyncIterator[None]:
+        """Hold the control task in a round, after it has read the topics."""
+        entered, released = asyncio.Event(), asyncio.Event()
+
+        async def hold(image: MetadataImage) -> MetadataImage:
+            entered.set()
+            await released.wait()
+            return image
+
+        self.control.link.add_duty(hold)
+        self.control.link.wake()
+        await entered.wait()
+        yield
+        released.set()
+
     def leaders(self, topic: str) -> list[int]:
-        return [each.leader_id for each in self.link.image.topics[topic].partitions.values()]
+        return [each.leader_id for each in self.control.image.topics[topic].partitions.values()]
 
     @property
     def has_topic(self) -> Callable[[str], bool]:
-        return lambda name: name in self.link.image.topics
+        return lambda name: name in self.control.image.topics
 
 
 class World:
@@ -168,7 +190,7 @@ async def test_a_topic_with_the_longest_name_and_many_partitions_is_made_and_del
     made = await broker.create(name, 300)
     assert (made.error_code, made.num_partitions) == (0, 300)
     assert broker.leaders(name) == [1] * 300
-    (gone,) = await broker.link.delete_topics((name,), LONG_MS)
+    (gone,) = await broker.control.delete_topics((name,), LONG_MS)
     assert gone.error_code == 0
     assert await world.zk.get_children(znodes.TOPICS) == []
     assert await world.zk.get_children(znodes.TOPIC_CONFIGS) == []
@@ -205,7 +227,7 @@ async def test_a_deletion_that_was_interrupted_is_settled_by_the_next_controller
 async def test_a_topic_that_the_image_does_not_know_yet_is_not_made_twice(world: World) -> None:
     broker = await world.broker()
     await world.zk.create(znodes.topic_config_path("t"), b'{"version":1,"config":{"a":"b"}}')
-    async with broker.link._turn:  # the broker cannot look yet
+    async with broker.busy():  # the broker cannot look yet
         await world.zk.create(znodes.topic_path("t"), znodes.encode_topic("A" * 22, {0: (1,)}))
         creating = asyncio.ensure_future(broker.create("t"))
         await asyncio.sleep(0)
@@ -221,7 +243,7 @@ async def test_strange_znodes_among_the_brokers_are_passed_over(world: World) ->
         await world.zk.create(f"{znodes.BROKER_IDS}/{name}", data)
     await until(lambda: broker.log.events.count("znode_passed_over") == 3)
     assert (await broker.create("t")).error_code == 0
-    assert list(broker.link.image.brokers) == [1]
+    assert list(broker.control.image.brokers) == [1]
 
 
 async def test_a_state_that_a_person_has_edited_is_read_again_not_fatal(world: World) -> None:
@@ -232,7 +254,7 @@ async def test_a_state_that_a_person_has_edited_is_read_again_not_fatal(world: W
     await world.zk.delete(znodes.broker_path(1))  # so that it must elect, and finds its own id gone
     await until(lambda: len(broker.notes.epochs) == 2)
     await broker.registered()
-    await until(lambda: broker.link.image.topics["t"].partitions[0].leader_epoch > 5)
+    await until(lambda: broker.control.image.topics["t"].partitions[0].leader_epoch > 5)
     assert broker.leaders("t") == [1]
     assert broker.notes.fenced is None
     assert broker.task is not None and not broker.task.done()
@@ -244,7 +266,7 @@ async def test_a_newer_controller_epoch_fences_every_write(world: World) -> None
     refused = await broker.create("t")
     assert refused.error_code == KafkaErrorCode.NOT_CONTROLLER
     assert await world.zk.exists(znodes.topic_path("t")) is None
-    await until(lambda: broker.link.is_controller)  # `/controller` is still its own
+    await until(lambda: broker.control.is_controller)  # `/controller` is still its own
     assert (await broker.create("t")).error_code == 0
     data, _ = await world.zk.get(znodes.state_path("t", 0))
     assert b'"controller_epoch":7' in (data or b"")
@@ -259,10 +281,10 @@ async def test_a_deposed_controller_follows_until_the_other_one_is_gone(world: W
         await taking.commit()
         refused = await broker.create("t")
         assert refused.error_code == KafkaErrorCode.NOT_CONTROLLER
-        await until(lambda: broker.link.image.controller_id == 2)
+        await until(lambda: broker.control.image.controller_id == 2)
         with pytest.raises(NotControllerError, match="broker 2"):
             await broker.create("t")
-    await until(lambda: broker.link.is_controller)
+    await until(lambda: broker.control.is_controller)
     assert (await broker.create("t")).error_code == 0
     assert (await world.zk.get(znodes.CONTROLLER_EPOCH))[0] == b"3"
 
@@ -272,17 +294,17 @@ async def test_a_deposed_controller_deletes_nothing_of_a_topic_that_was_made_aga
 ) -> None:
     broker = await world.broker()
     assert (await broker.create("t")).error_code == 0
-    bulk = broker.link._writer._delete_states
+    bulk = broker.control.link.writer._delete_states
 
     async def paused(name: str) -> None:
         await bulk(name)
-        broker.link._writer._delete_states = bulk  # type: ignore[method-assign]
+        broker.control.link.writer._delete_states = bulk  # type: ignore[method-assign]
         await world.zk.set(znodes.CONTROLLER_EPOCH, b"7")  # the next one finishes the deletion
         await world.zk.delete(znodes.delete_topic_path(name))
         await world.zk.set(znodes.topic_path(name), znodes.encode_topic("B" * 22, {0: (1,)}))
 
-    broker.link._writer._delete_states = paused  # type: ignore[method-assign]
-    (refused,) = await broker.link.delete_topics(("t",), LONG_MS)
+    broker.control.link.writer._delete_states = paused  # type: ignore[method-assign]
+    (refused,) = await broker.control.delete_topics(("t",), LONG_MS)
     assert refused.error_code == KafkaErrorCode.NOT_CONTROLLER
     assert b"B" * 22 in ((await world.zk.get(znodes.topic_path("t")))[0] or b"")
     assert await world.zk.exists(znodes.topic_config_path("t")) is not None
@@ -290,7 +312,7 @@ async def test_a_deposed_controller_deletes_nothing_of_a_topic_that_was_made_aga
 
 async def test_the_controllers_writes_are_never_sent_in_a_later_session(world: World) -> None:
     broker = await world.broker()
-    broker.link._writer.session_id = 1
+    broker.control.link.writer.session_id = 1
     refused = await broker.create("t")
     assert refused.error_code == KafkaErrorCode.BROKER_NOT_AVAILABLE
     assert await world.zk.exists(znodes.topic_path("t")) is None
@@ -303,7 +325,7 @@ async def test_a_deletion_takes_along_what_other_tools_have_put_below_a_topic(
     assert (await broker.create("t", 2)).error_code == 0
     await world.zk.create(f"{znodes.state_path('t', 1)}/a/b", b"", makepath=True)
     await world.zk.create(f"{znodes.topic_config_path('t')}/c", b"")
-    (gone,) = await broker.link.delete_topics(("t",), LONG_MS)
+    (gone,) = await broker.control.delete_topics(("t",), LONG_MS)
     assert gone.error_code == 0
     for parent in (znodes.TOPICS, znodes.TOPIC_CONFIGS, znodes.DELETE_TOPICS):
         assert await world.zk.get_children(parent) == []
@@ -332,18 +354,18 @@ async def test_what_others_write_into_znodes_never_ends_a_broker(world: World) -
     await world.zk.create(f"{znodes.BROKER_IDS}/8", b'{"host":"h","port":%d}' % (1 << 70))
     await until(lambda: broker.log.events.count("znode_passed_over") >= len(BAD_TOPICS) + 3)
     bad = {"empty", "deep", "no-replicas", "bad-state"}
-    await until(lambda: broker.link.image.unreadable == bad)
+    await until(lambda: broker.control.image.unreadable == bad)
     assert (await broker.create("t")).error_code == 0
-    assert sorted(broker.link.image.topics) == ["good", "t"]
+    assert sorted(broker.control.image.topics) == ["good", "t"]
     assert (await broker.create("empty")).error_code == KafkaErrorCode.TOPIC_ALREADY_EXISTS
     await broker.stop()
     again = await world.broker(2)  # as it is when all is read for the first time
-    assert again.link.image.unreadable == bad
-    assert sorted(again.link.image.topics) == ["good", "t"]
+    assert again.control.image.unreadable == bad
+    assert sorted(again.control.image.topics) == ["good", "t"]
     await world.zk.set(znodes.topic_path("empty"), good)  # a person mends one
     assert (await again.create("u")).error_code == 0
     await world.zk.create(f"{znodes.TOPICS}/nudge", b"")
-    await until(lambda: "empty" in again.link.image.topics)
+    await until(lambda: "empty" in again.control.image.topics)
 
 
 BAD_STATE = b'{"leader":1,"leader_epoch":0,"isr":[],"controller_epoch":1}'
@@ -352,9 +374,9 @@ BAD_STATE = b'{"leader":1,"leader_epoch":0,"isr":[],"controller_epoch":1}'
 async def test_a_claim_of_the_controller_that_cannot_be_read_names_nobody(world: World) -> None:
     await world.zk.create(znodes.CONTROLLER, b"")
     broker = await world.broker()
-    assert broker.link.image.controller_id == -1
+    assert broker.control.image.controller_id == -1
     await world.zk.delete(znodes.CONTROLLER)
-    await until(lambda: broker.link.is_controller)
+    await until(lambda: broker.control.is_controller)
 
 
 async def test_a_controller_epoch_that_cannot_be_read_is_waited_for(world: World) -> None:
@@ -363,7 +385,7 @@ async def test_a_controller_epoch_that_cannot_be_read_is_waited_for(world: World
     await until(lambda: "coordination_interrupted" in broker.log.events)
     await world.zk.set(znodes.CONTROLLER_EPOCH, b"4")
     await broker.registered()
-    assert broker.link.is_controller
+    assert broker.control.is_controller
 
 
 class LostAnswer(Transaction):
@@ -391,7 +413,7 @@ async def test_an_election_whose_answer_was_lost_is_recognised_as_won(world: Wor
     await broker.start()
     await broker.registered()
     assert "coordination_interrupted" in broker.log.events
-    assert broker.link.is_controller
+    assert broker.control.is_controller
     assert (await world.zk.get(znodes.CONTROLLER_EPOCH))[0] == b"1"
     assert (await broker.create("t")).error_code == 0
 
@@ -507,10 +529,10 @@ async def test_a_zkserver_without_disk_space_costs_requests_not_the_broker(world
     assert refused.error_code == KafkaErrorCode.BROKER_NOT_AVAILABLE
     assert "disk is full" in (refused.error_message or "")
     with pytest.raises(BrokerNotAvailableError, match="disk is full"):
-        await broker.link.allocate_producer_ids()
+        await broker.control.allocate_producer_ids()
     broker.zk.transaction = honest  # type: ignore[method-assign]
     assert (await broker.create("t")).error_code == 0
-    assert len(await broker.link.allocate_producer_ids()) == znodes.PRODUCER_ID_BLOCK
+    assert len(await broker.control.allocate_producer_ids()) == znodes.PRODUCER_ID_BLOCK
 
 
 async def test_a_topic_whose_leaders_could_not_be_written_is_told_as_made_and_settled(
@@ -532,30 +554,53 @@ async def test_a_topic_whose_leaders_could_not_be_written_is_told_as_made_and_se
     await until(lambda: broker.leaders("t") == [1])
 
 
-async def test_the_time_limit_of_an_admin_request_holds_while_others_have_their_turn(
-    world: World,
+def new_topics(*names: str, partitions: int = 1) -> tuple[NewTopicRequest, ...]:
+    return tuple([NewTopicRequest(name, partitions, 1, (), ()) for name in names])
+
+
+@pytest.mark.one_loop
+async def test_requests_continue_after_their_timeout_in_the_order_of_arrival(
+    world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(admin_queue, "MIN_WAIT_MS", 1)
+    monkeypatch.setattr(admin_queue, "STEP_ITEMS", 2)
     broker = await world.broker()
-    assert (await broker.create("old")).error_code == 0
-    request = NewTopicRequest("new", 1, 1, (), ())
-    async with broker.link._turn:
-        (late,) = await broker.link.create_topics((request,), 1, False)
-        (gone,) = await broker.link.delete_topics(("old",), 1)
-    for answer in (late, gone):
-        assert answer.error_code == KafkaErrorCode.REQUEST_TIMED_OUT
-        assert "nothing was changed" in (answer.error_message or "")
-    assert sorted(await world.zk.get_children(znodes.TOPICS)) == ["old"]
-    await until(lambda: not broker.link._turn.locked())
+    control = broker.control
+    async with broker.busy():
+        answers = [
+            *await control.create_topics(new_topics(*"edcba"), 1, False),
+            *await control.delete_topics(tuple("abc"), 1),
+            *await control.create_topics(new_topics("a", partitions=3), 1, False),
+        ]
+    assert [each.name for each in answers] == list("edcbaabca")
+    assert {each.error_code for each in answers} == {KafkaErrorCode.REQUEST_TIMED_OUT}
+    await control.link.requests.drain()
+    sizes = {name: len(topic.partitions) for name, topic in control.image.topics.items()}
+    assert sizes == {"a": 3, "d": 1, "e": 1}
+
+
+@pytest.mark.one_loop
+async def test_a_validation_waits_only_for_requests_about_its_topics(world: World) -> None:
+    broker = await world.broker()
+    create = broker.control.create_topics
+    async with broker.busy():
+        cancelled = asyncio.ensure_future(broker.create("t"))
+        same = asyncio.ensure_future(create(new_topics("t"), LONG_MS, True))
+        others = await create(new_topics("a.b", "a_b"), 1, True)
+        cancelled.cancel()
+    assert [each.error_code for each in others] == [0, KafkaErrorCode.INVALID_TOPIC_EXCEPTION]
+    assert (await same)[0].error_code == KafkaErrorCode.TOPIC_ALREADY_EXISTS
+    assert list(broker.control.image.topics) == ["t"]
 
 
 async def test_blocks_of_producer_ids_are_never_given_twice(world: World) -> None:
     brokers = [await world.broker(1), await world.broker(2)]
-    blocks = await asyncio.gather(*[each.link.allocate_producer_ids() for each in brokers * 3])
+    blocks = await asyncio.gather(*[each.control.allocate_producer_ids() for each in brokers * 3])
     ids = [number for block in blocks for number in block]
     assert len(set(ids)) == len(ids) == 6 * znodes.PRODUCER_ID_BLOCK
     await world.zk.set(znodes.PRODUCER_IDS, b'{"version":1,"block_end":"many"}')
     with pytest.raises(BrokerError, match="is not a number"):
-        await brokers[0].link.allocate_producer_ids()
+        await brokers[0].control.allocate_producer_ids()
 
 
 async def test_the_directory_of_another_cluster_ends_the_broker(world: World) -> None:
@@ -586,16 +631,17 @@ async def test_without_zkserver_admin_is_refused_and_after_expiry_the_broker_is_
     await broker.registered()
     assert broker.notes.epochs == sorted(set(broker.notes.epochs))
     assert len(broker.notes.epochs) > registrations
-    await until(lambda: broker.link.is_controller)
+    assert "registration_taken" not in broker.log.events  # it has closed its former session
+    await until(lambda: broker.control.is_controller)
     assert (await broker.create("u")).error_code == 0
 
 
 async def test_a_broker_learns_states_and_settings_that_others_have_written(world: World) -> None:
     controller = await world.broker(1)
     follower = await world.broker(2)
-    assert controller.link.is_controller
+    assert controller.control.is_controller
     request = NewTopicRequest("t", -1, -1, (ReplicaAssignment(0, (1,)),), ())
-    (made,) = await controller.link.create_topics((request,), LONG_MS, False)
+    (made,) = await controller.control.create_topics((request,), LONG_MS, False)
     assert made.error_code == 0
     await until(lambda: follower.has_topic("t") and follower.leaders("t") == [1])
     await world.zk.set(znodes.state_path("t", 0), znodes.encode_state(2, 5, (2,), 1))
@@ -603,17 +649,19 @@ async def test_a_broker_learns_states_and_settings_that_others_have_written(worl
     config = znodes.encode_config({"retention.ms": "1000"})
     await world.zk.set(znodes.topic_config_path("t"), config)
     for broker in (controller, follower):
-        await until(lambda b=broker: b.link.image.topics["t"].configs == {"retention.ms": "1000"})
+        await until(
+            lambda b=broker: b.control.image.topics["t"].configs == {"retention.ms": "1000"}
+        )
         assert broker.notes.image is not None
         assert broker.notes.image.topics["t"].partitions[0].leader_id == 2
-    (gone,) = await controller.link.delete_topics(("t",), LONG_MS)
+    (gone,) = await controller.control.delete_topics(("t",), LONG_MS)
     assert gone.error_code == 0
     await until(lambda: not follower.has_topic("t"))
 
 
 async def test_a_leader_writes_its_isr_unless_the_state_has_changed(world: World) -> None:
     leader, follower = await world.broker(1), await world.broker(2)
-    await until(lambda: len(leader.link.image.brokers) == 2)
+    await until(lambda: len(leader.control.image.brokers) == 2)
     key, path = TopicPartition("t", 0), znodes.state_path("t", 0)
     making = world.zk.transaction()
     making.create(znodes.topic_path("t"), znodes.encode_topic("A" * 22, {0: (1, 2)}))
@@ -622,12 +670,14 @@ async def test_a_leader_writes_its_isr_unless_the_state_has_changed(world: World
     assert failure_of(await making.commit()) is None
     await until(lambda: leader.has_topic("t") and follower.has_topic("t"))
 
-    grown = await leader.link.alter_isr(key, (1, 2), 0, 3)
-    shrunk = await leader.link.alter_isr(key, (1,), grown, 3)  # before any image has the first one
+    grown = await leader.control.alter_isr(key, (1, 2), 0, 3)
+    shrunk = await leader.control.alter_isr(
+        key, (1,), grown, 3
+    )  # before any image has the first one
     assert (grown, shrunk) == (1, 2)
     for broker in (leader, follower):
-        await until(lambda at=broker: at.link.image.partition("t", 0).partition_epoch == 2)
-    state = follower.link.image.partition("t", 0)
+        await until(lambda at=broker: at.control.image.partition("t", 0).partition_epoch == 2)
+    state = follower.control.image.partition("t", 0)
     assert state is not None
     assert (state.isr, state.isr_epochs) == ((1,), (leader.notes.epochs[0],))
 
@@ -637,8 +687,8 @@ async def test_a_leader_writes_its_isr_unless_the_state_has_changed(world: World
         (1, KafkaErrorCode.INVALID_UPDATE_VERSION),
     ):
         with pytest.raises(BrokerError) as caught:
-            await leader.link.alter_isr(key, (1, 2), epoch, 3)
+            await leader.control.alter_isr(key, (1, 2), epoch, 3)
         assert caught.value.code == code
     with pytest.raises(BrokerError) as caught:
-        await follower.link.alter_isr(key, (2,), 3, 3)
+        await follower.control.alter_isr(key, (2,), 3, 3)
     assert caught.value.code == KafkaErrorCode.FENCED_LEADER_EPOCH

@@ -1,0 +1,142 @@
+"""Administrative requests that wait for the control task, in the order of their arrival.
+
+The timeout of a request limits only the wait for its answer: the work continues, also if the
+client is gone. A long request is divided into steps, between which the controller elects leaders.
+
+Source: Kafka `ControllerEventManager`, `DelayedCreatePartitions`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from typing import Any, Final, Generic, TypeVar
+
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import (
+    BrokerNotAvailableError,
+)
+
+MIN_WAIT_MS: Final = 1_000
+"""Minimum wait for the answer, so that a very short timeout still reports the real result."""
+DEFAULT_WAIT_MS: Final = 30_000
+"""Wait for the answer to a request without a positive timeout."""
+MAX_JOBS: Final = 10_000
+STEP_ITEMS: Final = 32
+STEP_PARTITIONS: Final = 1_000
+"""A step ends with the item that reaches this number of partitions."""
+_LATE: Final = "the change is not complete yet; it continues unless the broker stops"
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+class Job(Generic[T, R]):
+    """One request: a list of items, each of which gets a result."""
+
+    def __init__(
+        self,
+        items: Sequence[T],
+        work: Callable[[Sequence[T]], Awaitable[list[R]]],
+        failed: Callable[[T, int, str], R],
+        *,
+        topics: Iterable[str] = (),
+        partitions_of: Callable[[T], int] = lambda _item: STEP_PARTITIONS,
+    ) -> None:
+        """`work` processes the items of a step; by default, a step has one item.
+
+        `failed` returns the result for an error code and its text. The request concerns `topics`.
+        """
+        self.items = items
+        self.work = work
+        self.failed = failed
+        self.topics = frozenset(topics)
+        self.results: list[R] = []
+        self.ended = asyncio.Event()
+        self._partitions_of = partitions_of
+
+    def next_items(self) -> Sequence[T]:
+        """Return the items of the next step."""
+        items = self.items[len(self.results) : len(self.results) + STEP_ITEMS]
+        partitions_count = 0
+        for index, item in enumerate(items):
+            partitions_count += max(self._partitions_of(item), 0)
+            if partitions_count >= STEP_PARTITIONS:
+                return items[: index + 1]
+        return items
+
+
+class AdminQueue:
+    """The unfinished requests, oldest first."""
+
+    def __init__(self, on_added: Callable[[], None], code_of: Callable[[Exception], int]) -> None:
+        """`code_of` returns the error code for a failed step, or raises if the broker must stop."""
+        self._on_added = on_added
+        self._code_of = code_of
+        self._jobs: deque[Job[Any, Any]] = deque()
+        self._is_closed = False
+
+    def __len__(self) -> int:
+        return len(self._jobs)
+
+    async def submit(
+        self, job: Job[T, R], timeout_ms: int = 0, *, validate_only: bool = False
+    ) -> tuple[R, ...]:
+        """Return the results in the order of the items; REQUEST_TIMED_OUT for unfinished ones.
+
+        A validation waits only if an earlier request concerns one of its topics. Raises
+        BrokerNotAvailableError if the request is not accepted.
+        """
+        if not job.items or (
+            validate_only and all(job.topics.isdisjoint(each.topics) for each in self._jobs)
+        ):
+            while len(job.results) < len(job.items):
+                await self._advance(job)
+            return tuple(job.results)
+        if self._is_closed:
+            raise BrokerNotAvailableError("the broker is stopping")
+        if len(self._jobs) >= MAX_JOBS:
+            raise BrokerNotAvailableError(f"{MAX_JOBS} administrative requests wait: retry later")
+        self._jobs.append(job)
+        self._on_added()
+        wait_ms = max(timeout_ms, MIN_WAIT_MS) if timeout_ms > 0 else DEFAULT_WAIT_MS
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_ms / 1000):
+                await job.ended.wait()
+        code = int(KafkaErrorCode.REQUEST_TIMED_OUT)
+        late = [job.failed(item, code, _LATE) for item in job.items[len(job.results) :]]
+        return (*job.results, *late)
+
+    async def step(self) -> None:
+        """Process the next items of the oldest request."""
+        job = self._jobs[0]
+        await self._advance(job)
+        if len(job.results) == len(job.items):
+            self._jobs.popleft().ended.set()
+
+    async def _advance(self, job: Job[T, R]) -> None:
+        items = job.next_items()
+        try:
+            job.results += await job.work(items)
+        except Exception as error:
+            code = self._code_of(error)
+            job.results += [job.failed(item, code, text_of(error)) for item in items]
+        await asyncio.sleep(0)  # a step of refusals waits for nothing
+
+    async def drain(self) -> None:
+        """Wait until the requests that are queued now have ended."""
+        if self._jobs:
+            await self._jobs[-1].ended.wait()
+
+    def close(self) -> None:
+        """Answer the queued requests, and refuse further ones."""
+        self._is_closed = True
+        while self._jobs:
+            self._jobs.popleft().ended.set()
+
+
+def text_of(error: Exception) -> str:
+    """Return the message of an error, or its class if it has none."""
+    return str(error) or type(error).__name__

@@ -1,0 +1,169 @@
+"""Registers the broker in zkserver, and learns the ids of the broker and its cluster.
+
+Source: Kafka `KafkaZkClient`; KAFKA-4277 (the registration of the previous session still exists).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import deque
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Final
+
+from duolog.zk import SessionState, ZkClient
+from duolog_protocol.errors import (
+    ConfigError,
+    DataDirectoryError,
+    NodeExistsError,
+    NoNodeError,
+)
+from duolog_runtime.clocks import Clock
+from duolog_runtime.logs import Logger
+
+from ...controller import planning as decide
+from ...controller import znodes
+from .registration import Registration
+from .session_file import ClientId
+from .znode_reader import in_parallel
+from .znode_writer import create_if_missing
+
+_REMEMBERED_SESSIONS: Final = 8
+
+
+class Registrar:
+    """Creates the ephemeral znode of this broker. The methods raise the errors of `ZkClient`."""
+
+    def __init__(
+        self,
+        zk: ZkClient,
+        registration: Registration,
+        *,
+        known_cluster_id: str | None,
+        clock: Clock,
+        rng: random.Random,
+        log: Logger,
+        on_identity: Callable[[int, str], Awaitable[None]],
+        close_session: Callable[[ClientId], Awaitable[None]],
+    ) -> None:
+        """`on_identity` receives the ids of broker and cluster before each registration."""
+        self._zk = zk
+        self._registration = registration
+        self._clock = clock
+        self._rng = rng
+        self._log = log
+        self._on_identity = on_identity
+        self._close_session = close_session
+        self._sessions: deque[ClientId] = deque(maxlen=_REMEMBERED_SESSIONS)
+        """The last sessions in which this process tried to register."""
+        self._was_registered = False
+        """An earlier registration of this process proves that its id is unique."""
+        self.cluster_id = known_cluster_id
+        self.epoch = -1
+        """czxid of the registration; -1 while the broker is not registered."""
+
+    @property
+    def broker_id(self) -> int:
+        """Id of this broker; -1 if zkserver generates it and has not done so yet."""
+        return self._registration.broker_id
+
+    async def register(self) -> bool:
+        """Create the registration. Returns false if the caller must try again.
+
+        Raises ConfigError if another broker has the same id.
+        """
+        await self._make_parents()
+        await self._join_cluster()
+        me = self._registration
+        path = znodes.broker_path(me.broker_id)
+        if (session := self._zk.client_id) and session not in self._sessions:
+            self._sessions.append(session)
+        with suppress(NodeExistsError):
+            await self._zk.create(path, me.encode(self._clock.wall_ms()), ephemeral=True)
+        stat = await self._zk.exists(path)
+        if stat is None:
+            return False
+        if stat.ephemeral_owner != session_id_of(self._zk):
+            await self._wait_until_removed(path, stat.ephemeral_owner)
+            return False
+        if me.continuity is not None:
+            me.continuity.on_registered(stat.czxid)
+        self.epoch = stat.czxid
+        self._was_registered = True
+        return True
+
+    async def mark_stopping(self) -> None:
+        """Note in the registration that this broker is about to stop."""
+        data = self._registration.encode(self._clock.wall_ms(), is_stopping=True)
+        await self._zk.set(znodes.broker_path(self.broker_id), data, -1)
+
+    async def _wait_until_removed(self, path: str, owner: int) -> None:
+        """Wait for the end of another session that is registered under this broker's id."""
+        if password := dict(self._sessions).get(owner):
+            # The client gave up a session that zkserver still has: both were suspended, or
+            # zkserver has restarted.
+            await self._close_session((owner, password))
+        gone = asyncio.Event()
+        if await self._zk.exists(path, watch=lambda _event: gone.set()) is None:
+            return
+        limit_s = 2 * self._zk.negotiated_timeout + 1
+        self._log.warning("registration_taken", path=path, waiting_s=limit_s)
+        interrupted = False
+
+        def on_state(_state: SessionState) -> None:
+            nonlocal interrupted
+            interrupted = True
+
+        self._zk.add_listener(on_state)
+        try:
+            async with asyncio.timeout(limit_s):
+                await gone.wait()
+        except TimeoutError:
+            # After an interruption zkserver extends all sessions, also this broker's previous one.
+            # A broker that was registered before waits without a limit, because its id is unique.
+            if not interrupted and not self._was_registered:
+                raise ConfigError(
+                    "broker_id",
+                    self.broker_id,
+                    f"another broker is registered under this id ({path}): choose another id",
+                ) from None
+        finally:
+            self._zk.remove_listener(on_state)
+
+    async def _make_parents(self) -> None:
+        paths = znodes.PERSISTENT_PARENTS
+        for path, stat in zip(paths, await in_parallel(paths, self._zk.exists), strict=True):
+            if stat is None:
+                await self._zk.ensure_path(path)
+
+    async def _join_cluster(self) -> None:
+        """Read or create the cluster id and this broker's id.
+
+        Raises DataDirectoryError if the data directory belongs to another cluster.
+        """
+        try:
+            data, _ = await self._zk.get(znodes.CLUSTER_ID)
+        except NoNodeError:
+            made = znodes.encode_cluster_id(decide.new_topic_id(self._rng))
+            await create_if_missing(self._zk, znodes.CLUSTER_ID, made)
+            data, _ = await self._zk.get(znodes.CLUSTER_ID)
+        cluster_id = znodes.decode_cluster_id(data)
+        known = self.cluster_id
+        if known is not None and known != cluster_id:
+            raise DataDirectoryError(
+                f"the data directory belongs to cluster {known}, but zkserver has cluster "
+                f"{cluster_id}: connect the broker to the zkserver of its cluster, or use another "
+                "data directory"
+            )
+        self.cluster_id = cluster_id
+        if self._registration.broker_id == -1:
+            stat = await self._zk.set(znodes.BROKER_SEQID, b"", -1)
+            broker_id = znodes.RESERVED_BROKER_MAX_ID + stat.version
+            self._registration = self._registration._replace(broker_id=broker_id)
+        await self._on_identity(self.broker_id, cluster_id)
+
+
+def session_id_of(zk: ZkClient) -> int:
+    """Return the id of the current session; 0 if there is none."""
+    return 0 if zk.client_id is None else zk.client_id[0]
