@@ -84,6 +84,7 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
             def theirs() -> Figures:
                 return theirs_once(arguments.rdkafka_performance, kafka.port, arguments)
 
+            session.warm("Apache Kafka", theirs, ["in", "out"])
         session.alternate("warm-up", ours, theirs, 1)
         pairs = session.alternate("1 KB batches", ours, theirs)
         session.add(

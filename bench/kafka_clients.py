@@ -20,6 +20,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -110,6 +111,12 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
                 found = rates(arguments, kafka, kafka.port, {})
                 return found | {"loaded_mb": kafka.rss_mb()}
 
+            topic = rdkafka.create_topic(kafka.port)
+            singles = partial(rdkafka.one_at_a_time, kafka.port, topic, arguments.singles)
+            session.warm("Apache Kafka (single records)", singles, ["single"])
+            session.warm(
+                "Apache Kafka (bulk)", theirs, ["produce_100", "produce_1000", "consume_1000"]
+            )
         session.alternate("warm-up", ours, theirs, 1)
         pairs = session.alternate("rates", ours, theirs)
     for size in SIZES:

@@ -36,7 +36,7 @@ ORIGINALS: Final = {
         "--zookeeper-classpath", "DUOLOG_ZOOKEEPER_CLASSPATH", "class path of Apache ZooKeeper"
     ),
     "kafka_libs": Original(
-        "--kafka-libs", "DUOLOG_KAFKA_LIBS", "directory with the jars of Apache Kafka 4.1"
+        "--kafka-libs", "DUOLOG_KAFKA_LIBS", "directory with the jars of Apache Kafka 4.4"
     ),
     "rdkafka_performance": Original(
         "--rdkafka-performance", "DUOLOG_RDKAFKA_PERFORMANCE", "librdkafka's rdkafka_performance"

@@ -19,7 +19,6 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
-_TICKS: Final = os.sysconf("SC_CLK_TCK")
 START_S: Final = 60
 STOP_S: Final = 20
 PORTS: Final = range(10_000, 32_768)
@@ -43,6 +42,7 @@ class Process:
         log: Path,
         *,
         speaks: bool = False,
+        listens: bool = False,
     ) -> None:
         """Start the process. Its output goes to `log`, except stdout if it `speaks` on a pipe."""
         self.command = command
@@ -51,7 +51,7 @@ class Process:
         with log.open("ab") as output:
             self.popen = subprocess.Popen(
                 command,
-                stdin=subprocess.DEVNULL,
+                stdin=subprocess.PIPE if listens else subprocess.DEVNULL,
                 stdout=subprocess.PIPE if speaks else output,
                 stderr=output,
             )
@@ -81,8 +81,9 @@ class Process:
             except subprocess.TimeoutExpired:
                 self.popen.kill()
                 self.popen.wait()
-        if self.popen.stdout is not None:
-            self.popen.stdout.close()
+        for pipe in (self.popen.stdin, self.popen.stdout):
+            if pipe is not None:
+                pipe.close()
 
     def kill(self) -> None:
         """Kill the process (SIGKILL)."""
@@ -104,6 +105,12 @@ class Process:
                     raise self.problem("ended before it printed its address")
                 line += byte
         return line.decode()
+
+    def ask(self, line: str) -> str:
+        """Send a line to a process that `listens`, and return its next line. Raises StartError."""
+        assert self.popen.stdin is not None
+        os.write(self.popen.stdin.fileno(), f"{line}\n".encode())
+        return self.first_line()
 
     def wait_for(self, serves: Callable[[], bool], timeout_s: float = START_S) -> None:
         """Wait until `serves()` is true. Raises StartError."""
@@ -128,13 +135,12 @@ class Process:
 
     def cpu_s(self) -> float:
         """Return the CPU time used so far, user and system, in seconds."""
-        fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / _TICKS
+        return time.clock_gettime(~self.pid << 3 | 2)  # as clock_getcpuclockid(3) on Linux
 
-    def rss_mb(self) -> float:
-        """Return the resident memory in MB (10^6 bytes)."""
+    def rss_mb(self, field: str = "VmRSS") -> float:
+        """Return the resident memory in MB (10^6 bytes); with "VmHWM", its peak."""
         for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
-            if line.startswith("VmRSS:"):
+            if line.startswith(f"{field}:"):
                 return int(line.split()[1]) * 1024 / 1e6
         raise StartError(f"process {self.pid} has ended")
 
@@ -142,8 +148,8 @@ class Process:
 class Daemon(Process):
     """A daemon of duolog, which prints its address in its first line."""
 
-    def __init__(self, module: str, data: Path, *more: str) -> None:
-        command = [sys.executable, "-m", module, "--port", "0", "--data", str(data), *more]
+    def __init__(self, module: str, data: Path, *more: str, python: str = sys.executable) -> None:
+        command = [python, "-m", module, "--port", "0", "--data", str(data), *more]
         super().__init__(command, data.with_suffix(".log"), speaks=True)
         try:
             line = self.first_line()

@@ -65,6 +65,7 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
             def theirs() -> Figures:
                 return drive(arguments.aiokafka_python, "aiokafka", kafka.port, arguments)
 
+            session.warm("Apache Kafka", theirs, ["produce", "poll", "single"])
         session.alternate("warm-up", ours, theirs, 1)
         pairs = session.alternate("100 B, acks=all", ours, theirs)
         session.add(

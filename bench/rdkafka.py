@@ -26,11 +26,14 @@ _DELIVERED: Final = re.compile(r"(\d+) delivered .*?(\d+) failed\) in \d+ms: (\d
 _CONSUMED: Final = re.compile(r"(\d+) messages \((\d+) bytes\) consumed in \d+ms: (\d+) msgs/s")
 
 
-def create_topic(port: int, configs: dict[str, str] | None = None, replicas: int = 1) -> str:
-    """Create a topic with one partition and return its name."""
+def create_topic(
+    port: int, configs: dict[str, str] | None = None, replicas: int = 1, partitions: int = 1
+) -> str:
+    """Create a topic and return its name."""
     name = f"bench-{uuid.uuid4().hex[:12]}"
     admin = _admin(port)
-    admin.create_topics([NewTopic(name, 1, replicas, config=configs or {})])[name].result(30)
+    topic = NewTopic(name, partitions, replicas, config=configs or {})
+    admin.create_topics([topic])[name].result(UP_S)
     return name
 
 

@@ -37,12 +37,14 @@ FSYNC: Final = MIN_ISR | {"durability": "fsync"}
 
 
 @contextmanager
-def apache_cluster(arguments: argparse.Namespace, directory: Path) -> Iterator[list[KafkaNode]]:
-    """Start three nodes; kill them and delete their data at the end."""
+def apache_cluster(
+    arguments: argparse.Namespace, directory: Path, count: int = SIZE
+) -> Iterator[list[KafkaNode]]:
+    """Start the nodes; kill them and delete their data at the end."""
     java, libs = arguments.java, arguments.kafka_libs
     nodes: list[KafkaNode] = []
     try:
-        for port, config in format_kafka(java, libs, directory, SIZE).items():
+        for port, config in format_kafka(java, libs, directory, count).items():
             nodes.append(KafkaNode(java, libs, port, config))
         yield nodes
     finally:
@@ -119,6 +121,7 @@ def compare_rates(session: Session, arguments: argparse.Namespace) -> None:
             theirs = partial(rates, arguments, nodes, nodes[0].port, MIN_ISR)
             for _ in range(arguments.warmups):
                 theirs()
+            session.warm("Apache Kafka", theirs, ["single", "produce_100", "produce_1000"], SIZE)
         cluster = stack.enter_context(BrokerCluster(session.directory / "duolog"))
         brokers = [each.process for each in cluster.brokers if each.process]
 
@@ -156,7 +159,7 @@ def main(arguments_given: list[str] | None = None) -> int:
     for name, default, what in (
         ("--count", 300_000, "records of 1 KB"),
         ("--singles", 2000, "number of records sent one at a time"),
-        ("--warmups", 2, "runs of Apache Kafka that are not counted"),
+        ("--warmups", 0, "additional warm-up runs of Apache Kafka"),
     ):
         options.add_argument(name, type=int, default=default, help=f"{what} (default {default})")
     arguments = options.parse_args(arguments_given)

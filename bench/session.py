@@ -26,6 +26,7 @@ from .processes import NoFigureError
 
 HERE: Final = Path(__file__).resolve().parent
 RESULTS: Final = HERE / "results"
+MIN_WARM_S: Final = 20
 Figures = dict[str, float]
 """The results of one measurement by name."""
 Measure = Callable[[], Figures]
@@ -143,6 +144,22 @@ class Session:
                 self._keep({"what": what, "side": side, "pair": number, **figures[-1]})
         return found
 
+    def warm(self, what: str, measure: Measure, rates: Sequence[str], jvms: int = 1) -> None:
+        """Repeat a measurement until the figures `rates` have stopped rising, and note the time.
+
+        Several JVMs share the cores with their compilers, so each adds to the time.
+        """
+        start, runs = time.monotonic(), list[Figures]()
+        while True:
+            runs.append(measure())
+            took_s = time.monotonic() - start
+            steady = took_s >= MIN_WARM_S * jvms and all(
+                is_steady([each[name] for each in runs]) for name in rates
+            )
+            if steady or took_s >= self.arguments.max_warm * jvms:
+                break
+        self.notes.append(f"{what} was {'steady' if steady else 'NOT STEADY'} after {took_s:.0f} s")
+
     def add(self, *rows: Row) -> None:
         """Add rows to the table."""
         self.rows += rows
@@ -172,6 +189,14 @@ class Session:
         RESULTS.mkdir(exist_ok=True)
         with (RESULTS / "results.jsonl").open("a") as file:
             file.write(json.dumps(self._stamp | line) + "\n")
+
+
+def is_steady(rates: Sequence[float]) -> bool:
+    """Whether the last third of the runs is at most 3 % faster than the third before it."""
+    count = len(rates) // 3
+    return count >= 2 and statistics.median(rates[-count:]) <= 1.03 * statistics.median(
+        rates[-2 * count : -count]
+    )
 
 
 def claim(
@@ -209,6 +234,12 @@ def parser(doc: str | None) -> argparse.ArgumentParser:
         "--scratch",
         default=str(HERE / "build" / "scratch"),
         help="directory for data, on a real disk instead of tmpfs (default %(default)s)",
+    )
+    made.add_argument(
+        "--max-warm",
+        type=float,
+        default=60,
+        help="maximum warm-up of each Apache Kafka node for one load, in s (default %(default)s)",
     )
     originals.add_options(made)
     return made

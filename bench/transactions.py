@@ -30,8 +30,6 @@ NAMES: Final = ["kafka_libs"]
 RECORDS: Final = 1000
 VALUE: Final = b"x" * 100
 TIMEOUT_S: Final = 60
-WARMUP_FACTOR: Final = 6
-"""Duration of Apache Kafka's warm-up, as a multiple of `--seconds`."""
 
 
 def measure(broker: Process, port: int, seconds: float) -> Figures:
@@ -118,8 +116,8 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
                 ApacheKafka(arguments.java, arguments.kafka_libs, session.directory / "kafka")
             )
             kafka.wait_until_open()
-            measure(kafka, kafka.port, WARMUP_FACTOR * seconds)
             theirs = partial(measure, kafka, kafka.port, seconds)
+            session.warm("Apache Kafka", theirs, ["rate"])
         pairs = session.alternate("transactions", ours, theirs)
     session.add(
         pairs.row("transactions, replicated", "/s", "rate", Wanted(1)),
@@ -129,8 +127,7 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
         pairs.row("broker CPU per transaction, replicated", "ms", "cpu_ms"),
     )
     session.notes.append(
-        f"{RECORDS:,} records of {len(VALUE)} bytes in each transaction, {seconds:g} s in each "
-        f"run; Apache Kafka warms up for {WARMUP_FACTOR * seconds:g} s"
+        f"{RECORDS:,} records of {len(VALUE)} bytes in each transaction, {seconds:g} s in each run"
     )
 
 
