@@ -1,14 +1,16 @@
 # One image with the commands zkserver, kbroker and duolog.
-# BASE is any image with bash and Python 3.11 or newer, including its module venv.
+# BASE is any image with bash and Python 3.11 or newer, including its module venv and its C headers.
+# It needs a C compiler or apt-get.
 ARG BASE=python:3.13-slim
 
 FROM ${BASE} AS build
+RUN command -v cc || (apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev)
 WORKDIR /source
 COPY . .
 # The constraints are the tested versions, without the hashes, which pip cannot mix with a directory.
 RUN sed -n 's/^\([a-z].*\) \\$/\1/p' requirements.lock > /tmp/constraints \
     && python3 -m venv /opt/duolog \
-    && /opt/duolog/bin/pip install --no-cache-dir --constraint /tmp/constraints . \
+    && DUOLOG_COMPILE=always /opt/duolog/bin/pip install --no-cache-dir --constraint /tmp/constraints . \
     && /opt/duolog/bin/pip uninstall --yes pip setuptools \
     && install deploy/duolog-ready /opt/duolog/bin/
 

@@ -39,7 +39,8 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: install run test test-long check sim chaos kazoo compat kafka-clients differential history bench lock clean
 .PHONY: cluster-chaos pipeline compose-check first-use
 
-$(VENV)/ready: pyproject.toml requirements.lock
+# The installation compiles the record walk if there is a C compiler.
+$(VENV)/ready: pyproject.toml requirements.lock protocol/duolog_protocol/batches/record_walk.py
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "duolog needs Python 3.11 or newer: make PYTHON=python3.11 ...")'
 	$(PYTHON) -m venv $(VENV)
 	$(PY) -m pip install --quiet --disable-pip-version-check -r requirements.lock
@@ -111,4 +112,4 @@ lock:
 		--no-emit-index-url --group dev pyproject.toml -o requirements.lock
 
 clean:
-	rm -rf $(VENV) .venv-kazoo .kafka-clients .pytest_cache .mypy_cache .ruff_cache
+	rm -rf $(VENV) .venv-kazoo .kafka-clients .pytest_cache .mypy_cache .ruff_cache protocol/_duolog_walk_*

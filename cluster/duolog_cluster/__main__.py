@@ -56,9 +56,10 @@ def _main(arguments: Sequence[str] | None) -> int:
         print(usage())
         return 0 if words else 2
     if words[0] == "--version":
+        from duolog_protocol.batches.walk_form import FORM
         from duolog_runtime.version import VERSION
 
-        print(f"duolog {VERSION}")
+        print(f"duolog {VERSION} ({FORM})")
         return 0
     verb = VERBS.get(words[0])
     if verb is None:

@@ -26,12 +26,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run a broker until SIGINT or SIGTERM. Returns the exit status."""
     refuse_optimized_python()
     set_survivors_aside()  # before the large imports, which then need fewer collections
+    from duolog_protocol.batches.walk_form import FORM
+
     from .config import BrokerConfig
     from .server.broker import Broker
 
     argv = sys.argv[1:] if arguments is None else arguments
     (config,) = exit_on_config_error(
-        "kbroker", lambda: load_config((BrokerConfig,), argv, os.environ, "KBROKER_")
+        "kbroker", lambda: load_config((BrokerConfig,), argv, os.environ, "KBROKER_"), f" ({FORM})"
     )
     reuse_large_buffers()
     logs = DaemonLogs(config.log_level)

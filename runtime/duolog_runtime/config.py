@@ -128,7 +128,7 @@ def load_config(
     )
 
 
-def exit_on_config_error(program: str, load: Callable[[], A]) -> A:
+def exit_on_config_error(program: str, load: Callable[[], A], version_suffix: str = "") -> A:
     """Return `load()`, or end the process after `--help` or an error.
 
     Help and version are printed on stdout, with exit code 0; a ConfigError on stderr, with exit
@@ -142,7 +142,7 @@ def exit_on_config_error(program: str, load: Callable[[], A]) -> A:
         sys.stdout.write(f"{request}\n")
         raise SystemExit(0) from None
     except VersionRequested as request:
-        sys.stdout.write(f"{program} {request}\n")
+        sys.stdout.write(f"{program} {request}{version_suffix}\n")
         raise SystemExit(0) from None
     except ConfigError as error:
         sys.stderr.write(f"{program}: {error}\n")

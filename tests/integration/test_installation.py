@@ -58,7 +58,8 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
     with tarfile.open(source) as archive:
         archive.extractall(base, filter="data")
     (unpacked,) = [each for each in base.iterdir() if each.is_dir()]
-    run(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", base, directory=unpacked)
+    build = (sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", base)
+    run(*build, directory=unpacked, environment={**os.environ, "DUOLOG_COMPILE": "never"})
     (wheel,) = base.glob("*.whl")
     target = base / "installed"
     pip = (sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
@@ -73,6 +74,7 @@ def test_each_command_runs(installed: Path, command: str) -> None:
         installed / "bin" / command, "--version", directory=installed, environment=environment
     )
     assert found.startswith(f"{command} 0.")
+    assert ("(record walk: " in found) == (command != "zkserver")
 
 
 def test_the_fixtures_work(installed: Path, tmp_path: Path) -> None:

@@ -6,9 +6,10 @@ that a producer can report which records are invalid. Source: Kafka `LogValidato
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Final
 
-from duolog_protocol.batches.record_decoding import decode_columns
+from duolog_protocol.batches.batch_walks import chunks_of, new_walk, walk_in_steps
 from duolog_protocol.batches.records import NO_TIMESTAMP, CorruptBatchError, read_header
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.kafka.conversions import RecordError
@@ -21,6 +22,9 @@ RECORD_ERROR_CODES: Final = frozenset(
 )
 MAX_RECORD_ERRORS: Final = 10_000
 """Maximum number of errors in a response: a compressed batch can have a million records."""
+_MAX_RECORDS: Final = 20_000
+_MAX_CHUNKS: Final = 64
+"""The search runs in the event loop, so it reads only the start of a very large batch."""
 
 
 def record_errors(
@@ -30,8 +34,14 @@ def record_errors(
 
     The code is 0 if the batch has an error as a whole, and its records have none.
     """
+    records: list[tuple[bytes | None, int]] = []
     try:
-        columns = decode_columns(batch, 0, read_header(batch, 0))
+        header = read_header(batch, 0)
+        walk = new_walk(header, has_columns=True)
+        for _ in islice(walk_in_steps(walk, chunks_of(batch, 0, header)), _MAX_CHUNKS):
+            records += zip(walk.keys, walk.timestamps, strict=True)
+            if len(records) >= _MAX_RECORDS:
+                break
     except CorruptBatchError:
         return 0, ()
     no_key = (
@@ -43,9 +53,7 @@ def record_errors(
     has_limits = config.message_timestamp_type is TimestampType.CREATE_TIME
     code = 0
     found: list[RecordError] = []
-    for index, (record_key, timestamp) in enumerate(
-        zip(columns.keys, columns.timestamps, strict=True)
-    ):
+    for index, (record_key, timestamp) in enumerate(records):
         if record_key is None and config.is_compacted:
             code = code or KafkaErrorCode.INVALID_RECORD
             found.append(RecordError(index, no_key))

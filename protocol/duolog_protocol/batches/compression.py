@@ -1,32 +1,39 @@
-"""The compression codecs of record batches, with a bound on the decompressed size.
+"""The compression codecs of record batches, as streams.
 
-Codec libraries are imported at first use. Decompression neither yields nor allocates much more than
-the bound that the caller gives; sizes that the data declares are not trusted. Source: KIP-110 and
-the stream formats that the Java client and librdkafka write.
+Codec libraries are imported at first use. Sizes that the data declares are not trusted.
+Decompression needs memory for one chunk and for the window of the codec: at most 4 MiB for LZ4 and
+128 MiB for zstd. A block of snappy is decompressed at once; it grows at most 22 times.
+
+Source: KIP-110 and the stream formats that the Java client and librdkafka write.
 """
 
 from __future__ import annotations
 
+import sys
 import zlib
+from collections.abc import Iterator
 from enum import IntEnum
+from functools import cache
+from importlib import import_module
 from typing import Any, Final
 
 from ..checksums import Buffer
 
-MAX_DECOMPRESSED_BYTES: Final = 32 * 1024 * 1024
-_FIRST_BUFFER_BYTES: Final = 64 * 1024
+MAX_DECOMPRESSED_BYTES: Final = (1 << 31) - 1
+"""Default limit of `decompress`: the largest size that the record format can express."""
+CHUNK_BYTES: Final = 64 * 1024
 _SNAPPY_JAVA_MAGIC: Final = b"\x82SNAPPY\x00"
 _SNAPPY_JAVA_HEADER: Final = _SNAPPY_JAVA_MAGIC + (1).to_bytes(4, "big") * 2
 _SNAPPY_BLOCK_BYTES: Final = 32 * 1024
-_SNAPPY_MAX_RATIO: Final = 64
-_LZ4_HEADER: Final = bytes.fromhex("04224d18 60 40 82")
-"""The frame header: magic; version 1 with independent blocks and no checksums; blocks of 64 KiB;
-the checksum of the header."""
-_LZ4_BLOCK_BYTES: Final = 64 * 1024
-_LZ4_STORED: Final = 1 << 31
-"""Flag in the size of a block: the block is stored uncompressed."""
-_ZSTD_MAGIC: Final = bytes.fromhex("28b52ffd")
+_SNAPPY_MAX_RATIO: Final = 22
+"""The densest element of snappy copies 64 bytes and takes 3."""
+_LZ4_MAGIC: Final = bytes.fromhex("04224d18")
+_LZ4_INDEPENDENT: Final = 0x20
+_LZ4_DICTIONARY: Final = 0x01
 _GZIP_WINDOW: Final = 16 + zlib.MAX_WBITS
+_ZSTD: Final = "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
+
+_library: Final = cache(import_module)
 
 
 class Codec(IntEnum):
@@ -43,46 +50,90 @@ class DecompressionError(ValueError):
     """The data is not valid for the codec, or its decompressed size exceeds the limit."""
 
 
-def compress(codec: Codec, data: bytes) -> bytes:
-    """Compress the records of a batch."""
-    match codec:
-        case Codec.NONE:
-            return data
-        case Codec.GZIP:
-            packer = zlib.compressobj(6, zlib.DEFLATED, _GZIP_WINDOW)
-            return packer.compress(data) + packer.flush()
-        case Codec.SNAPPY:
-            snappy = _cramjam().snappy
-            pieces = [_SNAPPY_JAVA_HEADER]
+class Compressor:
+    """Compresses the records of one batch, piece by piece."""
+
+    def __init__(self, codec: Codec, size_bytes: int | None = None) -> None:
+        """`size_bytes` is the size of all pieces, if it is known; a zstd frame declares it."""
+        self._codec = codec
+        self._pieces: list[bytes] = []
+        self._stream: Any = None
+        match codec:
+            case Codec.GZIP:
+                self._stream = zlib.compressobj(6, zlib.DEFLATED, _GZIP_WINDOW)
+            case Codec.SNAPPY:
+                self._pieces.append(_SNAPPY_JAVA_HEADER)
+            case Codec.LZ4:
+                self._stream = _library("lz4.frame").LZ4FrameCompressor(block_linked=False)
+                self._pieces.append(self._stream.begin())
+            case Codec.ZSTD:
+                self._stream = _library(_ZSTD).ZstdCompressor(3)
+                self._stream.set_pledged_input_size(size_bytes)
+
+    def add(self, data: bytes) -> None:
+        """Compress the next piece."""
+        if self._codec == Codec.NONE:
+            self._pieces.append(data)
+        elif self._codec == Codec.SNAPPY:
+            snappy = _library("cramjam").snappy
             for at in range(0, len(data), _SNAPPY_BLOCK_BYTES):
                 block = bytes(snappy.compress_raw(data[at : at + _SNAPPY_BLOCK_BYTES]))
-                pieces += (len(block).to_bytes(4, "big"), block)
-            return b"".join(pieces)
-        case Codec.LZ4:
-            return _compress_lz4(data)
-        case Codec.ZSTD:
-            return bytes(_cramjam().zstd.compress(data, 3))
+                self._pieces += (len(block).to_bytes(4, "big"), block)
+        else:
+            self._pieces.append(self._stream.compress(data))
+
+    def finish(self) -> bytes:
+        """Return the compressed data."""
+        if self._stream is not None:
+            self._pieces.append(self._stream.flush())
+        return b"".join(self._pieces)
+
+
+def compress(codec: Codec, data: bytes) -> bytes:
+    """Compress the records of a batch."""
+    compressor = Compressor(codec, len(data))
+    compressor.add(data)
+    return compressor.finish()
 
 
 def decompress(codec: Codec, data: Buffer, max_bytes: int = MAX_DECOMPRESSED_BYTES) -> bytes:
     """Decompress the records of a batch. Raises DecompressionError."""
-    match codec:
-        case Codec.NONE:
-            return bytes(data)
-        case Codec.GZIP:
-            return _gunzip(data, max_bytes)
-        case Codec.SNAPPY:
-            return _decompress_snappy(bytes(data), max_bytes)
-        case Codec.LZ4:
-            return _decompress_into_buffer(
-                _cramjam().lz4.decompress_into, "lz4", bytes(data), 0, max_bytes
+    if codec == Codec.NONE:
+        return bytes(data)
+    chunks: list[bytes] = []
+    size_bytes = 0
+    for chunk in decompress_in_chunks(codec, data, max_bytes):
+        size_bytes += len(chunk)
+        if size_bytes > max_bytes:
+            raise _too_large(codec, max_bytes)
+        chunks.append(chunk)
+    return b"".join(chunks)
+
+
+def decompress_in_chunks(
+    codec: Codec, data: Buffer, max_block_bytes: int = MAX_DECOMPRESSED_BYTES
+) -> Iterator[bytes]:
+    """Yield chunks of 0 to `CHUNK_BYTES` bytes. Raises DecompressionError."""
+    view = memoryview(data)
+    if codec == Codec.NONE:
+        return _split(view)
+    if codec == Codec.SNAPPY:
+        return _decompress_snappy(view, max_block_bytes)
+    return _decompress_frames(codec, view)
+
+
+def check_portable(codec: int, data: Buffer) -> None:
+    """Raise DecompressionError for framing that this module reads, but the Java client does not."""
+    if codec == Codec.LZ4 and len(data) > 4 and data[:4] == _LZ4_MAGIC:
+        if data[4] & (_LZ4_INDEPENDENT | _LZ4_DICTIONARY) != _LZ4_INDEPENDENT:
+            raise DecompressionError(
+                "the LZ4 frame has linked blocks or a dictionary, which Java consumers cannot "
+                "read: compress with independent blocks"
             )
-        case Codec.ZSTD:
-            source = bytes(data)
-            expected = _zstd_content_bytes(source)
-            return _decompress_into_buffer(
-                _cramjam().zstd.decompress_into, "zstd", source, expected, max_bytes
-            )
+    elif codec == Codec.SNAPPY and data[:8] == _SNAPPY_JAVA_MAGIC:
+        version = int.from_bytes(data[8:12], "big", signed=True)
+        if version < 1:
+            raise DecompressionError(f"the snappy stream has version {version}, not 1")
 
 
 def repair_lz4_header(frame: bytes) -> bytes:
@@ -115,115 +166,84 @@ def _short_xxh32(data: bytes) -> int:
     return value ^ value >> 16
 
 
-def _cramjam() -> Any:
-    import cramjam
-
-    return cramjam
+def _too_large(codec: Codec, max_bytes: int) -> DecompressionError:
+    return DecompressionError(f"{codec.name.lower()} data yields more than {max_bytes} bytes")
 
 
-def _too_large(codec: str, max_bytes: int) -> DecompressionError:
-    return DecompressionError(f"{codec} data yields more than {max_bytes} bytes")
+def _split(view: memoryview) -> Iterator[bytes]:
+    for at in range(0, len(view) or 1, CHUNK_BYTES):
+        yield bytes(view[at : at + CHUNK_BYTES])
 
 
-def _compress_lz4(data: bytes) -> bytes:
-    """Encode an LZ4 frame of independent blocks: Java's consumer cannot read linked blocks."""
-    compress_block = _cramjam().lz4.compress_block
-    pieces = [_LZ4_HEADER]
-    for at in range(0, len(data), _LZ4_BLOCK_BYTES):
-        plain = data[at : at + _LZ4_BLOCK_BYTES]
-        block = bytes(compress_block(plain, store_size=False))
-        if len(block) < len(plain):
-            pieces += (len(block).to_bytes(4, "little"), block)
-        else:
-            pieces += ((len(plain) | _LZ4_STORED).to_bytes(4, "little"), plain)
-    pieces.append(bytes(4))
-    return b"".join(pieces)
+class _GzipFrame:
+    """Gives zlib the interface of the decompressors of LZ4 and zstd."""
+
+    def __init__(self) -> None:
+        self._stream = zlib.decompressobj(_GZIP_WINDOW)
+        self.eof = False
+        self.unused_data = b""
+
+    def decompress(self, data: bytes, max_length: int) -> bytes:
+        stream = self._stream
+        found = stream.decompress(stream.unconsumed_tail + data, max_length)
+        self.eof, self.unused_data = stream.eof, stream.unused_data
+        return found
 
 
-def _gunzip(data: Buffer, max_bytes: int) -> bytes:
-    unpacker = zlib.decompressobj(_GZIP_WINDOW)
-    try:
-        found = unpacker.decompress(data, max_bytes + 1)
-    except zlib.error as error:
-        raise DecompressionError(f"gzip data is damaged: {error}") from error
-    if len(found) > max_bytes:
-        raise _too_large("gzip", max_bytes)
-    if not unpacker.eof or unpacker.unused_data:
-        raise DecompressionError("gzip data is cut or has bytes after its end")
-    return found
+def _decompress_frames(codec: Codec, view: memoryview) -> Iterator[bytes]:
+    """Decompress gzip, LZ4 or zstd. Only zstd may have several frames, as in librdkafka."""
+    new_frame: Any = _GzipFrame
+    damage: type[Exception] = zlib.error
+    if codec == Codec.LZ4:
+        new_frame, damage = _library("lz4.frame").LZ4FrameDecompressor, RuntimeError
+    elif codec == Codec.ZSTD:
+        new_frame, damage = _library(_ZSTD).ZstdDecompressor, _library(_ZSTD).ZstdError
+    frame, position, chunk = new_frame(), 0, b""
+    while True:
+        data = b""
+        if len(chunk) < CHUNK_BYTES:  # after a full chunk, the last input may yield more
+            data = bytes(view[position : position + CHUNK_BYTES])
+            position += len(data)
+            if not data:
+                raise DecompressionError(f"{codec.name.lower()} data is cut")
+        try:
+            chunk = frame.decompress(data, CHUNK_BYTES)
+        except damage as error:
+            raise DecompressionError(f"{codec.name.lower()} data is damaged: {error}") from error
+        yield chunk
+        if frame.eof:
+            position -= len(frame.unused_data or b"")
+            if position == len(view):
+                return
+            if codec != Codec.ZSTD:
+                raise DecompressionError(f"{codec.name.lower()} data has bytes after its end")
+            frame, chunk = new_frame(), b""
 
 
-def _decompress_snappy(data: bytes, max_bytes: int) -> bytes:
-    if not data.startswith(_SNAPPY_JAVA_MAGIC):
-        return _decompress_snappy_block(data, max_bytes, max_bytes)
+def _decompress_snappy(view: memoryview, max_block_bytes: int) -> Iterator[bytes]:
+    if bytes(view[:8]) != _SNAPPY_JAVA_MAGIC:
+        yield from _split(_decompress_snappy_block(view, max_block_bytes))
+        return
     position = len(_SNAPPY_JAVA_HEADER)
-    pieces: list[bytes] = []
-    left = max_bytes
-    while position < len(data):
-        size = int.from_bytes(data[position : position + 4], "big")
+    while position < len(view):
+        size = int.from_bytes(view[position : position + 4], "big")
         position += 4
-        if size == 0 or position + size > len(data):
+        if size == 0 or position + size > len(view):
             raise DecompressionError(f"snappy block of {size} bytes at {position} is cut")
-        piece = _decompress_snappy_block(data[position : position + size], left, max_bytes)
-        left -= len(piece)
-        pieces.append(piece)
+        block = view[position : position + size]
+        yield from _split(_decompress_snappy_block(block, max_block_bytes))
         position += size
-    return b"".join(pieces)
 
 
-def _decompress_snappy_block(block: bytes, left: int, max_bytes: int) -> bytes:
-    """Decompress one block. `left` is the unused part of `max_bytes`, the limit for all blocks.
-
-    A block starts with its decompressed size, which can be at most 64 times the compressed size.
-    """
-    claimed = shift = 0
-    for byte in block[:5]:
-        claimed |= (byte & 0x7F) << shift
-        if byte < 0x80:
-            break
-        shift += 7
-    if claimed > left:
-        raise _too_large("snappy", max_bytes)
-    if claimed > _SNAPPY_MAX_RATIO * len(block) + 64:
-        raise DecompressionError(f"snappy block of {len(block)} bytes claims {claimed} bytes")
-    cramjam = _cramjam()
+def _decompress_snappy_block(block: memoryview, max_bytes: int) -> memoryview:
+    cramjam = _library("cramjam")
+    data = bytes(block)
     try:
-        found = bytes(cramjam.snappy.decompress_raw(block))
+        claimed = cramjam.snappy.decompress_raw_len(data)
+        if claimed > max_bytes:
+            raise _too_large(Codec.SNAPPY, max_bytes)
+        if claimed > _SNAPPY_MAX_RATIO * len(data):
+            raise DecompressionError(f"snappy block of {len(data)} bytes claims {claimed} bytes")
+        return memoryview(cramjam.snappy.decompress_raw(data))
     except cramjam.DecompressionError as error:
         raise DecompressionError(f"snappy data is damaged: {error}") from error
-    if len(found) != claimed:
-        raise DecompressionError(f"snappy block claims {claimed} bytes, yields {len(found)}")
-    return found
-
-
-def _zstd_content_bytes(frame: bytes) -> int:
-    """Return the size that a frame declares, 0 if it declares none (RFC 8878, 3.1.1.1)."""
-    if len(frame) < 18 or not frame.startswith(_ZSTD_MAGIC):
-        return 0
-    descriptor = frame[4]
-    single_segment = descriptor >> 5 & 1
-    size = (single_segment, 2, 4, 8)[descriptor >> 6]
-    at = 5 + (1 - single_segment) + (0, 1, 2, 4)[descriptor & 3]
-    return int.from_bytes(frame[at : at + size], "little") + (256 if size == 2 else 0)
-
-
-def _decompress_into_buffer(
-    decompress_into: Any, codec: str, source: bytes, expected_bytes: int, max_bytes: int
-) -> bytes:
-    """Decompress into a buffer that is enlarged step by step up to `max_bytes`.
-
-    The first buffer has `expected_bytes`, the size that the data declares, or an estimate if that
-    is 0. A wrong declaration is harmless: the buffer never exceeds `max_bytes`.
-    """
-    error_class = _cramjam().DecompressionError
-    buffer_bytes = min(max_bytes, expected_bytes or max(_FIRST_BUFFER_BYTES, 8 * len(source)))
-    while True:
-        buffer = bytearray(buffer_bytes)
-        try:
-            size = decompress_into(source, buffer)
-            return bytes(memoryview(buffer)[:size])
-        except error_class as error:
-            if buffer_bytes >= max_bytes:
-                text = f"{codec} data is damaged or yields more than {max_bytes} bytes: {error}"
-                raise DecompressionError(text) from error
-            buffer_bytes = min(max_bytes, max(_FIRST_BUFFER_BYTES, 8 * buffer_bytes))

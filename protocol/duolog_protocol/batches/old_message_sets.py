@@ -24,7 +24,6 @@ from zlib import crc32
 from ..checksums import Buffer
 from ..errors import InvalidRecordError, UnsupportedCompressionTypeError
 from .compression import (
-    MAX_DECOMPRESSED_BYTES,
     Codec,
     DecompressionError,
     decompress,
@@ -34,7 +33,6 @@ from .record_decoding import decode_columns
 from .records import (
     CODEC_MASK,
     LOG_APPEND_TIME,
-    MAX_RECORDS_PER_BATCH,
     NO_TIMESTAMP,
     TIMESTAMP_TYPE_BIT,
     BatchBuilder,
@@ -44,6 +42,8 @@ from .records import (
 
 MAGIC_AT: Final = 16
 """Position of the magic byte, the same in all formats."""
+MAX_UNPACKED_BYTES: Final = 32 * 1024 * 1024
+"""Maximum uncompressed size of a batch that is converted from or to the old formats."""
 _ENTRY: Final = struct.Struct(">qi")
 _START: Final = struct.Struct(">IBB")
 _TIMESTAMP: Final = struct.Struct(">q")
@@ -98,7 +98,9 @@ def from_batches(data: Buffer, magic: int, *, start_offset: int, max_bytes: int)
     for position, header in iter_headers(data):
         if header.is_control or header.last_offset < start_offset:
             continue
-        columns = decode_columns(data, position, header, start_offset=start_offset)
+        columns = decode_columns(
+            data, position, header, start_offset=start_offset, max_bytes=MAX_UNPACKED_BYTES
+        )
         attributes = 0
         if magic and header.timestamp_type == LOG_APPEND_TIME:
             attributes = TIMESTAMP_TYPE_BIT
@@ -168,14 +170,12 @@ def _unpack(wrapper: _Message) -> list[_Message]:
     if codec == Codec.LZ4 and wrapper.magic == 0:
         value = repair_lz4_header(value)
     try:
-        data = decompress(Codec(codec), value, MAX_DECOMPRESSED_BYTES)
+        data = decompress(Codec(codec), value, MAX_UNPACKED_BYTES)
     except DecompressionError as error:
         raise InvalidRecordError(str(error)) from error
     found = list(_read_set(data))
     if not found:
         raise InvalidRecordError("a compressed message contains no messages")
-    if len(found) > MAX_RECORDS_PER_BATCH:
-        raise InvalidRecordError(f"{len(found)} messages, the limit is {MAX_RECORDS_PER_BATCH}")
     if any([each.codec or each.magic != wrapper.magic for each in found]):
         raise InvalidRecordError("a compressed message contains another format or codec")
     if wrapper.attributes & TIMESTAMP_TYPE_BIT:

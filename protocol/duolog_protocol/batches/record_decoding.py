@@ -3,8 +3,8 @@
 The result is one column for each field. A consumer builds its own values from columns with one
 `zip`, and deserializes a column with one `map`. `_walk` decodes varints of one and two bytes
 inline; `record_runs` decodes runs of records that have the same layout. Both give the same records
-and refuse inconsistent lengths. Time and memory are proportional to the decompressed size, which is
-bounded, and so are the numbers of records and headers in a batch.
+and refuse inconsistent lengths. Time and memory are proportional to the decompressed size, which
+the caller can limit.
 
 Source: Kafka `DefaultRecord.readFrom`.
 """
@@ -23,7 +23,6 @@ from .record_runs import MIN_RUN, read_run
 from .records import (
     HEADER_BYTES,
     LOG_APPEND_TIME,
-    MAX_RECORDS_PER_BATCH,
     BatchHeader,
     CorruptBatchError,
     check_batch,
@@ -31,8 +30,8 @@ from .records import (
 )
 from .varints import decode_varint
 
-MAX_HEADERS_PER_BATCH: Final = 1 << 20
-"""Limit on memory: a header takes at least 2 bytes of a batch and 60 bytes of memory."""
+MAX_HEADERS_PER_BATCH: Final = 1 << 30
+"""The limit of the format: a header takes at least 2 bytes."""
 MIN_RECORD_BYTES: Final = 7
 
 _MIN_RUN_LIMIT: Final = 64
@@ -193,14 +192,13 @@ def _corrupt(header: BatchHeader, position: int, problem: str) -> CorruptBatchEr
 def _walk(data: bytes, position: int, size: int, header: BatchHeader) -> Columns:
     """Decode the records in [position, size). Raises IndexError and ValueError."""
     count, base_timestamp = header.records_count, header.base_timestamp
-    if not 0 <= count <= min(MAX_RECORDS_PER_BATCH, (size - position) // MIN_RECORD_BYTES):
+    if not 0 <= count <= (size - position) // MIN_RECORD_BYTES:
         raise ValueError(f"{count} records in {size - position} bytes")
     timestamps: list[int] = []
     keys: list[bytes | None] = []
     values: list[bytes | None] = []
     add_timestamp, add_key, add_value = timestamps.append, keys.append, values.append
     headers_at: dict[int, Headers] = {}
-    headers_left = MAX_HEADERS_PER_BATCH
     # Compaction leaves gaps in the offsets. `excess` is the difference between the offset delta and
     # the index of a record; it grows at each gap.
     excess = 0
@@ -287,9 +285,8 @@ def _walk(data: bytes, position: int, size: int, header: BatchHeader) -> Columns
         if data[position] == 0:
             position += 1
         else:
-            headers, position = _headers(data, position, min(twice_end >> 1, size), headers_left)
+            headers, position = _headers(data, position, min(twice_end >> 1, size))
             headers_at[index] = headers
-            headers_left -= len(headers)
         if position + position != twice_end:
             raise ValueError(f"the length of record {index} does not match its fields")
         index += 1
@@ -360,14 +357,14 @@ def _zigzag(data: bytes, position: int, bits: int) -> tuple[int, int]:
     return (number << 1 if number >= 0 else (-number << 1) - 1), position
 
 
-def _headers(data: bytes, position: int, end: int, most: int) -> tuple[Headers, int]:
-    """Decode the headers of a record that ends at `end`, at most `most` headers.
+def _headers(data: bytes, position: int, end: int) -> tuple[Headers, int]:
+    """Decode the headers of a record that ends at `end`.
 
     As in Kafka, invalid UTF-8 in a key is replaced: no broker checks the key when it is produced,
     and a consumer must be able to continue after it.
     """
     count, position = decode_varint(data, position)
-    if not 0 <= count <= min(most, end - position >> 1):
+    if not 0 <= count <= end - position >> 1:
         raise ValueError(f"{count} headers in {end - position} bytes")
     found: list[tuple[str, bytes | None]] = []
     for _ in range(count):

@@ -37,12 +37,13 @@ NO_PRODUCER_ID: Final = -1
 NO_SEQUENCE: Final = -1
 NO_TIMESTAMP: Final = -1
 SEQUENCE_MODULUS: Final = 1 << 31
-MAX_RECORDS_PER_BATCH: Final = 1 << 20
-"""A limit of duolog; Kafka has none. A compressed batch of a few KiB could contain millions of
-empty records, each of which takes 200 bytes of a consumer's memory."""
+MAX_RECORDS_PER_BATCH: Final = (1 << 31) - 1
+"""The limit of the format."""
 RECORD_OVERHEAD_BYTES: Final = 21
 """Maximum size that a record adds to its key, value and headers."""
 
+CODEC_AT: Final = 22
+"""Position of the byte of the attributes that has the codec and the flags."""
 CODEC_MASK: Final = 0x07
 _LAST_CODEC: Final = int(Codec.ZSTD)
 TIMESTAMP_TYPE_BIT: Final = 0x08
@@ -205,10 +206,6 @@ def validate_client_batch(header: BatchHeader, size_bytes: int) -> None:
         )
     if not 0 <= header.attributes <= _LAST_CODEC:
         _check_attributes(header)
-    if header.records_count > MAX_RECORDS_PER_BATCH:
-        raise InvalidRecordError(
-            f"batch has {header.records_count} records, over the limit of {MAX_RECORDS_PER_BATCH}"
-        )
     if header.records_count <= 0 or header.records_count != header.last_offset_delta + 1:
         raise InvalidRecordError(
             f"batch has {header.records_count} records and a last offset delta of "

@@ -36,6 +36,7 @@ from ..replication.delayed import ColdReads, DelayedFetch, DelayedProduce
 from ..replication.follower_fetches import FollowerFetches
 from ..replication.replica import READ_COMMITTED, Appended
 from ..replication.replica_manager import ReplicaManager
+from .produce_gate import ProduceGate
 from .transaction_apis import TransactionApis
 
 ACKS: Final = (0, 1, -1)
@@ -73,7 +74,7 @@ class DataApis:
             replicas, self._cold_reads, purgatory, lambda: control.image.brokers, clock
         )
         self.handlers: dict[int, Handler] = {
-            PRODUCE.key: self.on_produce,
+            PRODUCE.key: ProduceGate(self.on_produce, self._max_batch_bytes).on_produce,
             FETCH.key: self.on_fetch,
             LIST_OFFSETS.key: self.on_list_offsets,
             INIT_PRODUCER_ID.key: self.on_init_producer_id,
@@ -98,6 +99,10 @@ class DataApis:
         append = self._replicas.append
         self._acknowledge(context, request, [append(each, acks) for each in partitions])
         return None
+
+    def _max_batch_bytes(self, topic: str, partition: int) -> int:
+        replica = self._replicas.table.replicas.get((topic, partition))
+        return 0 if replica is None else replica.config.max_message_bytes
 
     def _acknowledge(
         self, context: RequestContext, request: ProduceRequest, appended: Sequence[Appended]

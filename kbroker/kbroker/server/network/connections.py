@@ -522,6 +522,8 @@ class Connections:
         """
         try:
             await waiting
+            if getattr(request.call.message, "acks", None) == 0:
+                request.finish()
         except Exception as error:
             self._fail(request, error)
 

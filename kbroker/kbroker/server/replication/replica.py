@@ -242,6 +242,7 @@ class Replica:
             compacted_partition=compacted,
             before_max_ms=config.message_timestamp_before_max_ms if is_create_time else NO_LIMIT,
             after_max_ms=config.message_timestamp_after_max_ms if is_create_time else NO_LIMIT,
+            received=records,
         )
         if size > config.segment_bytes:
             return refused(

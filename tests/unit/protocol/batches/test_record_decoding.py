@@ -274,18 +274,12 @@ def test_inconsistent_records_are_refused(name: str, codec: Codec) -> None:
         decode_columns(b"12345" + batch + batch, 5)  # the bytes after it do not belong to it
 
 
-def test_too_many_records_or_headers_are_refused() -> None:
-    least = record(b"\0\0\0\1\1\0")
-    count = MAX_RECORDS_PER_BATCH + 1
-    with pytest.raises(CorruptBatchError, match=f"{count} records"):
-        decode_columns(around(compress(Codec.ZSTD, least * count), count, Codec.ZSTD))
-    headers = encode_varint(MAX_HEADERS_PER_BATCH + 1) + b"\0\1" * (MAX_HEADERS_PER_BATCH + 1)
+def test_counts_that_the_bytes_cannot_contain_are_refused() -> None:
+    with pytest.raises(CorruptBatchError, match=f"{MAX_RECORDS_PER_BATCH} records"):
+        decode_columns(around(record(b"\0\0\0\1\1\0"), MAX_RECORDS_PER_BATCH))
+    headers = encode_varint(MAX_HEADERS_PER_BATCH) + b"\0\1" * 100
     with pytest.raises(CorruptBatchError, match="headers"):
         decode_columns(around(record(b"\0\0\0\1\1" + headers), 1))
-    half = encode_varint(600_000) + b"\0\1" * 600_000
-    two = record(b"\0\0\0\1\1" + half) + record(b"\0\0\2\1\1" + half)
-    with pytest.raises(CorruptBatchError, match="headers"):
-        decode_columns(around(compress(Codec.GZIP, two), 2, Codec.GZIP))
 
 
 @pytest.mark.parametrize("codec", [Codec.GZIP, Codec.SNAPPY, Codec.LZ4, Codec.ZSTD])

@@ -14,7 +14,6 @@ from duolog_protocol.batches.records import (
     CRC_START,
     HEADER_BYTES,
     LOG_APPEND_TIME,
-    MAX_RECORDS_PER_BATCH,
     TRANSACTIONAL_BIT,
     BatchBuilder,
     BatchHeader,
@@ -187,13 +186,6 @@ def client_header(**changes: int) -> BatchHeader:
         ({"records_count": -1}, "-1 records"),
         ({"producer_id": 5, "producer_epoch": 0}, "sequence -1"),
         ({"producer_id": 5, "base_sequence": 0}, "epoch -1"),
-        (
-            {
-                "records_count": MAX_RECORDS_PER_BATCH + 1,
-                "last_offset_delta": MAX_RECORDS_PER_BATCH,
-            },
-            "over the limit",
-        ),
     ],
 )
 def test_a_leader_refuses_invalid_client_batches(changes: dict[str, int], problem: str) -> None:
