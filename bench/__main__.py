@@ -14,6 +14,7 @@ from typing import Final
 
 from . import (
     batches,
+    compaction,
     failover,
     group_assignment,
     kafka_clients,
@@ -41,6 +42,7 @@ CLAIMS: Final[dict[str, Callable[[list[str]], int]]] = {
     "batches": batches.main,
     "kafka_clients": kafka_clients.main,
     "shapes": shapes.main,
+    "compaction": compaction.main,
     "group_assignment": group_assignment.main,
     "transactions": transactions.main,
     "replication": replication.main,

@@ -140,7 +140,7 @@ class BrokerConfig:
     """Time between checkpoints of the synced offsets (Kafka: same name)."""
     log_cleaner_backoff_ms: int = 15_000
     """Time between searches for logs to compact (Kafka: `log.cleaner.backoff.ms`)."""
-    log_cleaner_dedupe_buffer_size: int = 32 * 1024 * 1024
+    log_cleaner_dedupe_buffer_size: int = 128 * 1024 * 1024
     """Maximum memory for the keys of a compaction, in bytes (Kafka: same name)."""
     log_cleaner_io_max_bytes_per_second: float = 0
     """Maximum bytes that compaction reads and writes per second; 0 means unlimited (Kafka: same

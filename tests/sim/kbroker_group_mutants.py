@@ -153,7 +153,7 @@ GROUP_MUTANTS: Final = (
         30,
         "compaction_keeps_older_value",
         "Compaction removes the last record of a key.",
-        Edit(OffsetMap, "newest", "get(key, -1) <= offset", "get(key, offset) > offset"),
+        Edit(OffsetMap, "newest", "base_offset - self", "base_offset - 1 - self"),
     ),
 )
 

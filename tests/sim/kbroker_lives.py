@@ -74,7 +74,7 @@ class BrokerLives(ABC):
         self.topics: dict[str, Topic] = {}
         self.epoch = 0
         """The last leader epoch or broker epoch."""
-        self.cleaner_memory_bytes = faults_rng.choice([1_000, 1_000_000])
+        self.cleaner_memory_bytes = faults_rng.choice([120, 1_000_000])  # 120: five keys
         self.power_was_cut = False
         """The last run ended with a power loss."""
         self.used_at_halt = 0

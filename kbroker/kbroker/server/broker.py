@@ -164,6 +164,7 @@ class Broker:
             log=log,
             memory_bytes=config.log_cleaner_dedupe_buffer_size,
             max_bytes_per_second=config.log_cleaner_io_max_bytes_per_second or float("inf"),
+            requests_count=lambda: self.connections.requests_count if self.connections else 0,
         )
         self._session = SessionFile(files, config.data, disk, log, self.logs.on_background_error)
         self._addresses = Addresses()

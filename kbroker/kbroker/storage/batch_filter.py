@@ -5,7 +5,12 @@ kept for `delete.retention.ms` after the compaction that first found it to be th
 its key. Records without a key are removed, because only a topic that was not compacted before can
 contain them. A batch without remaining records is removed, except for two that stay as a header:
 the last batch of an active producer, which has its sequence number, and the last batch of a
-segment, so that the offsets of two segments always join.
+segment, so that the offsets of two segments always join. A transaction marker in one of these
+places stays complete.
+
+A batch whose records are invalid stays unchanged; earlier releases accepted such batches. Some
+consumers can read a part of it, so the tombstones after it stay too. Deleted keys would otherwise
+return.
 
 Source: Kafka `LogCleaner` (`Cleaner.cleanInto`, `shouldRetainRecord`), KIP-534.
 """
@@ -13,17 +18,24 @@ Source: Kafka `LogCleaner` (`Cleaner.cleanInto`, `shouldRetainRecord`), KIP-534.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 from duolog_protocol.batches.batch_rewriting import (
     delete_horizon_ms,
     empty_batch,
-    read_keys,
-    retain_records,
+    retain_in_steps,
 )
+from duolog_protocol.batches.batch_walks import Steps, chunks_of, new_walk, walk_in_steps
 from duolog_protocol.batches.record_decoding import control_type
-from duolog_protocol.batches.records import BatchHeader, CorruptBatchError
-from kbroker.storage.offset_map import OffsetMap
+from duolog_protocol.batches.records import NO_SEQUENCE, BatchHeader, CorruptBatchError
+from kbroker.storage.offset_map import RECORD_COST_BYTES, OffsetMap
 from kbroker.storage.transactions import TransactionTracker
+
+FOREVER_MS: Final = 100 * 365 * 86_400_000
+"""A longer `delete.retention.ms` sets no delete horizon. Timestamps are stored as differences to
+the horizon, which must not overflow, even in clients that count in nanoseconds."""
+_MIN_TIMESTAMP: Final = -(1 << 62)
+"""The difference between a smaller timestamp and a horizon could overflow."""
 
 
 class BatchFilter:
@@ -36,6 +48,7 @@ class BatchFilter:
         "_now_ms",
         "_producers",
         "_transactions",
+        "invalid_offset",
     )
 
     def __init__(
@@ -58,64 +71,79 @@ class BatchFilter:
         self._transactions = transactions
         self._producers = producers
         self._now_ms = now_ms
-        self._new_horizon_ms = now_ms + delete_retention_ms
+        self._new_horizon_ms = (
+            now_ms + delete_retention_ms if delete_retention_ms <= FOREVER_MS else None
+        )
+        self.invalid_offset: int | None = None
+        """Base offset of the first batch with invalid records."""
 
     def apply(
         self, data: bytes, position: int, header: BatchHeader, *, is_last: bool
-    ) -> bytes | None:
+    ) -> Steps[bytes | None]:
         """Return what replaces the batch at `position`: itself, a smaller one, or None.
 
         `is_last` marks the last batch of a segment.
         """
         if header.is_control:
-            found = self._apply_to_marker(data, position, header)
+            found = yield from self._apply_to_marker(data, position, header)
         elif self._transactions.is_aborted(header):
             found = None
         elif header.base_offset >= self._end_offset:
             found = _unchanged(data, position, header)
         else:
-            found = self._apply_to_records(data, position, header)
+            found = yield from self._apply_to_records(data, position, header)
         if found is None and (is_last or self._is_last_of_producer(header)):
-            return empty_batch(header)
+            is_marker = header.is_control and header.records_count
+            return _unchanged(data, position, header) if is_marker else empty_batch(header)
         return found
 
-    def _apply_to_records(self, data: bytes, position: int, header: BatchHeader) -> bytes | None:
-        if not header.records_count:
-            return None
-        try:
-            records = read_keys(data, position, header)
-        except CorruptBatchError:
-            # Its checksum is right, so a producer sent it like this before the topic was compacted.
-            return _unchanged(data, position, header)
-        kept = self._newest.newest(records.keys, records.offsets)
+    def _apply_to_records(
+        self, data: bytes, position: int, header: BatchHeader
+    ) -> Steps[bytes | None]:
         horizon_ms = delete_horizon_ms(header)
-        needs_horizon = False
-        if records.tombstones:
-            tombstones = set(records.tombstones)
-            values = [index for index in kept if index not in tombstones]
-            if horizon_ms is None:
-                needs_horizon = len(values) < len(kept)
-            elif horizon_ms <= self._now_ms:
-                kept = values
-        if not kept:
-            return None
-        if len(kept) == header.records_count and not needs_horizon:
+        # A tombstone that is not in the map has not removed the older records of its key yet.
+        may_expire = header.last_offset < self._end_offset and self.invalid_offset is None
+        is_expired = may_expire and horizon_ms is not None and horizon_ms <= self._now_ms
+        chunks = chunks_of(data, position, header, keep=True)
+        walk, flags, has_tombstones = new_walk(header, has_columns=True), bytearray(), False
+        try:
+            for size_bytes in walk_in_steps(walk, chunks):
+                newest = self._newest.newest(walk, header.base_offset)
+                for index in walk.tombstones:
+                    if is_expired:
+                        newest[index] = 0
+                    elif newest[index]:
+                        has_tombstones = True
+                        break
+                flags += newest
+                yield size_bytes + len(newest) * RECORD_COST_BYTES
+        except CorruptBatchError:
+            if self.invalid_offset is None:
+                self.invalid_offset = header.base_offset
             return _unchanged(data, position, header)
-        return retain_records(
-            header, records, kept, new_horizon_ms=self._new_horizon_ms if needs_horizon else None
-        )
+        if 1 not in flags:
+            return None
+        needs_horizon = has_tombstones and may_expire and horizon_ms is None
+        new_horizon_ms = None
+        if needs_horizon and walk.min_timestamp >= _MIN_TIMESTAMP:
+            new_horizon_ms = self._new_horizon_ms
+        if 0 not in flags and new_horizon_ms is None:
+            return _unchanged(data, position, header)
+        return (yield from retain_in_steps(header, chunks, flags, new_horizon_ms))
 
-    def _apply_to_marker(self, data: bytes, position: int, header: BatchHeader) -> bytes | None:
+    def _apply_to_marker(
+        self, data: bytes, position: int, header: BatchHeader
+    ) -> Steps[bytes | None]:
         marker = control_type(data, position) if header.records_count else None
         if not self._transactions.is_marker_unused(header, marker):
             return _unchanged(data, position, header)
         horizon_ms = delete_horizon_ms(header)
         if marker is None or (horizon_ms is not None and horizon_ms <= self._now_ms):
             return None
-        if horizon_ms is not None:
+        if horizon_ms is not None or self._new_horizon_ms is None:
             return _unchanged(data, position, header)
-        records = read_keys(data, position, header)
-        return retain_records(header, records, [0], new_horizon_ms=self._new_horizon_ms)
+        chunks = chunks_of(data, position, header)
+        return (yield from retain_in_steps(header, chunks, bytearray([1]), self._new_horizon_ms))
 
     def _is_last_of_producer(self, header: BatchHeader) -> bool:
         if header.producer_id not in self._producers:
@@ -123,7 +151,8 @@ class BatchFilter:
         last_offset, producer_epoch = self._producers[header.producer_id]
         if last_offset >= 0:
             return header.last_offset == last_offset
-        return header.is_control and header.producer_epoch == producer_epoch
+        was_marker = header.base_sequence == NO_SEQUENCE and not header.is_transactional
+        return (header.is_control or was_marker) and header.producer_epoch == producer_epoch
 
 
 def _unchanged(data: bytes, position: int, header: BatchHeader) -> bytes:

@@ -5,9 +5,9 @@ copies all segments up to the end of that part without the superseded records, m
 segments, and replaces the old segments by the new ones.
 
 The work is CPU-bound Python and file access. `step` therefore runs in a separate thread, in slices
-of about a millisecond; all other methods run in the thread of the log. Each slice ends before the
+of a few milliseconds; all other methods run in the thread of the log. Each slice ends before the
 next one is submitted, so that the event loop can run in between. The required memory is the map of
-the keys, a chunk of a file and the largest batch.
+the keys, a chunk of a file and the largest batch as it is stored.
 
 Source: Kafka `LogCleaner` (`Cleaner.doClean`).
 """
@@ -16,9 +16,10 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Generator, Mapping, Sequence
-from typing import Final, NamedTuple
+from contextlib import closing
+from typing import Final, NamedTuple, TypeVar
 
-from duolog_protocol.batches.batch_rewriting import read_keys
+from duolog_protocol.batches.batch_walks import Steps
 from duolog_protocol.batches.record_decoding import control_type
 from duolog_protocol.batches.records import BatchHeader, CorruptBatchError, read_header
 from duolog_protocol.errors import CorruptRecordError
@@ -32,14 +33,16 @@ from kbroker.storage.segment import CLEANED_SUFFIX, Segment, SegmentLimits
 from kbroker.storage.segment_swap import SegmentSwap
 from kbroker.storage.transactions import AbortedTransaction, TransactionScan, TransactionTracker
 
-SLICE_BYTES: Final = 64 * 1024
-SLICE_RECORDS: Final = 400
-"""A slice ends after the batch that reaches one of these limits."""
+SLICE_BYTES: Final = 768 * 1024
+"""Work of one slice: uncompressed bytes, plus a fixed cost for each batch and each record."""
+BATCH_COST_BYTES: Final = 4096
 CHUNK_BYTES: Final = 256 * 1024
+WRITE_BYTES: Final = 64 * 1024
 SYNC_BYTES: Final = 8 * 1024 * 1024
 """Bytes between two syncs of a new segment. Without them, the sync in the last slice would be long.
 """
 
+T = TypeVar("T")
 Batch = tuple[bytes, int, BatchHeader]
 """Data, position of the batch in it, header."""
 
@@ -85,13 +88,17 @@ class Compaction:
         """End offset (exclusive) of the compacted part. It is below `plan.end_offset` if the keys
         do not fit into memory."""
         self.is_done = False
+        self.invalid_offset: int | None = None
+        """Base offset of the first batch with invalid records, when the compaction is done."""
+        self._read_bytes = self._written_bytes = 0
+        """Since the last slice."""
         self._files = files
         self._directory = directory
         self._sources = sources
         self._limits = limits
         self._producers = producers
         self._indexed_markers = indexed_markers
-        self._newest = OffsetMap(max_keys)
+        self._max_keys = max_keys
         self._delete_retention_ms = delete_retention_ms
         self._wall_ms = wall_ms
         self._aborted: list[AbortedTransaction] = []
@@ -124,9 +131,10 @@ class Compaction:
     # ---- the work ------------------------------------------------------------------------------
 
     def _run(self) -> Generator[Slice]:
-        yield from self._map_keys()
+        newest = OffsetMap(self._max_keys, self.plan.first_dirty_offset)
+        yield from self._in_slices(self._map_keys(newest))
         batch_filter = BatchFilter(
-            self._newest,
+            newest,
             self.end_offset,
             TransactionTracker(self._aborted, self._indexed_markers),
             self._producers,
@@ -141,9 +149,30 @@ class Compaction:
             index_interval_bytes=self._limits.index_interval_bytes,
         ):
             yield from self._replace([sources[index] for index in group], batch_filter)
+        self.invalid_offset = batch_filter.invalid_offset
         self.is_done = True
 
-    def _map_keys(self) -> Generator[Slice]:
+    def _in_slices(self, steps: Steps[T]) -> Generator[Slice, None, T]:
+        """Join steps to slices; return their result."""
+        with closing(steps):
+            while True:
+                cost_bytes = 0
+                try:
+                    while cost_bytes + self._read_bytes < SLICE_BYTES:
+                        cost_bytes += next(steps)
+                except StopIteration as end:
+                    result: T = end.value
+                    break
+                yield self._end_slice()
+        yield self._end_slice()
+        return result
+
+    def _end_slice(self) -> Slice:
+        done = Slice(self._read_bytes, self._written_bytes)
+        self._read_bytes = self._written_bytes = 0
+        return done
+
+    def _map_keys(self, newest: OffsetMap) -> Steps[None]:
         """Run the first pass. Reduces `end_offset` if the map is full."""
         plan = self.plan
         transactions: TransactionTracker | None = None
@@ -152,7 +181,6 @@ class Compaction:
                 return
             if source.info.end_offset <= plan.first_dirty_offset:
                 continue
-            read_bytes = records_count = 0
             for data, position, header in self._read(source):
                 if header.is_transactional and transactions is None:
                     yield from self._find_aborted(number)
@@ -160,41 +188,27 @@ class Compaction:
                 is_aborted = transactions is not None and _is_aborted(
                     transactions, data, position, header
                 )
-                read_bytes += header.size_bytes
-                records_count += header.records_count
-                is_dirty = header.last_offset >= plan.first_dirty_offset
-                if is_dirty and not is_aborted and not self._add(data, position, header):
-                    self.end_offset = header.base_offset
+                yield BATCH_COST_BYTES
+                if is_aborted or header.is_control or header.last_offset < plan.first_dirty_offset:
+                    continue
+                try:
+                    missing_offset = yield from newest.add(data, position, header)
+                except CorruptBatchError:
+                    continue  # `BatchFilter` keeps such a batch
+                if missing_offset is not None:
+                    self.end_offset = missing_offset
                     return
-                if read_bytes >= SLICE_BYTES or records_count >= SLICE_RECORDS:
-                    yield Slice(read_bytes)
-                    read_bytes = records_count = 0
-            yield Slice(read_bytes)
 
-    def _add(self, data: bytes, position: int, header: BatchHeader) -> bool:
-        if header.is_control or not header.records_count:
-            return True
-        try:
-            records = read_keys(data, position, header)
-        except CorruptBatchError:
-            return True  # `BatchFilter` keeps such a batch
-        return self._newest.add(records.keys, records.offsets)
-
-    def _find_aborted(self, first: int) -> Generator[Slice]:
+    def _find_aborted(self, first: int) -> Steps[None]:
         """Read the transaction markers from segment `first` to the end of the log."""
         scan = TransactionScan()
         for source in self._sources[first:]:
-            read_bytes = 0
             for data, position, header in self._read(source):
                 if not header.is_control:
                     scan.on_records(header)
                 elif header.records_count:
                     scan.on_marker(header, control_type(data, position))
-                read_bytes += header.size_bytes
-                if read_bytes >= SLICE_BYTES:
-                    yield Slice(read_bytes)
-                    read_bytes = 0
-            yield Slice(read_bytes)
+                yield BATCH_COST_BYTES
         self._aborted = scan.aborted
 
     def _replace(self, group: Sequence[Source], batch_filter: BatchFilter) -> Generator[Slice]:
@@ -213,7 +227,7 @@ class Compaction:
         new.modified_ms = old[-1].modified_ms
         swap = SegmentSwap(self._files, self._directory, old, new)
         try:
-            has_changed = yield from self._copy(group, new, batch_filter)
+            has_changed = yield from self._in_slices(self._copy(group, new, batch_filter))
             if len(old) == 1 and not has_changed:
                 swap.discard()
                 return
@@ -230,44 +244,35 @@ class Compaction:
 
     def _copy(
         self, group: Sequence[Source], new: Segment, batch_filter: BatchFilter
-    ) -> Generator[Slice, None, bool]:
+    ) -> Steps[bool]:
         """Write what remains of the segments to `new`; return whether anything has changed."""
         has_changed = False
         last_source = [source for source in group if source.size_bytes][-1]
         pieces: list[bytes] = []
         headers: list[BatchHeader] = []
-        synced_bytes = 0
-
-        def write(read_bytes: int) -> Slice:
-            if pieces:
-                new.append(pieces, headers)
-            nonlocal synced_bytes
-            if new.size_bytes - synced_bytes >= SYNC_BYTES:
-                new.file.sync()
-                synced_bytes = new.size_bytes
-            written_bytes = sum(map(len, pieces))
-            pieces.clear()
-            headers.clear()
-            return Slice(read_bytes, written_bytes)
-
+        synced_bytes = pending_bytes = 0
         for source in group:
-            total_bytes = read_bytes = records_count = 0
+            total_bytes = 0
             for data, position, header in self._read(source):
                 total_bytes += header.size_bytes
                 is_last = source is last_source and total_bytes == source.size_bytes
-                kept = batch_filter.apply(data, position, header, is_last=is_last)
+                kept = yield from batch_filter.apply(data, position, header, is_last=is_last)
                 if kept is None:
                     has_changed = True
                 else:
+                    is_same = data.startswith(kept, position)
+                    has_changed = has_changed or not is_same
                     pieces.append(kept)
-                    headers.append(read_header(kept))
-                    has_changed = has_changed or headers[-1] != header
-                read_bytes += header.size_bytes
-                records_count += header.records_count
-                if read_bytes >= SLICE_BYTES or records_count >= SLICE_RECORDS:
-                    yield write(read_bytes)
-                    read_bytes = records_count = 0
-            yield write(read_bytes)
+                    headers.append(header if is_same else read_header(kept))
+                    pending_bytes += len(kept)
+                if is_last or pending_bytes >= WRITE_BYTES:
+                    new.append([b"".join(pieces)], headers)
+                    self._written_bytes += pending_bytes
+                    pieces, headers, pending_bytes = [], [], 0
+                    if new.size_bytes - synced_bytes >= SYNC_BYTES:
+                        new.file.sync()
+                        synced_bytes = new.size_bytes
+                yield BATCH_COST_BYTES
         return has_changed
 
     def _finish(self, new: Segment) -> None:
@@ -298,6 +303,7 @@ class Compaction:
                 # The checksum does not cover the offset.
                 if not next_offset <= header.base_offset <= header.last_offset < end_offset:
                     break
+                self._read_bytes += header.size_bytes
                 yield batch
                 next_offset = header.next_offset
                 sound_bytes += header.size_bytes

@@ -1,66 +1,54 @@
 """The newest offset of each key in the part of a log that compaction reads first.
 
-The number of keys is limited. If the map is full, this compaction ends at the first batch that did
-not fit, and the next compaction continues there.
+The map grows with the number of keys, up to a limit. If it is full, this compaction ends at the
+first record that did not fit, and the next compaction continues there.
 
 Source: Kafka `SkimpyOffsetMap`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from hashlib import blake2b
 from typing import Final
 
-BYTES_PER_KEY: Final = 200
-"""Estimated memory of one entry: the key or its hash, its offset, and its share of the table."""
-_EXACT_BYTES: Final = 16
-"""Maximum length of a key that is stored unchanged. For a longer key, its hash is stored. The hash
-has one more byte, so that it never equals an unchanged key."""
+from duolog_protocol.batches.batch_walks import Steps, chunks_of, new_walk, walk_in_steps
+from duolog_protocol.batches.record_walk import SLOT_BYTES
+from duolog_protocol.batches.records import BatchHeader
+from duolog_protocol.batches.walk_form import KeyTable, Walk
+
+BYTES_PER_KEY: Final = SLOT_BYTES * 3 // 2
+"""Memory for each key of a full map, in which a third of the slots is free."""
+RECORD_COST_BYTES: Final = 200
+"""Number of bytes whose copy takes as long as the lookup of one key."""
 
 
 class OffsetMap:
     """Maps keys to offsets; `add` is called in the order of the offsets."""
 
-    __slots__ = ("_max_keys", "_offsets")
+    __slots__ = ("_first_offset", "_table")
 
-    def __init__(self, max_keys: int) -> None:
+    def __init__(self, max_keys: int, first_offset: int) -> None:
+        """Records below `first_offset` are not added."""
         assert max_keys > 0, max_keys
-        self._max_keys = max_keys
-        self._offsets: dict[bytes | None, int] = {}
+        self._table = KeyTable(min(max_keys, 1 << 32))
+        self._first_offset = first_offset
 
-    def __len__(self) -> int:
-        return len(self._offsets)
+    def add(self, data: bytes, position: int, header: BatchHeader) -> Steps[int | None]:
+        """Add the records of a batch. If the map becomes full, return the first missing offset.
 
-    def add(self, keys: Sequence[bytes | None], offsets: Sequence[int]) -> bool:
-        """Add the records of one batch; return False, without a change, if the map is full.
-
-        An empty map accepts any batch, so that compaction always makes progress.
+        Raises CorruptBatchError before any change: a record that consumers cannot read must not
+        replace another one.
         """
-        found = dict(zip(_shortened(keys), offsets, strict=True))
-        found.pop(None, None)
-        known = self._offsets
-        if known and len(known) + len(found) > self._max_keys:
-            new_count = len(found.keys() - known.keys())
-            if len(known) + new_count > self._max_keys:
-                return False
-        known.update(found)
-        return True
+        chunks = chunks_of(data, position, header, keep=True)
+        if not isinstance(chunks, tuple):  # a single chunk is checked before its keys are added
+            yield from walk_in_steps(new_walk(header), chunks)
+        walk, base = new_walk(header, has_columns=True), header.base_offset - self._first_offset
+        for size_bytes in walk_in_steps(walk, chunks):
+            count = self._table.put(walk.keys, walk.offset_deltas, base)
+            if count < len(walk.keys):
+                return header.base_offset + walk.offset_deltas[count]
+            yield size_bytes + count * RECORD_COST_BYTES
+        return None
 
-    def newest(self, keys: Sequence[bytes | None], offsets: Sequence[int]) -> list[int]:
-        """Return the indexes of the records that have a key and no newer record with that key."""
-        get = self._offsets.get
-        return [
-            index
-            for index, (key, offset) in enumerate(zip(_shortened(keys), offsets, strict=True))
-            if key is not None and get(key, -1) <= offset
-        ]
-
-
-def _shortened(keys: Sequence[bytes | None]) -> list[bytes | None]:
-    return [
-        key
-        if key is None or len(key) <= _EXACT_BYTES
-        else blake2b(key, digest_size=_EXACT_BYTES + 1).digest()
-        for key in keys
-    ]
+    def newest(self, walk: Walk, base_offset: int) -> bytearray:
+        """Return a byte for each listed record: 1 if it has a key that no newer record has."""
+        return self._table.newest(walk.keys, walk.offset_deltas, base_offset - self._first_offset)

@@ -1,9 +1,9 @@
 """Remove records from a batch, as compaction does.
 
-`read_keys` finds the keys without decoding values and headers. `retain_records` then keeps some of
-the records. The result has the same base offset, last offset, sequence numbers and codec, and the
-same bytes for every remaining record, so offsets, timestamps and producer state do not change. A
-batch without any remaining record is a header only (`empty_batch`).
+The result has the same base offset, last offset, sequence numbers and codec, and the same bytes for
+every remaining record, so offsets, timestamps and producer state do not change. A batch without any
+remaining record is a header only (`empty_batch`). `retain_in_steps` reads the records as a stream;
+`read_keys` and `retain_records` keep the whole batch in memory.
 
 A batch with tombstones also gets a delete horizon: the time from which they may be removed. Kafka
 stores it as the base timestamp, so the timestamp delta of each record changes.
@@ -14,23 +14,33 @@ Source: Kafka `MemoryRecords.filterTo`, KIP-534.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from struct import Struct
+from typing import Final, NamedTuple
 
 from ..checksums import Buffer
-from .compression import Codec, compress, decompress
+from .batch_walks import Chunks, Steps, finish
+from .compression import Codec, Compressor, decompress
+from .record_decoding import decode_columns
 from .records import (
+    CODEC_AT,
     CONTROL_BIT,
     DELETE_HORIZON_BIT,
     HEADER_BYTES,
     LOG_APPEND_TIME,
+    LOG_OVERHEAD_BYTES,
+    MIN_BATCH_LENGTH,
     NO_TIMESTAMP,
     TIMESTAMP_TYPE_BIT,
     TRANSACTIONAL_BIT,
     BatchHeader,
     CorruptBatchError,
+    check_batch,
     encode_batch_header,
 )
-from .varints import decode_varint, encode_varint
+from .varints import decode_varint
+from .walk_form import Selection
+
+_LENGTH: Final = Struct(">8xI")
 
 
 class RecordKeys(NamedTuple):
@@ -54,14 +64,14 @@ def delete_horizon_ms(header: BatchHeader) -> int | None:
 
 def read_keys(batch: Buffer, position: int, header: BatchHeader) -> RecordKeys:
     """Return the keys of the batch at `position`. Raises CorruptBatchError."""
-    start, end = position + HEADER_BYTES, position + header.size_bytes
-    try:
-        data = b""
-        if header.records_count:
-            data = decompress(Codec(header.codec), memoryview(batch)[start:end])
-        return _scan(data, header)
-    except (IndexError, ValueError) as error:
-        raise CorruptBatchError(f"batch with base offset {header.base_offset}: {error}") from error
+    offsets, timestamps, keys, values, _ = decode_columns(batch, position, header)
+    stored = memoryview(batch)[position + HEADER_BYTES : position + header.size_bytes]
+    data = decompress(Codec(header.codec), stored) if offsets else b""
+    ends = [0]
+    for _offset in offsets:
+        ends.append(sum(decode_varint(data, ends[-1])))
+    tombstones = [index for index, value in enumerate(values) if value is None]
+    return RecordKeys(data, ends[1:], offsets, timestamps, keys, tombstones)
 
 
 def retain_records(
@@ -75,37 +85,51 @@ def retain_records(
 
     `new_horizon_ms` sets a delete horizon.
     """
-    assert kept, header.base_offset
-    data, ends, _, timestamps, _, _ = records
-    pieces = [data[ends[index - 1] if index else 0 : ends[index]] for index in kept]
+    flags = bytearray(header.records_count)
+    for index in kept:
+        flags[index] = 1
+    return finish(retain_in_steps(header, [(records.data, True)], flags, new_horizon_ms))
+
+
+def retain_in_steps(
+    header: BatchHeader, chunks: Chunks, flags: bytearray, new_horizon_ms: int | None = None
+) -> Steps[bytes]:
+    """Return the batch with only the records whose flag is 1. The records must be valid."""
+    assert 1 in flags, header.base_offset
     base_timestamp, attributes = header.base_timestamp, header.attributes
     if new_horizon_ms is not None:
         base_timestamp = new_horizon_ms
         attributes |= DELETE_HORIZON_BIT
-        pieces = [
-            _with_timestamp_delta(piece, timestamps[index] - new_horizon_ms)
-            for piece, index in zip(pieces, kept, strict=True)
-        ]
+    selection = Selection(bytes(flags), header.base_timestamp, base_timestamp)
+    compressor = Compressor(Codec(header.codec))
+    for chunk, is_last in chunks:
+        compressor.add(selection.feed(chunk, is_last))
+        yield len(chunk)
+    is_append_time = header.timestamp_type == LOG_APPEND_TIME
     return encode_batch_header(
-        compress(Codec(header.codec), b"".join(pieces)),
+        compressor.finish(),
         attributes=attributes,
         last_offset_delta=header.last_offset_delta,
         base_timestamp=base_timestamp,
-        max_timestamp=max([timestamps[index] for index in kept]),
+        max_timestamp=header.max_timestamp if is_append_time else selection.max_timestamp,
         producer_id=header.producer_id,
         producer_epoch=header.producer_epoch,
         base_sequence=header.base_sequence,
-        records_count=len(kept),
+        records_count=flags.count(1),
         base_offset=header.base_offset,
         leader_epoch=header.leader_epoch,
     )
 
 
 def empty_batch(header: BatchHeader) -> bytes:
-    """Return a batch without records that keeps the offsets and the producer state of `header`."""
+    """Return a batch without records that keeps the offsets and the producer state of `header`.
+
+    The result is never a control batch: aiokafka and kafka-python fail on one without a record.
+    """
+    flags = TIMESTAMP_TYPE_BIT if header.is_control else TIMESTAMP_TYPE_BIT | TRANSACTIONAL_BIT
     return encode_batch_header(
         b"",
-        attributes=header.attributes & (TIMESTAMP_TYPE_BIT | TRANSACTIONAL_BIT | CONTROL_BIT),
+        attributes=header.attributes & flags,
         last_offset_delta=header.last_offset_delta,
         base_timestamp=NO_TIMESTAMP,
         max_timestamp=header.max_timestamp,
@@ -118,79 +142,21 @@ def empty_batch(header: BatchHeader) -> bytes:
     )
 
 
-def _scan(data: bytes, header: BatchHeader) -> RecordKeys:
-    """Read up to the key of each record and skip the rest. Raises IndexError, ValueError.
+def without_empty_markers(batches: Buffer) -> Buffer:
+    """Replace each control batch without a record by an ordinary empty batch of the same size.
 
-    Varints of one and two bytes are decoded inline: this runs for every record of a log.
+    The compaction of release 24301de wrote such batches, and that of Kafka can write them.
     """
-    ends: list[int] = []
-    deltas: list[int] = []
-    times: list[int] = []
-    keys: list[bytes | None] = []
-    tombstones: list[int] = []
-    position = 0
-    for index in range(header.records_count):
-        byte = data[position]
-        if byte < 0x80:
-            size, position = byte >> 1, position + 1
-        elif (high := data[position + 1]) < 0x80:
-            size, position = (byte & 0x7F | high << 7) >> 1, position + 2
-        else:
-            size, position = decode_varint(data, position)
-        end = position + size
-
-        byte = data[position + 1]  # after the attributes of the record, which are unused
-        if byte < 0x80:
-            times.append(byte >> 1 ^ -(byte & 1))
-            position += 2
-        else:
-            time, position = decode_varint(data, position + 1, 64)
-            times.append(time)
-
-        byte = data[position]
-        if byte < 0x80:
-            deltas.append(byte >> 1)
-            position += 1
-        elif (high := data[position + 1]) < 0x80:
-            deltas.append((byte & 0x7F | high << 7) >> 1)
-            position += 2
-        else:
-            delta, position = decode_varint(data, position)
-            deltas.append(delta)
-
-        byte = data[position]
-        if byte == 1:
-            keys.append(None)
-            position += 1
-        else:
-            if byte < 0x80:
-                size, position = byte >> 1, position + 1
-            else:
-                size, position = decode_varint(data, position)
-            keys.append(data[position : position + size])
-            position += size
-        if data[position] == 1:
-            tombstones.append(index)
-        if not position < end <= len(data):
-            raise ValueError(f"record {index} does not end where its length says")
-        ends.append(end)
-        position = end
-    if position != len(data) or any(map(int.__ge__, deltas, deltas[1:])):
-        raise ValueError("its records do not fill it, or are not in order")
-    if deltas and deltas[-1] > header.last_offset_delta:
-        raise ValueError("a record is behind its last offset")
-    base_offset, base_timestamp = header.base_offset, header.base_timestamp
-    if header.timestamp_type == LOG_APPEND_TIME:
-        timestamps = [header.max_timestamp] * len(times)
-    else:
-        timestamps = [base_timestamp + time for time in times]
-    offsets = [base_offset + delta for delta in deltas]
-    return RecordKeys(data, ends, offsets, timestamps, keys, tombstones)
-
-
-def _with_timestamp_delta(record: bytes, delta: int) -> bytes:
-    """Replace the timestamp delta of an encoded record: it follows the length and a byte."""
-    _, attributes_at = decode_varint(record, 0)
-    _, rest_at = decode_varint(record, attributes_at + 1, 64)
-    body = record[attributes_at : attributes_at + 1] + encode_varint(delta) + record[rest_at:]
-    return encode_varint(len(body)) + body
+    repaired: bytearray | None = None
+    position, last, length_at = 0, len(batches) - HEADER_BYTES, _LENGTH.unpack_from
+    while position <= last:
+        (length,) = length_at(batches, position)
+        if length == MIN_BATCH_LENGTH and batches[position + CODEC_AT] & CONTROL_BIT:
+            try:
+                header = check_batch(batches, position)
+            except CorruptBatchError:
+                break  # a new checksum would hide the damage from the reader
+            repaired = repaired or bytearray(batches)
+            repaired[position : position + HEADER_BYTES] = empty_batch(header)
+        position += LOG_OVERHEAD_BYTES + length
+    return repaired or batches

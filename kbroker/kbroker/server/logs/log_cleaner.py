@@ -2,9 +2,11 @@
 
 The log with the highest ratio of uncompacted bytes is compacted first. A separate thread does the
 work in short slices (`storage.compaction`), so that neither the event loop nor the disk thread
-waits for it. After each slice the cleaner pauses for as long as the slice took, or longer if
-`log.cleaner.io.max.bytes.per.second` requires it. Python runs one thread at a time, so the pauses
-leave at least half of the time for requests.
+waits for it. Python runs one thread at a time. If requests have arrived during a slice, the cleaner
+therefore pauses for as long as the slice took, which leaves them at least half of the time.
+`log.cleaner.io.max.bytes.per.second` can require longer pauses.
+
+An error that is not one of the disk excludes only its log from compaction, until the next start.
 
 Source: Kafka `LogCleaner`, `LogCleanerManager.grabFilthiestCompactedLog`.
 """
@@ -15,7 +17,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 from weakref import WeakSet
 
-from duolog_protocol.errors import CorruptRecordError, LogOfflineError, StorageError
+from duolog_protocol.errors import LogOfflineError, StorageError
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskClosedError, DiskExecutor
@@ -27,9 +29,8 @@ from ...storage.log import Log
 from ...storage.log_types import NO_ROOM
 from .log_manager import LogManager
 
-MEMORY_BYTES: Final = 32 * 1024 * 1024
-"""Default memory for the keys of one compaction (`log.cleaner.dedupe.buffer.size`, in Kafka
-128 MiB)."""
+MEMORY_BYTES: Final = 128 * 1024 * 1024
+"""Default maximum memory for the keys of one compaction (`log.cleaner.dedupe.buffer.size`)."""
 
 
 class _Candidate(NamedTuple):
@@ -63,6 +64,7 @@ class LogCleaner:
         log: Logger,
         memory_bytes: int = MEMORY_BYTES,
         max_bytes_per_second: float = float("inf"),
+        requests_count: Callable[[], int] = lambda: 0,
     ) -> None:
         """`call_later` calls a function after a delay in seconds."""
         self._logs = logs
@@ -73,6 +75,7 @@ class LogCleaner:
         self._log = log
         self._memory_bytes = memory_bytes
         self._max_bytes_per_second = max_bytes_per_second
+        self._requests_count = requests_count
         self._is_busy = False
         self._is_closed = False
         self._uncleanable: WeakSet[Log] = WeakSet()
@@ -85,7 +88,7 @@ class LogCleaner:
 
     @property
     def uncleanable_count(self) -> int:
-        """Number of logs that are not compacted because a segment is damaged."""
+        """Number of logs that are not compacted because of an error."""
         return len(self._uncleanable)
 
     def start(self) -> None:
@@ -101,6 +104,9 @@ class LogCleaner:
             )
         except StorageError as error:
             self._logs.halt(error)
+            return
+        except Exception as error:
+            self._exclude(found.key, found.log, error)
             return
         self._is_busy = True
         self._submit(_Run(found.key, found.log, compaction, found.log.size_bytes))
@@ -119,8 +125,9 @@ class LogCleaner:
                 continue
             try:
                 plan = log.plan_compaction(high_watermark=high_watermark, wall_ms=wall_ms)
-            except (StorageError, OSError) as error:
-                self._exclude(key, log, error)
+            except Exception as error:
+                if not _lacks_room(error):
+                    self._exclude(key, log, error)
                 continue
             if plan.is_due(config):
                 candidates.append(_Candidate(plan.dirty_ratio, key, log, plan))
@@ -131,20 +138,26 @@ class LogCleaner:
     def _submit(self, run: _Run) -> None:
         if self._is_closed:
             return
-        started_ms = self._clock.now_ms()
+        started_ms, requests_count = self._clock.now_ms(), self._requests_count()
 
         def done(result: Slice | None, error: BaseException | None) -> None:
-            self._on_slice(run, result, error, self._clock.now_ms() - started_ms)
+            took_ms = self._clock.now_ms() - started_ms
+            self.work_ms += took_ms
+            is_idle = requests_count == self._requests_count()
+            self._on_slice(run, result, error, 0 if is_idle else took_ms)
 
         self._worker.submit(run.compaction.step, done)
 
     def _on_slice(
-        self, run: _Run, result: Slice | None, error: BaseException | None, took_ms: int
+        self, run: _Run, result: Slice | None, error: BaseException | None, pause_ms: int
     ) -> None:
         if isinstance(error, DiskClosedError):
             return
-        self._logs.retire(run.log, run.log.take_slice(run.compaction, result))
-        self.work_ms += took_ms
+        try:
+            replaced = run.log.take_slice(run.compaction, result)
+        except Exception as unexpected:
+            replaced, error = run.log.stop_compaction(), unexpected
+        self._logs.retire(run.log, replaced)
         if error is not None:
             self._on_failed(run, error)
         elif result is None:
@@ -153,7 +166,7 @@ class LogCleaner:
             self.read_bytes += result.read_bytes
             self.written_bytes += result.written_bytes
             size_bytes = result.read_bytes + result.written_bytes
-            delay = max(took_ms / 1000, size_bytes / self._max_bytes_per_second)
+            delay = max(pause_ms / 1000, size_bytes / self._max_bytes_per_second)
             self._call_later(delay, lambda: self._submit(run))
 
     def _on_finished(self, run: _Run) -> None:
@@ -167,6 +180,10 @@ class LogCleaner:
                 end_offset=run.compaction.end_offset,
                 size_before_bytes=run.size_bytes,
                 size_bytes=run.log.size_bytes,
+            )
+        if run.compaction.invalid_offset is not None:
+            self._log.warning(
+                "invalid_batch_kept", partition=run.key, offset=run.compaction.invalid_offset
             )
 
         def written(_result: None, error: BaseException | None) -> None:
@@ -182,21 +199,24 @@ class LogCleaner:
     def _on_failed(self, run: _Run, error: BaseException) -> None:
         """Handle the error of a slice.
 
-        If the disk is full, the compaction starts again later. A log with a damaged segment is not
-        compacted any more. Any other error stops the broker.
+        If the disk is full, the compaction starts again later. Any other error of the disk stops
+        the broker.
         """
         self._is_busy = False
-        if isinstance(error, OSError) and error.errno in NO_ROOM:
+        if _lacks_room(error):
             self._log.warning("compaction_postponed", partition=run.key, error=str(error))
-        elif isinstance(error, CorruptRecordError):
-            self._exclude(run.key, run.log, error)
         elif isinstance(error, OSError):
             self._logs.halt_for_good(
                 LogOfflineError(f"{run.log.directory}: compaction failed: {error}")
             )
         else:
-            raise error
+            self._exclude(run.key, run.log, error)
+            self.start()
 
-    def _exclude(self, key: TopicPartition, log: Log, error: Exception) -> None:
+    def _exclude(self, key: TopicPartition, log: Log, error: BaseException) -> None:
         self._uncleanable.add(log)
-        self._log.error("log_uncleanable", partition=key, error=str(error))
+        self._log.error("log_uncleanable", partition=key, error=f"{type(error).__name__}: {error}")
+
+
+def _lacks_room(error: BaseException) -> bool:
+    return isinstance(error, OSError) and error.errno in NO_ROOM

@@ -12,6 +12,7 @@ from duolog_protocol.batches.records import iter_headers
 from duolog_protocol.checksums import crc32c
 from kbroker.storage.compaction import Slice
 from kbroker.storage.log import Log
+from kbroker.storage.offset_map import BYTES_PER_KEY
 from tests.unit.kbroker.storage.compaction_support import (
     compact,
     compacted_config,
@@ -109,7 +110,7 @@ def test_a_log_whose_keys_do_not_fit_into_memory_is_compacted_in_several_runs() 
         append(log, keyed(offset, [(b"%d" % (offset % 20), b"v")]))
     ends = []
     while log.active_base_offset not in ends:
-        compact(log, memory_bytes=200 * 8)  # eight keys
+        compact(log, memory_bytes=8 * BYTES_PER_KEY)
         store.checkpoint(log)
         ends.append(store.checkpoints.cleaned_offsets.written[("t", 0)])
     assert len(ends) > 5
