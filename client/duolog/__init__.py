@@ -33,6 +33,7 @@ if TYPE_CHECKING:
         make_digest_acl_credential,
     )
     from .admin import Admin
+    from .client_config import read_client_config
     from .consumer import Consumer
     from .core.zk_session import SessionState
     from .core.zk_watches import WatchedEvent
@@ -110,6 +111,7 @@ _HOMES = {
     "make_acl": "duolog.acls",
     "make_digest_acl": "duolog.acls",
     "make_digest_acl_credential": "duolog.acls",
+    "read_client_config": "duolog.client_config",
     "watch_children": "duolog.recipes.watchers",
     "watch_data": "duolog.recipes.watchers",
 }
@@ -165,6 +167,7 @@ __all__ = [
     "make_acl",
     "make_digest_acl",
     "make_digest_acl_credential",
+    "read_client_config",
     "watch_children",
     "watch_data",
 ]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable
 from types import TracebackType
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from duolog_protocol.broker.admin_messages import ADMIN_APIS
 from duolog_protocol.broker.broker_messages import BROKER_APIS
@@ -20,7 +20,13 @@ from duolog_protocol.errors import BrokerNotAvailableError
 from .arguments import several
 from .clock import Clock, SystemClock
 from .cluster_client import ClusterClient
+from .security import checked_security
 from .settings import addresses, cluster_settings, random_source
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+    from duolog_runtime.sasl_client import TokenProvider
 
 
 class AdminConnection:
@@ -40,8 +46,14 @@ class AdminConnection:
         metadata_max_age_ms: int = 300_000,
         rng: random.Random | None = None,
         clock: Clock | None = None,
+        security_protocol: str = "PLAINTEXT",
+        ssl_context: SSLContext | None = None,
+        sasl_mechanism: str = "PLAIN",
+        sasl_plain_username: str | None = None,
+        sasl_plain_password: str | None = None,
+        sasl_oauth_token_provider: TokenProvider | None = None,
     ) -> None:
-        self._addresses = addresses(bootstrap_servers)
+        self._addresses = addresses(bootstrap_servers, security_protocol)
         self._settings = cluster_settings(
             client_id=client_id,
             request_timeout_ms=request_timeout_ms,
@@ -51,6 +63,10 @@ class AdminConnection:
             reconnect_backoff_ms=reconnect_backoff_ms,
             reconnect_backoff_max_ms=reconnect_backoff_max_ms,
             socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
+            security=checked_security(
+                *(security_protocol, ssl_context, sasl_mechanism),
+                *(sasl_plain_username, sasl_plain_password, sasl_oauth_token_provider),
+            ),
         )
         self._rng = random_source(rng)
         self._clock = clock or SystemClock()

@@ -22,6 +22,7 @@ from duolog_protocol.broker.broker_messages import (
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import (
+    AuthenticationFailedError,
     BrokerNotAvailableError,
     ConnectionClosedError,
     ConnectionLostError,
@@ -35,11 +36,11 @@ from duolog_protocol.errors import (
 from duolog_runtime.connection import ClientLink
 
 from .clock import Clock
-from .connection import Address, Connections, Purpose
+from .connection import REFUSALS, Address, Connections, Purpose
 from .core.backoff import Backoff
 from .core.cluster_metadata import ClusterMetadata, TopicInfo
-from .core.server_kind import WrongServerError
 from .owned_tasks import OwnedTasks
+from .security import NO_SECURITY, Security
 
 OVERDUE_MS: Final = 500
 """A response that takes this much longer than expected makes the client ask for new leaders."""
@@ -62,6 +63,7 @@ class ClusterSettings(NamedTuple):
     socket_connection_setup_timeout_ms: int
     reconnect_backoff_ms: int
     reconnect_backoff_max_ms: int
+    security: Security = NO_SECURITY
 
 
 class ClusterClient:
@@ -97,6 +99,7 @@ class ClusterClient:
             backoff_max_ms=settings.reconnect_backoff_max_ms,
             on_change=on_change,
             apis=apis,
+            security=settings.security,
         )
         self.backoff = Backoff(settings.retry_backoff_ms, settings.retry_backoff_max_ms, rng)
         self.metadata = ClusterMetadata()
@@ -138,7 +141,7 @@ class ClusterClient:
                 if not error.retriable or self.clock.now_ms() + delay_ms >= deadline_ms:
                     raise
                 await asyncio.sleep(delay_ms / 1000)
-        self._started = True
+        self._started = self.connections.logs_refusals = True
         self.tasks.spawn("metadata", self._refresh_in_background())
 
     async def stop(self) -> None:
@@ -383,7 +386,7 @@ class ClusterClient:
                 return await self._ask(address, api, message, share_ms)
             except Error as found:
                 error = found
-                if not found.retriable and not isinstance(found, WrongServerError):
+                if not found.retriable and not isinstance(found, REFUSALS):
                     break  # another broker would give the same answer
         raise error
 
@@ -412,6 +415,8 @@ class ClusterClient:
                         try:
                             await self.connections.get(address)
                         except Error as found:
+                            if isinstance(found, AuthenticationFailedError):
+                                raise
                             error = found  # nothing was sent
                         else:
                             try:

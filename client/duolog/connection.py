@@ -1,7 +1,9 @@
 """Connections to brokers: one per address and purpose, opened on demand.
 
-Owns connecting, the ApiVersions handshake, reconnection with exponential backoff and jitter, and
-the timeouts of single requests. Fetches have connections of their own (`Purpose.FETCH`), because a
+Owns connecting, the ApiVersions handshake, the login, reconnection with exponential backoff and
+jitter, the pauses that a quota requires (KIP-219), and the timeouts of single requests.
+
+Fetches have connections of their own (`Purpose.FETCH`), because a
 broker may hold them back and later requests would wait behind them. So have the requests of group
 members (`Purpose.GROUP`): the broker may answer them after minutes, and a timeout closes the
 connection. Never repeats a request: only
@@ -11,22 +13,27 @@ its sender can decide whether that is safe.
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 from collections.abc import Callable
 from enum import Enum
+from functools import partial
 from typing import Any, Final
 
 from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest, ApiVersionsResponse
 from duolog_protocol.broker.broker_messages import BROKER_APIS, MAX_FRAME_BYTES
 from duolog_protocol.connection import Push
 from duolog_protocol.errors import (
+    AuthenticationFailedError,
     ConnectionClosedError,
     ConnectionLostError,
     Error,
     RemoteProtocolError,
     RequestTimeoutError,
+    TlsError,
     broker_error,
 )
+from duolog_runtime.broker_login import log_in, tls_failure
 from duolog_runtime.connection import ClientLink, connect, new_scratch
 
 from .clock import Clock
@@ -34,6 +41,7 @@ from .core.backoff import Backoff
 from .core.server_kind import KBROKER, WrongServerError, wrong_protocol, wrong_service
 from .errors import group_error
 from .owned_tasks import OwnedTasks
+from .security import NO_SECURITY, Security
 
 Address = tuple[str, int]
 """(host, port)"""
@@ -43,6 +51,8 @@ SOFTWARE_VERSION: Final = "0.1"
 DEFAULT_PORT: Final = 9092
 STABLE_MS: Final = 1000
 """If a connection ends after at least this time, the next attempt starts without a delay."""
+REFUSALS: Final = (WrongServerError, TlsError, AuthenticationFailedError)
+"""Errors of a new connection that need a change of the settings on one side."""
 
 
 class Purpose(Enum):
@@ -65,6 +75,7 @@ class _Endpoint:
         "not_before_ms",
         "opened_ms",
         "opening",
+        "throttled_until_ms",
     )
 
     def __init__(self) -> None:
@@ -79,6 +90,8 @@ class _Endpoint:
         self.not_before_ms = 0
         """Time before which no attempt starts."""
         self.opened_ms = 0
+        self.throttled_until_ms = 0
+        """Time before which the broker reads no request, because of a quota; 0 if there is none."""
         self.last_error: Error | None = None
 
 
@@ -97,7 +110,11 @@ class Connections:
         backoff_max_ms: int,
         on_change: Callable[[], None],
         apis: dict[int, AnyApi] = BROKER_APIS,
+        security: Security = NO_SECURITY,
     ) -> None:
+        self._security = security
+        self.logs_refusals = False
+        """Whether to log REFUSALS. Background tasks retry them, so no call may raise them."""
         self._client_id = client_id
         self._tasks = tasks
         self._clock = clock
@@ -112,13 +129,14 @@ class Connections:
         self._closed = False
 
     def ready(self, address: Address, purpose: Purpose = Purpose.REQUESTS) -> ClientLink | None:
-        """Return the open connection, or None.
+        """Return the open connection; None if there is none, or while it is throttled.
 
         Without one, starts an attempt to connect, unless the backoff forbids it.
         """
         endpoint = self._endpoint(address, purpose)
         if endpoint.link is not None:
-            return endpoint.link
+            is_throttled = endpoint.throttled_until_ms and self._throttle_ms(endpoint)
+            return None if is_throttled else endpoint.link
         self._begin(address, purpose, endpoint)
         return None
 
@@ -135,9 +153,11 @@ class Connections:
         """Return the open connection, or open one after the backoff of earlier failures.
 
         The caller sets a time limit. Cancellation is safe. Raises ConnectionLostError,
-        WrongServerError or ConnectionClosedError.
+        ConnectionClosedError or one of REFUSALS.
         """
         endpoint = self._endpoint(address, purpose)
+        if endpoint.throttled_until_ms:
+            await asyncio.sleep(self._throttle_ms(endpoint) / 1000)
         if endpoint.link is not None:
             return endpoint.link
         wait_ms = endpoint.not_before_ms - self._clock.now_ms()
@@ -151,7 +171,7 @@ class Connections:
             if self._closed:
                 raise ConnectionClosedError("the client was stopped")
             error = endpoint.last_error
-            if isinstance(error, WrongServerError):
+            if isinstance(error, REFUSALS):
                 raise error
             raise ConnectionLostError(
                 f"no connection to {address[0]}:{address[1]}: {error}"
@@ -224,6 +244,23 @@ class Connections:
             endpoint = self._endpoints[address, purpose] = _Endpoint()
         return endpoint
 
+    def _throttle_ms(self, endpoint: _Endpoint) -> int:
+        return max(endpoint.throttled_until_ms - self._clock.now_ms(), 0)
+
+    def _on_throttled(self, endpoint: _Endpoint, throttle_ms: int) -> None:
+        if not endpoint.throttled_until_ms and not self._closed:
+            self._tasks.spawn("throttle", self._end_throttle(endpoint))
+        until_ms = self._clock.now_ms() + throttle_ms
+        endpoint.throttled_until_ms = max(endpoint.throttled_until_ms, until_ms)
+
+    async def _end_throttle(self, endpoint: _Endpoint) -> None:
+        while True:
+            await asyncio.sleep(self._throttle_ms(endpoint) / 1000)
+            if not self._throttle_ms(endpoint):
+                break
+        endpoint.throttled_until_ms = 0
+        self._on_change()
+
     def _begin(self, address: Address, purpose: Purpose, endpoint: _Endpoint) -> None:
         if self._closed or endpoint.connecting is not None:
             return
@@ -243,22 +280,36 @@ class Connections:
         except (Error, TimeoutError) as error:
             if isinstance(error, TimeoutError):
                 error = RequestTimeoutError(f"not connected within {self._setup_timeout_ms} ms")
+            error = self._explained(error, address, link)
             if link is not None:
-                error = wrong_protocol(link.peer, link.close_reason, KBROKER) or error
                 link.abort()
+            is_new = str(error) != str(endpoint.last_error)
+            if self.logs_refusals and is_new and isinstance(error, REFUSALS):
+                logging.getLogger("duolog").warning("%s: %s", self._client_id, error)
             endpoint.last_error = error
             endpoint.failures += 1
             delay_ms = self._backoff.delay_ms(endpoint.failures)
             endpoint.not_before_ms = self._clock.now_ms() + delay_ms
         else:
             if not link.closed:
-                endpoint.link = link
+                endpoint.link, endpoint.last_error = link, None
+                link.on_throttled = partial(self._on_throttled, endpoint)
                 endpoint.opened_ms = self._clock.now_ms()
         finally:
             endpoint.connecting = endpoint.opening = None
             if endpoint.link is None and link is not None:
                 link.abort()
         self._on_change()
+
+    def _explained(self, error: Error, address: Address, link: ClientLink | None) -> Error:
+        """Return the most specific error for a connection that failed before it was usable."""
+        shown = f"{address[0]}:{address[1]}"
+        if link is not None:
+            reason = link.close_reason
+            return tls_failure(shown, reason) or wrong_protocol(link.peer, reason, KBROKER) or error
+        if self._security.ssl_context and isinstance(error.__cause__, ConnectionResetError):
+            return ConnectionLostError(f"{shown} ended the TLS handshake: check that it uses TLS")
+        return tls_failure(shown, error.__cause__) or error
 
     async def _open(self, address: Address, endpoint: _Endpoint) -> ClientLink:
         link: ClientLink | None = None  # stays None if this task is cancelled
@@ -285,6 +336,7 @@ class Connections:
             on_push=on_push,
             on_closed=on_closed,
             scratch=self._scratch,
+            ssl_context=self._security.ssl_context,
         )
         return link
 
@@ -296,18 +348,21 @@ class Connections:
         if response.service != KBROKER:
             raise wrong_service(link.peer, response.service, KBROKER)
         link.endpoint.learn_versions(response, self._apis)
+        if self._security.mechanism is not None:
+            await log_in(link, self._security.mechanism)
 
 
-def parse_servers(servers: str | list[str]) -> list[Address]:
+def parse_servers(servers: str | list[str], security_protocol: str = "PLAINTEXT") -> list[Address]:
     """Parse "host:port,host:port" or a list of such strings; the default port is 9092.
 
     Raises ValueError.
     """
     found: list[Address] = []
     for each in servers.split(",") if isinstance(servers, str) else servers:
-        text = each.strip().removeprefix("PLAINTEXT://").removeprefix("plaintext://")
-        if "://" in text:
-            raise ValueError(f"{text!r} must be host:port or PLAINTEXT://host:port")
+        protocol, _, text = each.strip().rpartition("://")
+        if protocol and protocol.upper() != security_protocol.upper():
+            rule = f"must be host:port or {security_protocol}://host:port"
+            raise ValueError(f"{each.strip()!r} {rule}, or needs another security_protocol")
         host, colon, port = text.rpartition(":")
         if not colon or (":" in host and not host.startswith("[")):
             host, port = text, str(DEFAULT_PORT)

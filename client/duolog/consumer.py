@@ -27,6 +27,7 @@ from .consumer_records import NO_LIMIT, ConsumerRecords
 from .core.fetch_positions import RESET_TIMESTAMPS, Decoder
 from .errors import IllegalOperationError
 from .fetcher import Fetcher, FetchSettings
+from .security import checked_security
 from .settings import (
     ISOLATION_LEVELS,
     addresses,
@@ -40,6 +41,10 @@ from .settings import (
 from .values import ConsumerRebalanceListener, ConsumerRecord, OffsetAndMetadata
 
 if TYPE_CHECKING:
+    from ssl import SSLContext
+
+    from duolog_runtime.sasl_client import TokenProvider
+
     from .group_member import GroupMember
 
 
@@ -96,6 +101,7 @@ class Consumer(ConsumerRecords):
     - `metadata_max_age_ms`: interval at which the metadata is refreshed if nothing else causes it.
     - `allow_auto_create_topics`: let the broker create a missing topic.
     - `rng`, `clock`: replace the random source and the clocks, for simulations.
+    - `security_protocol`, `ssl_context`, `sasl_...`: encryption and login, as for `Producer`.
 
     An invalid setting raises ConfigError.
     """
@@ -135,6 +141,12 @@ class Consumer(ConsumerRecords):
         allow_auto_create_topics: bool = False,
         rng: random.Random | None = None,
         clock: Clock | None = None,
+        security_protocol: str = "PLAINTEXT",
+        ssl_context: SSLContext | None = None,
+        sasl_mechanism: str = "PLAIN",
+        sasl_plain_username: str | None = None,
+        sasl_plain_password: str | None = None,
+        sasl_oauth_token_provider: TokenProvider | None = None,
     ) -> None:
         one_of("auto_offset_reset", auto_offset_reset, tuple(RESET_TIMESTAMPS))
         one_of("isolation_level", isolation_level, ISOLATION_LEVELS)
@@ -149,7 +161,7 @@ class Consumer(ConsumerRecords):
             short_text("client_rack", client_rack, 255)
         if max_poll_records is not None:
             at_least("max_poll_records", max_poll_records, 1)
-        self._addresses = addresses(bootstrap_servers)
+        self._addresses = addresses(bootstrap_servers, security_protocol)
         self._cluster_settings = cluster_settings(
             client_id=client_id,
             request_timeout_ms=request_timeout_ms,
@@ -159,6 +171,10 @@ class Consumer(ConsumerRecords):
             reconnect_backoff_ms=reconnect_backoff_ms,
             reconnect_backoff_max_ms=reconnect_backoff_max_ms,
             socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
+            security=checked_security(
+                *(security_protocol, ssl_context, sasl_mechanism),
+                *(sasl_plain_username, sasl_plain_password, sasl_oauth_token_provider),
+            ),
         )
         self._reset_timestamp = RESET_TIMESTAMPS[auto_offset_reset]
         self._fetch_settings = FetchSettings(

@@ -38,6 +38,7 @@ from .core.producer_batch import (
 )
 from .core.record_encoding import BatchEncoder
 from .producer_transactions import ProducerTransactions
+from .security import checked_security
 from .sender import Sender, SenderSettings
 from .settings import (
     COMPRESSION_TYPES,
@@ -52,6 +53,10 @@ from .settings import (
 from .values import RecordMetadata
 
 if TYPE_CHECKING:
+    from ssl import SSLContext
+
+    from duolog_runtime.sasl_client import TokenProvider
+
     from .transactions import ProducerTransaction
 
 RecordFuture = asyncio.Future[RecordMetadata]
@@ -101,6 +106,11 @@ class Producer(ProducerTransactions):
       got `batch_size` bytes, then to another one.
     - `key_serializer`, `value_serializer`: convert keys and values to bytes.
     - `rng`, `clock`: replace the random source and the clocks, for simulations.
+    - `security_protocol`: "PLAINTEXT", "SSL", "SASL_PLAINTEXT" or "SASL_SSL".
+    - `ssl_context`: see `client_tls_context`; None trusts the authorities of the system.
+    - `sasl_mechanism`: "PLAIN", "SCRAM-SHA-256" or "SCRAM-SHA-512", with `sasl_plain_username` and
+      `sasl_plain_password`; or "OAUTHBEARER", with `sasl_oauth_token_provider`, whose method
+      `token` returns the token for each login.
 
     An invalid setting raises ConfigError. If a record's future fails, the `definite` flag of its
     exception is True if the record was certainly not stored, and False if it may have been.
@@ -135,6 +145,12 @@ class Producer(ProducerTransactions):
         value_serializer: Callable[[Any], bytes] | None = None,
         rng: random.Random | None = None,
         clock: Clock | None = None,
+        security_protocol: str = "PLAINTEXT",
+        ssl_context: SSLContext | None = None,
+        sasl_mechanism: str = "PLAIN",
+        sasl_plain_username: str | None = None,
+        sasl_plain_password: str | None = None,
+        sasl_oauth_token_provider: TokenProvider | None = None,
     ) -> None:
         for name, value, bound in (
             ("linger_ms", linger_ms, 0),
@@ -155,7 +171,7 @@ class Producer(ProducerTransactions):
             _check_transactional(transactional_id, transaction_timeout_ms, idempotent=idempotent)
         self._transaction_timeout_ms = transaction_timeout_ms
         self._transactions = None
-        self._addresses = addresses(bootstrap_servers)
+        self._addresses = addresses(bootstrap_servers, security_protocol)
         self._cluster_settings = cluster_settings(
             client_id=client_id,
             request_timeout_ms=request_timeout_ms,
@@ -165,6 +181,10 @@ class Producer(ProducerTransactions):
             reconnect_backoff_ms=reconnect_backoff_ms,
             reconnect_backoff_max_ms=reconnect_backoff_max_ms,
             socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
+            security=checked_security(
+                *(security_protocol, ssl_context, sasl_mechanism),
+                *(sasl_plain_username, sasl_plain_password, sasl_oauth_token_provider),
+            ),
         )
         self._sender_settings = SenderSettings(
             self._acks, request_timeout_ms, max_in_flight_requests_per_connection, transactional_id

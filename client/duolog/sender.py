@@ -328,6 +328,9 @@ class Sender:
             waiting.remove(request)  # nearly always the first
             if not waiting:
                 del self._in_flight[request.link]
+            elif request.response is not None and (throttle_ms := request.response.header.context):
+                for each in waiting:
+                    each.deadline_ms += throttle_ms  # the broker reads them that much later
             self._process_response(request, now_ms)
         if released:
             self._on_released()

@@ -11,6 +11,7 @@ from duolog_protocol.errors import ConfigError
 from .arguments import names
 from .cluster_client import ClusterSettings
 from .connection import Address, parse_servers
+from .security import NO_SECURITY, Security
 
 COMPRESSION_TYPES: Final[dict[str | None, int]] = {
     None: 0,
@@ -44,12 +45,14 @@ def short_text(name: str, value: object, max_bytes: int) -> None:
         raise ConfigError(name, value, f"must be a text of 1 to {max_bytes} bytes")
 
 
-def addresses(bootstrap_servers: str | list[str]) -> list[Address]:
+def addresses(
+    bootstrap_servers: str | list[str], security_protocol: str = "PLAINTEXT"
+) -> list[Address]:
     """Parse the addresses of `bootstrap_servers`. Raises ConfigError."""
     try:
         if not isinstance(bootstrap_servers, str):
             bootstrap_servers = list(names("bootstrap_servers", bootstrap_servers))
-        return parse_servers(bootstrap_servers)
+        return parse_servers(bootstrap_servers, security_protocol)
     except (TypeError, ValueError) as error:
         raise ConfigError("bootstrap_servers", bootstrap_servers, str(error)) from error
 
@@ -73,6 +76,7 @@ def cluster_settings(
     reconnect_backoff_ms: int,
     reconnect_backoff_max_ms: int,
     socket_connection_setup_timeout_ms: int,
+    security: Security = NO_SECURITY,
 ) -> ClusterSettings:
     """Check the settings that all client classes share. Raises ConfigError."""
     at_least("request_timeout_ms", request_timeout_ms, 1)
@@ -93,6 +97,7 @@ def cluster_settings(
         socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
         reconnect_backoff_ms=reconnect_backoff_ms,
         reconnect_backoff_max_ms=reconnect_backoff_max_ms,
+        security=security,
     )
 
 

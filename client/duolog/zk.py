@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from duolog_protocol.errors import RequestTimeoutError
 from duolog_runtime.connection import connect as connect_link
 
-from .arguments import credentials
+from .arguments import Acls, acl_entries, credentials
 from .clock import Clock, SystemClock
 from .core.zk_session import Session, SessionState, parse_hosts
 from .core.zk_watches import WatchedEvent
@@ -62,6 +62,7 @@ class ZkClient(ZkOperations):
     - `auth_data`: (scheme, credential) pairs, or one pair, as for `add_auth`.
     - `client_name`: name of this client, sent to the server.
     - `ssl_context`: connect with TLS; `client_tls_context` creates a context.
+    - `default_acl`: ACL of the znodes that are created without one; default: OPEN_ACL_UNSAFE.
     - `rng`, `clock`, `connect`: replace the random source, the clocks and the function that opens
       connections, for simulations.
 
@@ -90,6 +91,7 @@ class ZkClient(ZkOperations):
         rng: random.Random | None = None,
         clock: Clock | None = None,
         connect: Connect | None = None,
+        default_acl: Acls | None = None,
     ) -> None:
         parsed = parse_hosts(hosts)
         self.chroot = parsed.chroot
@@ -104,6 +106,8 @@ class ZkClient(ZkOperations):
             credentials=credentials(auth_data),
             connect=connect or partial(connect_link, ssl_context=ssl_context),
         )
+        if default_acl is not None:
+            self._keeper.default_acl = acl_entries(default_acl)
 
     # ---- life cycle ----------------------------------------------------------------------------
 

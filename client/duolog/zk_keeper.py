@@ -35,7 +35,7 @@ from duolog_protocol.errors import (
     zk_error,
 )
 from duolog_protocol.frames import MAX_HEADER_BYTES
-from duolog_protocol.types import EventType, KeeperState
+from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, EventType, KeeperState
 from duolog_protocol.zk import zk_messages as zk
 from duolog_runtime.connection import ClientLink, connect, describe_os_error
 from duolog_runtime.version import VERSION
@@ -91,6 +91,7 @@ class SessionKeeper:
         """The paths in it are those of the caller, without the chroot."""
         self.listeners: list[Listener] = []
         self.chroot = chroot
+        self.default_acl: tuple[Acl, ...] = OPEN_ACL_UNSAFE
         self.closing = False
         self.credentials = credentials
         """(scheme, credential) pairs, sent on every connection before the watches are

@@ -54,7 +54,7 @@ class ZkOperations:
     ) -> Any:
         """Create a znode and return its path.
 
-        - `acl`: ACL entries; default: OPEN_ACL_UNSAFE.
+        - `acl`: ACL entries; default: `default_acl` of the client.
         - `ephemeral`: delete the znode when the session ends.
         - `sequence`: append a ten-digit sequence number to the name.
         - `makepath`: create missing parents with the same ACL.
@@ -69,7 +69,7 @@ class ZkOperations:
         request = create_request(
             self._keeper.real(path),
             value,
-            acl,
+            self._keeper.default_acl if acl is None else acl,
             ephemeral=ephemeral,
             sequence=sequence,
             container=container,
@@ -104,7 +104,7 @@ class ZkOperations:
 
     async def _ensure_chroot(self, acl: Acls | None, timeout: float | None) -> None:
         """Create the chroot, which this client cannot address by a path."""
-        path = ""
+        path, acl = "", self._keeper.default_acl if acl is None else acl
         for name in self._keeper.chroot.strip("/").split("/"):
             path += f"/{name}"
             seen = zk.ExistsRequest(path, False)

@@ -100,7 +100,7 @@ class Transaction:
         made = create_request(
             self._keeper.real(path),
             value,
-            acl,
+            self._keeper.default_acl if acl is None else acl,
             ephemeral=ephemeral,
             sequence=sequence,
             container=container,

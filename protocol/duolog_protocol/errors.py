@@ -53,6 +53,10 @@ class ConnectionClosedError(Error):
     """This client is closed; the request was not sent."""
 
 
+class TlsError(Error):
+    """One side has refused the certificate of the other, or only one side uses TLS."""
+
+
 class WatchOverflowError(Error):
     """Watch events arrived faster than they were read and some were lost: read the znode again."""
 
@@ -557,6 +561,53 @@ class InvalidRecordError(BrokerError):
     """The record batch violates a rule of its topic."""
 
     code = KafkaErrorCode.INVALID_RECORD
+
+
+class AuthenticationFailedError(BrokerError):
+    """The broker has refused the login: check the user, the password and the mechanism."""
+
+    code = KafkaErrorCode.SASL_AUTHENTICATION_FAILED
+
+
+class AuthorizationError(Error):
+    """No ACL allows this client the operation. Each kind of resource has a subclass."""
+
+
+class TopicAuthorizationFailedError(BrokerError, AuthorizationError):
+    """No ACL allows this client the operation on the topic."""
+
+    code = KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED
+
+
+class GroupAuthorizationFailedError(BrokerError, AuthorizationError):
+    """No ACL allows this client the operation on the group."""
+
+    code = KafkaErrorCode.GROUP_AUTHORIZATION_FAILED
+
+
+class ClusterAuthorizationFailedError(BrokerError, AuthorizationError):
+    """No ACL allows this client the operation on the cluster."""
+
+    code = KafkaErrorCode.CLUSTER_AUTHORIZATION_FAILED
+
+
+class TransactionalIdAuthorizationFailedError(BrokerError, AuthorizationError):
+    """No ACL allows this client the operation on the transactional id."""
+
+    code = KafkaErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+
+
+class SecurityDisabledError(BrokerError):
+    """The broker checks no ACLs: start it with authorizer_class_name."""
+
+    code = KafkaErrorCode.SECURITY_DISABLED
+
+
+class ThrottlingQuotaExceededError(BrokerError):
+    """The client has exceeded its controller_mutation_rate: retry later."""
+
+    code = KafkaErrorCode.THROTTLING_QUOTA_EXCEEDED
+    retriable = True
 
 
 def _by_code(base: type[ServerError]) -> dict[int, type[ServerError]]:

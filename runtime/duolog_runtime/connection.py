@@ -382,7 +382,7 @@ class ServerLink(Link):
 class ClientLink(Link):
     """The client end of a connection: sends requests and matches the responses to them."""
 
-    __slots__ = ("_closed_callback", "_on_push", "endpoint")
+    __slots__ = ("_closed_callback", "_on_push", "endpoint", "on_throttled", "renewal")
 
     def __init__(
         self,
@@ -397,6 +397,10 @@ class ClientLink(Link):
         self.endpoint = ClientConnection(max_frame_bytes, scratch)
         self._on_push = on_push
         self._closed_callback = on_closed
+        self.on_throttled: Callable[[int], None] | None = None
+        """Called with the throttle time of a broker's response in ms, unless it is 0."""
+        self.renewal: asyncio.Task[None] | None = None
+        """Task that repeats the login; it is cancelled when the connection ends."""
 
     def send(
         self,
@@ -467,6 +471,8 @@ class ClientLink(Link):
             return
         for event in events:
             if type(event) is Response:
+                if self.on_throttled is not None and event.header.context:
+                    self.on_throttled(event.header.context)
                 event.tag(event)
             else:
                 assert isinstance(event, Push)
@@ -474,6 +480,9 @@ class ClientLink(Link):
 
     def on_closed(self, reason: BaseException | None) -> None:
         """Inform the senders of all outstanding requests, then the owner."""
+        if self.renewal is not None:
+            self.renewal.cancel()
+            self.renewal = None
         for tag in self.endpoint.forget_all():
             tag(None)
         self._closed_callback(reason)

@@ -35,7 +35,8 @@ _SLICE_BYTES: Final = 4096
 """Number of bytes passed to OpenSSL at a time during the handshake."""
 _JOIN_BYTES: Final = 16 * 1024
 """Shorter pieces are joined before the encryption. This is the maximum size of a TLS record."""
-
+_UNEXPECTED_MESSAGE: Final = bytes.fromhex("1503030002020a")
+"""A fatal alert, which shows a client that the port uses TLS."""
 
 L = TypeVar("L", bound=Link)
 
@@ -266,6 +267,9 @@ class TlsLayer(asyncio.Transport, asyncio.BufferedProtocol):
             and self._handshake_bytes == 0
             and classify(bytes(data[:1])) is not Caller.TLS
         ):
+            if classify(bytes(data[:4])) is Caller.NATIVE:
+                # Java's clients would take the alert for a length, and run out of memory.
+                self._socket.write(_UNEXPECTED_MESSAGE)
             self._link.close(RemoteProtocolError("TLS: the client does not use TLS"))
             return data
         while data:

@@ -45,6 +45,11 @@ def wrong_protocol(
         return None
     first = reason.length.to_bytes(4, "big")
     for prefix, protocol in _FIRST_BYTES.items():
+        if first.startswith(prefix) and protocol == "TLS":
+            setting = (
+                "the security protocol SSL or SASL_SSL" if wanted == KBROKER else "ssl_context"
+            )
+            return WrongServerError(f"{address} answers with TLS: use {setting}, or another port")
         if first.startswith(prefix):
             return _error(address, f"answers with {protocol}", wanted)
     return _error(address, f"answers with an unknown protocol ({first!r}...)", wanted)

@@ -1,0 +1,125 @@
+"""Reads addresses and credentials from the settings file of a Java or librdkafka client.
+
+Errors never show a line of the file, because it may contain a password.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import ssl
+from collections.abc import Mapping
+from typing import Any, Final
+
+from duolog_protocol.errors import ConfigError
+from duolog_runtime.text_files import read_small_text
+from duolog_runtime.tls_context import client_tls_context
+
+_LINE: Final = re.compile(r"([\w.-]+)(?:\s*[=:]|\s|$)\s*(.*)")
+_JAAS_OPTION: Final = re.compile(r"""(\w+)\s*=\s*(?:(["'])((?:\\.|(?!\2)[^\\])*)\2|([^\s;]+))""")
+_LITERAL: Final = (
+    *("sasl.username", "sasl.password"),
+    *("ssl.ca.location", "ssl.certificate.location", "ssl.key.location"),
+)
+"""Settings of librdkafka, whose files have no escapes and no continued lines."""
+_SYNONYMS: Final = {
+    "metadata.broker.list": "bootstrap.servers",
+    "sasl.mechanisms": "sasl.mechanism",
+    "ssl.truststore.location": "ssl.ca.location",
+    "ssl.truststore.certificates": "ssl.ca.pem",
+    "ssl.keystore.location": "ssl.certificate.location",
+}
+_ARGUMENTS: Final = {
+    "bootstrap.servers": "bootstrap_servers",
+    "security.protocol": "security_protocol",
+    "sasl.mechanism": "sasl_mechanism",
+    "sasl.username": "sasl_plain_username",
+    "sasl.password": "sasl_plain_password",
+}
+TOKEN_URL: Final = "sasl.oauthbearer.token.endpoint.url"
+
+
+def read_client_config(path: str | os.PathLike[str]) -> dict[str, Any]:
+    """Return the addresses and security settings of a properties file as arguments of a client.
+
+        async with Producer(**read_client_config("client.properties")) as producer:
+
+    The file can have Java's names or librdkafka's. Other settings are ignored. Raises ConfigError.
+    """
+    return arguments_of(read_properties(os.fspath(path)))
+
+
+def read_properties(path: str) -> dict[str, str]:
+    """Return the settings of a file under librdkafka's names. Raises ConfigError."""
+    found: dict[str, str] = {}
+    lines = enumerate(map(str.strip, read_small_text("command_config", path).split("\n")), 1)
+    for number, line in lines:
+        if not line or line[0] in "#!":
+            continue
+        if not (parts := _LINE.fullmatch(line)):
+            raise ConfigError("command_config", path, f"line {number} must be NAME=VALUE")
+        name, value = parts[1].lower(), parts[2]
+        if name not in _LITERAL:
+            while (len(value) - len(value.rstrip("\\"))) % 2:
+                value = value[:-1] + next(lines, (0, ""))[1]
+            value = _unescaped(value)
+        found[_SYNONYMS.get(name, name)] = value
+    for name, _, quoted, bare in _JAAS_OPTION.findall(found.pop("sasl.jaas.config", "")):
+        if name in ("username", "password"):
+            found[f"sasl.{name}"] = _unescaped(quoted) or bare
+    return found
+
+
+def _unescaped(text: str) -> str:
+    def character(escape: re.Match[str]) -> str:
+        code = escape[1]
+        if len(code) > 1:
+            return chr(int(code[1:], 16))
+        return {"n": "\n", "r": "\r", "t": "\t"}.get(code, code)
+
+    units = re.sub(r"\\(u[0-9a-fA-F]{4}|.)", character, text)
+    return units.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+
+
+def arguments_of(settings: Mapping[str, str]) -> dict[str, Any]:
+    """Convert librdkafka's settings to arguments of duolog and aiokafka. Raises ConfigError."""
+    found: dict[str, Any] = {
+        argument: settings[name] for name, argument in _ARGUMENTS.items() if name in settings
+    }
+    for name in found.keys() & {"security_protocol", "sasl_mechanism"}:
+        found[name] = found[name].upper()
+    if found.get("security_protocol", "").endswith("SSL"):
+        found["ssl_context"] = tls_context_of(settings)
+    if found.get("sasl_mechanism") == "OAUTHBEARER":
+        url = settings.get(TOKEN_URL, "")
+        if not url.startswith("file:"):
+            raise ConfigError(TOKEN_URL, url, "must be file:PATH, a file with a current token")
+        found["sasl_oauth_token_provider"] = _TokenFile(re.sub("^file:(//)?", "", url))
+    return found
+
+
+def tls_context_of(settings: Mapping[str, str]) -> ssl.SSLContext:
+    """Create the TLS context for librdkafka's settings. Raises ConfigError."""
+    for name in ("ssl.ca.pem", "ssl.key.pem", "ssl.keystore.key"):
+        if name in settings:
+            rule = "is not supported: save it as a PEM file and set its location"
+            raise ConfigError(name, "***", rule)
+    identification = settings.get("ssl.endpoint.identification.algorithm", "https")
+    return client_tls_context(
+        settings.get("ssl.ca.location"),
+        settings.get("ssl.certificate.location"),
+        settings.get("ssl.key.location"),
+        settings.get("ssl.key.password"),
+        check_hostname=identification.lower() not in ("", "none"),
+    )
+
+
+class _TokenFile:
+    """A file that another program keeps supplied with a valid token."""
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self.token()
+
+    def token(self) -> str:
+        return read_small_text(TOKEN_URL, self._path).strip()

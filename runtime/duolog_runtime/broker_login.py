@@ -1,0 +1,99 @@
+"""Logs a connection in to a broker, and again before its session expires (KIP-368).
+
+Clients and brokers use this module. Other requests continue during a repeated login.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from typing import TYPE_CHECKING, Final
+
+from duolog_protocol.broker import sasl_messages as sasl
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import (
+    AuthenticationFailedError,
+    BrokerError,
+    Error,
+    TlsError,
+    broker_error,
+)
+
+from .connection import ClientLink
+
+if TYPE_CHECKING:
+    from .sasl_client import Mechanism
+
+RENEWAL_SHARE: Final = 0.8
+"""Part of a session's lifetime after which the next login starts."""
+MIN_RENEWAL_MS: Final = 50
+"""Limits the rate of logins with a token that is about to expire."""
+_NO_SASL: Final = (KafkaErrorCode.ILLEGAL_SASL_STATE, KafkaErrorCode.UNSUPPORTED_VERSION)
+
+
+async def log_in(link: ClientLink, mechanism: Mechanism) -> None:
+    """Authenticate a connection after ApiVersions. A later login that fails aborts the link.
+
+    Raises AuthenticationFailedError, TransportError.
+    """
+    lifetime_ms = await _authenticate(link, mechanism)
+    if lifetime_ms > 0 and not link.closed:
+        link.renewal = asyncio.create_task(_renew(link, mechanism, lifetime_ms), name="login")
+
+
+async def _renew(link: ClientLink, mechanism: Mechanism, lifetime_ms: int) -> None:
+    try:
+        while lifetime_ms > 0:
+            await asyncio.sleep(max(lifetime_ms * RENEWAL_SHARE, MIN_RENEWAL_MS) / 1000)
+            lifetime_ms = await _authenticate(link, mechanism)
+    except Error as error:
+        link.abort(error)
+
+
+async def _authenticate(link: ClientLink, mechanism: Mechanism) -> int:
+    """Log in once. Returns the lifetime of the session in ms; 0 means unlimited."""
+    lifetime_ms = 0
+
+    async def exchange(token: bytes) -> bytes:
+        nonlocal lifetime_ms
+        request = sasl.SaslAuthenticateRequest(token)
+        answer = (await link.call(sasl.SASL_AUTHENTICATE, request, broker_error, 0)).message
+        if answer.error_code:
+            raise broker_error(answer.error_code, answer.error_message or "")
+        lifetime_ms = answer.session_lifetime_ms
+        return bytes(answer.token)
+
+    try:
+        request = sasl.SaslHandshakeRequest(mechanism.name)
+        offer = (await link.call(sasl.SASL_HANDSHAKE, request, broker_error, 0)).message
+        if offer.error_code:
+            offered = " or ".join(offer.mechanisms)
+            raise broker_error(offer.error_code, f"the mechanism is not enabled: use {offered}")
+        await mechanism.run(exchange)
+    except BrokerError as error:
+        if error.retriable:
+            raise
+        reason = str(error)
+        if error.code in _NO_SASL:
+            reason = "this listener has no SASL: use the security protocol PLAINTEXT or SSL"
+        text = f"the login at {link.peer} with {mechanism.name} has failed: {reason}"
+        raise AuthenticationFailedError(text) from error
+    return lifetime_ms
+
+
+def tls_failure(address: str, cause: BaseException | None) -> TlsError | None:
+    """Explain why TLS has ended a new connection; None if `cause` is no refusal of either side."""
+    if isinstance(cause, ssl.SSLCertVerificationError):
+        return TlsError(
+            f"the certificate of {address} is refused ({cause.verify_message}): check the CA file "
+            "of this client, and the names and dates in the certificate"
+        )
+    reason = (getattr(cause, "reason", None) or "") if isinstance(cause, ssl.SSLError) else ""
+    if "ALERT" in reason:
+        alert = reason.partition("ALERT_")[2].replace("_", " ").lower()
+        return TlsError(f"{address} has refused TLS ({alert}): check this client's certificate")
+    if reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+        return TlsError(
+            f"{address} has no TLS: use the security protocol PLAINTEXT or SASL_PLAINTEXT"
+        )
+    return None
