@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any, Final
 
 from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest, ApiVersionsResponse
-from duolog_protocol.broker.broker_messages import BROKER_APIS, MAX_FRAME_BYTES
+from duolog_protocol.broker.broker_messages import BROKER_APIS, MAX_FRAME_BYTES, MAX_RESPONSE_BYTES
 from duolog_protocol.connection import Push
 from duolog_protocol.errors import (
     AuthenticationFailedError,
@@ -332,7 +332,7 @@ class Connections:
 
         link = await connect(
             *address,
-            max_frame_bytes=MAX_FRAME_BYTES,
+            max_frame_bytes=MAX_FRAME_BYTES,  # low enough to recognize other protocols
             on_push=on_push,
             on_closed=on_closed,
             scratch=self._scratch,
@@ -348,6 +348,7 @@ class Connections:
         if response.service != KBROKER:
             raise wrong_service(link.peer, response.service, KBROKER)
         link.endpoint.learn_versions(response, self._apis)
+        link.endpoint.raise_limit(MAX_RESPONSE_BYTES)
         if self._security.mechanism is not None:
             await log_in(link, self._security.mechanism)
 

@@ -18,14 +18,13 @@ import random
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest
-from duolog_protocol.broker.broker_messages import MAX_FRAME_BYTES
-from duolog_protocol.connection import Push
-from duolog_protocol.errors import BrokerError, ConnectionLostError, Error, broker_error
-from duolog_runtime.connection import ClientLink, connect
+from duolog_protocol.apis import API_VERSIONS
+from duolog_protocol.errors import ConnectionLostError, Error, broker_error
+from duolog_runtime.connection import ClientLink
 from duolog_runtime.logs import Logger
 
 from ...controller.metadata_image import BrokerInfo
+from ..network.dialer import HELLO, PLAIN_DIALER, Dialer
 
 _SLICES: Final = 6
 """Number of parts of the timeout. A pause of this process counts as one part at most."""
@@ -35,13 +34,19 @@ class BrokerMonitor:
     """Watches other brokers through connections, and reports the dead ones."""
 
     def __init__(
-        self, timeout_ms: int, on_dead: Callable[[], None], rng: random.Random, log: Logger
+        self,
+        timeout_ms: int,
+        on_dead: Callable[[], None],
+        rng: random.Random,
+        log: Logger,
+        dialer: Dialer = PLAIN_DIALER,
     ) -> None:
         """`on_dead` is called when another broker is found dead; see `is_dead`."""
         self._timeout_ms = timeout_ms
         self._on_dead = on_dead
         self._rng = rng
         self._log = log
+        self._dialer = dialer
         self._tasks: dict[tuple[int, int], asyncio.Task[None]] = {}
         """One task for each broker that is watched; it ends when the broker is dead."""
         self._dead: set[tuple[int, int]] = set()
@@ -75,19 +80,18 @@ class BrokerMonitor:
 
     async def _watch(self, broker: BrokerInfo) -> None:
         was_reached = False
-        silent_parts = 0
+        silent_parts, refusal = 0, ""
         while True:
             link: ClientLink | None = None
             closed = asyncio.Event()
             has_answered = False
             try:
-                link = await self._within_timeout(_connect(broker, closed))
+                link = await self._within_timeout(self._connect(broker, closed))
                 while True:
-                    request = ApiVersionsRequest("kbroker", "")
-                    await self._within_timeout(link.call(API_VERSIONS, request, broker_error, 0))
                     was_reached = has_answered = True
-                    silent_parts = 0
+                    silent_parts, refusal = 0, ""
                     await self._pause(closed)
+                    await self._within_timeout(link.call(API_VERSIONS, HELLO, broker_error, 0))
             except TimeoutError:
                 silent_parts = _SLICES
             except ConnectionLostError as error:
@@ -98,9 +102,11 @@ class BrokerMonitor:
                 elif has_answered:
                     continue  # the broker has closed the connection: connect again at once
             except Error as error:
-                self._log.warning(
-                    "broker_not_watched", broker_id=broker.broker_id, error=str(error)
-                )
+                if str(error) != refusal:
+                    refusal = str(error)
+                    self._log.warning(
+                        "broker_not_watched", broker_id=broker.broker_id, error=refusal
+                    )
             finally:
                 if link is not None:
                     link.abort()
@@ -110,6 +116,9 @@ class BrokerMonitor:
                 self._on_dead()
                 return
             await self._pause(asyncio.Event())
+
+    async def _connect(self, broker: BrokerInfo, closed: asyncio.Event) -> ClientLink:
+        return await self._dialer.open(broker, lambda _reason: closed.set())
 
     async def _pause(self, until: asyncio.Event) -> None:
         """Wait for one part of the timeout, or until the event."""
@@ -131,16 +140,3 @@ class BrokerMonitor:
             raise TimeoutError
         finally:
             task.cancel()
-
-
-async def _connect(broker: BrokerInfo, closed: asyncio.Event) -> ClientLink:
-    def on_push(_push: Push) -> None:
-        raise BrokerError("a broker pushes no messages")
-
-    return await connect(
-        broker.host,
-        broker.port,
-        max_frame_bytes=MAX_FRAME_BYTES,
-        on_push=on_push,
-        on_closed=lambda _reason: closed.set(),
-    )

@@ -12,19 +12,15 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
-from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest
 from duolog_protocol.broker.broker_messages import (
     CREATE_TOPICS,
-    MAX_FRAME_BYTES,
     CreateTopicResponse,
     CreateTopicsRequest,
     NewTopicRequest,
     TopicConfig,
 )
-from duolog_protocol.connection import Push
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import (
-    BrokerError,
     BrokerNotAvailableError,
     BrokerRequestTimedOutError,
     Error,
@@ -32,12 +28,12 @@ from duolog_protocol.errors import (
     TransportError,
     broker_error,
 )
-from duolog_runtime.connection import connect
 
 from ...config import BrokerConfig
 from ...controller.metadata_image import BrokerInfo, MetadataImage
 from ...controller.topic_names import CONSUMER_OFFSETS, INTERNAL_TOPICS, TRANSACTION_STATE
 from ..control_plane import ControlPlane
+from ..network.dialer import PLAIN_DIALER, Dialer
 
 CREATION_SECONDS: Final = 5.0
 """Maximum time that a request waits for a new topic. The creation continues after that time."""
@@ -57,7 +53,10 @@ class WaitingControlPlane(ControlPlane, Protocol):
 class TopicCreation:
     """Creates the topics that no CreateTopics request has asked for."""
 
-    def __init__(self, control: WaitingControlPlane, config: BrokerConfig) -> None:
+    def __init__(
+        self, control: WaitingControlPlane, config: BrokerConfig, dialer: Dialer = PLAIN_DIALER
+    ) -> None:
+        self._dialer = dialer
         self._control = control
         self._config = config
 
@@ -148,7 +147,9 @@ class TopicCreation:
         made: list[CreateTopicResponse] = []
         for start in range(0, len(requests), MAX_TOPICS_CREATED):
             part = requests[start : start + MAX_TOPICS_CREATED]
-            made += await _ask(controller, CreateTopicsRequest(part, timeout_ms, False))
+            made += await _ask(
+                self._dialer, controller, CreateTopicsRequest(part, timeout_ms, False)
+            )
         names = [each.name for each in made if each.error_code in _EXISTS]
         await self._control.wait_for(lambda image: all(_has_leaders(image, each) for each in names))
         return tuple(made)
@@ -161,22 +162,11 @@ def _has_leaders(image: MetadataImage, name: str) -> bool:
 
 
 async def _ask(
-    controller: BrokerInfo, request: CreateTopicsRequest
+    dialer: Dialer, controller: BrokerInfo, request: CreateTopicsRequest
 ) -> tuple[CreateTopicResponse, ...]:
     """Send a request to the controller over a new connection."""
-
-    def on_push(_push: Push) -> None:
-        raise BrokerError("a broker pushes no messages")
-
-    link = await connect(
-        controller.host,
-        controller.port,
-        max_frame_bytes=MAX_FRAME_BYTES,
-        on_push=on_push,
-        on_closed=lambda _reason: None,
-    )
+    link = await dialer.open(controller)
     try:
-        await link.call(API_VERSIONS, ApiVersionsRequest("kbroker", ""), broker_error, 0)
         response = await link.call(CREATE_TOPICS, request, broker_error, 0)
     finally:
         link.close()

@@ -6,18 +6,19 @@ import asyncio
 from collections import defaultdict
 from typing import Any
 
-from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest
-from duolog_protocol.broker.broker_messages import MAX_FRAME_BYTES
+from duolog_protocol.apis import AnyApi
 from duolog_protocol.errors import RequestTimeoutError, broker_error
-from duolog_runtime.connection import ClientLink, connect
+from duolog_runtime.connection import ClientLink
 
 from ...controller.metadata_image import BrokerInfo
+from .dialer import PLAIN_DIALER, Dialer
 
 
 class BrokerCalls:
     """Sends requests to other brokers, and keeps one connection to each."""
 
-    def __init__(self, timeout_ms: int) -> None:
+    def __init__(self, timeout_ms: int, dialer: Dialer = PLAIN_DIALER) -> None:
+        self._dialer = dialer
         self._timeout_ms = timeout_ms
         self._links: dict[int, tuple[int, ClientLink]] = {}
         """Broker epoch and connection, by broker id."""
@@ -47,18 +48,7 @@ class BrokerCalls:
             if epoch >= broker.epoch and not link.closed:
                 return link
             link.abort()
-        link = await connect(
-            broker.host,
-            broker.port,
-            max_frame_bytes=MAX_FRAME_BYTES,
-            on_push=lambda _push: None,
-            on_closed=lambda _reason: None,
-        )
-        try:
-            await link.call(API_VERSIONS, ApiVersionsRequest("kbroker", ""), broker_error, 0)
-        except BaseException:
-            link.abort()
-            raise
+        link = await self._dialer.open(broker)
         self._links[broker.broker_id] = (broker.epoch, link)
         return link
 

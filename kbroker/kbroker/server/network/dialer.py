@@ -7,7 +7,7 @@ from ssl import SSLContext
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest
-from duolog_protocol.broker.broker_messages import BROKER_APIS, MAX_FRAME_BYTES
+from duolog_protocol.broker.broker_messages import BROKER_APIS, MAX_FRAME_BYTES, MAX_RESPONSE_BYTES
 from duolog_protocol.connection import Push
 from duolog_protocol.errors import ConnectionLostError, RemoteProtocolError, broker_error
 from duolog_runtime.broker_login import log_in, tls_failure
@@ -66,6 +66,7 @@ class Dialer(NamedTuple):
             )
             versions = await link.call(API_VERSIONS, HELLO, broker_error, 0)
             link.endpoint.learn_versions(versions.message, BROKER_APIS)
+            link.endpoint.raise_limit(MAX_RESPONSE_BYTES)
             if self.login is not None:
                 await log_in(link, self.login())
         except BaseException as error:
