@@ -91,6 +91,10 @@ class FieldReader:
         count = self._unsigned_varint() if self._is_flexible else 0
         return {self._unsigned_varint(): self._take(self._unsigned_varint()) for _ in range(count)}
 
+    def rest(self) -> bytes:
+        """Read all remaining bytes."""
+        return self._take(len(self._data) - self._position)
+
     def _take(self, size: int) -> bytes:
         start = self._position
         end = start + size

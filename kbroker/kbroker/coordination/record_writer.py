@@ -9,12 +9,13 @@ gets the error.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from duolog_protocol.batches.markers import Marker, encode_marker
-from duolog_protocol.batches.records import TRANSACTIONAL_BIT, BatchBuilder, record_size_bytes
 from duolog_protocol.error_codes import KafkaErrorCode
+
+from .record_batches import MAX_START_BYTES, encode_batch, record_ends
 
 MAX_SHARED_BATCH_BYTES: Final = 64 * 1024
 """Maximum size of a batch with the records of several decisions. The log refuses a batch as a
@@ -34,7 +35,7 @@ class InTransaction(NamedTuple):
 
 class _Decision(NamedTuple):
     records: Sequence[Any]
-    encoded: Sequence[tuple[bytes, bytes | None]]
+    ends: Sequence[bytes]
     size_bytes: int
     on_written: Callable[[KafkaErrorCode], None]
     transaction: tuple[int, int] | Marker | None
@@ -79,24 +80,28 @@ class RecordWriter(Generic[R]):
         """Whether `take_batch` returns a batch."""
         return bool(self._decided)
 
-    def write(
+    def write(self, records: Sequence[R], on_written: Callable[[KafkaErrorCode], None]) -> None:
+        """Append the records, apply them, then call `on_written`.
+
+        If `on_written` gets an error code, the records were not applied.
+        """
+        self.write_encoded(map(self._encode, records), records, on_written)
+
+    def write_encoded(
         self,
-        records: Sequence[R],
+        encoded: Iterable[tuple[bytes, bytes | None]],
+        changes: Sequence[Any],
         on_written: Callable[[KafkaErrorCode], None],
         producer: tuple[int, int] | None = None,
     ) -> None:
-        """Append the records, apply them, then call `on_written`.
+        """Append keys and values, pass each of `changes` to `apply`, then call `on_written`.
 
-        If `on_written` gets an error code, the records were not applied. With a producer id and its
-        epoch, the records are part of that producer's transaction.
+        With a producer id and its epoch, the records are part of that producer's transaction.
         """
-        assert records
-        encoded = [self._encode(record) for record in records]
-        size_bytes = sum([record_size_bytes(key, value) for key, value in encoded])
-        applied: Sequence[Any] = records
-        if producer is not None:
-            applied = [InTransaction(producer[0], each) for each in records]
-        self._add(_Decision(applied, encoded, size_bytes, on_written, producer))
+        ends = record_ends(encoded)
+        assert ends
+        size_bytes = sum(map(len, ends)) + MAX_START_BYTES * len(ends)
+        self._add(_Decision(changes, ends, size_bytes, on_written, producer))
 
     def write_marker(self, marker: Marker, on_written: Callable[[KafkaErrorCode], None]) -> None:
         """Append a marker, apply it, then call `on_written`."""
@@ -111,26 +116,22 @@ class RecordWriter(Generic[R]):
         """Return the next batch to append. The caller reports the result to `on_appended`."""
         if not self._decided:
             return None
-        builder = BatchBuilder()
+        ends: list[bytes] = []
+        size_bytes = 0
         transaction = self._decided[0].transaction
         decisions: list[_Decision] = []
         while self._decided:
             decision = self._decided[0]
-            is_full = builder.size_bytes + decision.size_bytes > MAX_SHARED_BATCH_BYTES
+            size_bytes += decision.size_bytes
+            is_full = size_bytes > MAX_SHARED_BATCH_BYTES
             if decisions and (is_full or transaction or decision.transaction):
                 break
             decisions.append(self._decided.popleft())
-            for key, value in decision.encoded:
-                builder.append(timestamp_ms, key, value)
-        if transaction is None:
-            encoded = builder.build()
-        elif isinstance(transaction, Marker):
+            ends += decision.ends
+        if isinstance(transaction, Marker):
             encoded = encode_marker(transaction, timestamp_ms)
         else:
-            producer_id, epoch = transaction
-            encoded = builder.build(
-                producer_id=producer_id, producer_epoch=epoch, attributes=TRANSACTIONAL_BIT
-            )
+            encoded = encode_batch(ends, timestamp_ms, transaction)
         batch = Batch(decisions, encoded)
         self._appended.append(batch)
         return batch

@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable
-from typing import Protocol
+from typing import Final, Protocol
+
+EXPIRED_AT_ONCE: Final = 50
+"""Limit of one call of `expire`: the sessions of all loaded groups can expire together."""
 
 
 class Clock(Protocol):
@@ -61,15 +64,22 @@ class Timers:
             timer.deadline_ms = None
             self._armed_count -= 1
 
+    def discard(self, timer: Timer) -> None:
+        """Disarm the timer for good, and break the reference cycle with its owner."""
+        self.cancel(timer)
+        timer.on_expired = lambda: None
+
     def deadline_ms(self) -> int | None:
         """Return the time at which `expire` must be called next. No timer may be due then."""
         return self._queue[0][0] if self._queue else None
 
-    def expire(self) -> None:
-        """Call every timer whose deadline has passed."""
+    def expire(self) -> bool:
+        """Call timers whose deadline has passed. Returns false if more of them may be due."""
         now_ms = self._clock.now_ms()
         queue = self._queue
-        while queue and queue[0][0] <= now_ms:
+        for _ in range(EXPIRED_AT_ONCE):
+            if not queue or queue[0][0] > now_ms:
+                return True
             queued_ms, _, timer = heapq.heappop(queue)
             if timer._queued_ms != queued_ms:
                 continue  # the timer has an earlier entry
@@ -81,6 +91,7 @@ class Timers:
                 continue
             self.cancel(timer)
             timer.on_expired()
+        return False
 
     def _push(self, timer: Timer, deadline_ms: int) -> None:
         self._sequence += 1

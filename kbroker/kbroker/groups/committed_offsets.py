@@ -1,23 +1,28 @@
 """The committed offsets of one group.
 
-Only `apply` changes the offsets. A commit is pending until the log has acknowledged its records,
-or until its transaction ends. This class counts the pending commits of each partition. An offset
-with a pending commit is not stable and must not expire.
+Only `apply` and `update` change the offsets. A commit is pending until the log has acknowledged its
+records, or until its transaction ends. This class counts the pending commits of each partition. An
+offset with a pending commit is not stable and must not expire.
+
+An offset belongs to the id of its topic. Clients never get the offset of a deleted topic, even
+before its tombstone is written.
 
 Source: Kafka `GroupMetadata.offsets`, `GroupMetadataManager.getOffsets`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 
 from duolog_protocol.broker.group_messages import UNKNOWN_OFFSET, CommittedOffset
 from duolog_protocol.error_codes import KafkaErrorCode
 
-from .offsets_topic_records import NO_LEADER_EPOCH, OffsetValue
+from .offsets_topic_records import NO_LEADER_EPOCH, NO_TOPIC_ID, OffsetValue
 
 PartitionName = tuple[str, int]
 """A topic and the number of a partition."""
+TopicIds = Callable[[str], bytes | None]
+"""Returns the id of a topic: None if it does not exist, `NO_TOPIC_ID` if the id is unknown."""
 
 
 class CommittedOffsets:
@@ -45,6 +50,15 @@ class CommittedOffsets:
         else:
             self._values[partition] = value
 
+    def update(self, values: Mapping[PartitionName, OffsetValue]) -> None:
+        """Set the offsets of several partitions."""
+        self._values.update(values)
+
+    @property
+    def count(self) -> int:
+        """Number of partitions with an offset."""
+        return len(self._values)
+
     def add_pending(self, partitions: Iterable[PartitionName]) -> None:
         """Add one pending commit to each of these partitions."""
         pending = self._pending
@@ -69,14 +83,12 @@ class CommittedOffsets:
         """Return the sorted partitions with an offset or a pending commit."""
         return sorted(self._values.keys() | self._pending.keys())
 
-    def select(
-        self, is_topic_wanted: Callable[[str], bool], is_wanted: Callable[[OffsetValue], bool]
-    ) -> list[PartitionName]:
-        """Return the partitions that match both conditions and have no pending commit."""
+    def select(self, is_wanted: Callable[[str, OffsetValue], bool]) -> list[PartitionName]:
+        """Return the partitions whose topic and offset match, except those with pending commits."""
         return [
             partition
             for partition, value in self._values.items()
-            if is_topic_wanted(partition[0]) and partition not in self._pending and is_wanted(value)
+            if is_wanted(partition[0], value) and partition not in self._pending
         ]
 
     def are_all_among(self, partitions: Iterable[PartitionName]) -> bool:
@@ -84,7 +96,7 @@ class CommittedOffsets:
         return (self._values.keys() | self._pending.keys()) <= set(partitions)
 
     def fetch(
-        self, partitions: Iterable[PartitionName] | None, *, require_stable: bool
+        self, partitions: Iterable[PartitionName] | None, id_of: TopicIds, *, require_stable: bool
     ) -> tuple[CommittedOffset, ...]:
         """Return the offsets of these partitions. None selects all partitions with an offset.
 
@@ -92,16 +104,29 @@ class CommittedOffsets:
         UNSTABLE_OFFSET_COMMIT instead of an offset.
         """
         if partitions is None:
-            partitions = sorted(self._values)
-        return tuple([self._fetch(topic, number, require_stable) for topic, number in partitions])
+            partitions = sorted(
+                key
+                for key, value in self._values.items()
+                if not is_orphan(value.topic_id, id_of(key[0]))
+            )
+        return tuple([self._fetch(*each, id_of, require_stable) for each in partitions])
 
-    def _fetch(self, topic: str, number: int, require_stable: bool) -> CommittedOffset:
+    def _fetch(
+        self, topic: str, number: int, id_of: TopicIds, require_stable: bool
+    ) -> CommittedOffset:
         if require_stable and (topic, number) in self._pending:
             return no_offset(topic, number, KafkaErrorCode.UNSTABLE_OFFSET_COMMIT)
         value = self._values.get((topic, number))
-        if value is None:
+        if value is None or is_orphan(value.topic_id, id_of(topic)):
             return no_offset(topic, number)
         return CommittedOffset(topic, number, value.offset, value.leader_epoch, value.metadata, 0)
+
+
+def is_orphan(stored_id: bytes, current_id: bytes | None) -> bool:
+    """Return whether the topic of an offset was deleted, and perhaps created again."""
+    return stored_id != current_id and (
+        current_id is None or NO_TOPIC_ID not in (stored_id, current_id)
+    )
 
 
 def no_offset(topic: str, number: int, error_code: int = 0) -> CommittedOffset:

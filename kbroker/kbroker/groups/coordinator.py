@@ -10,7 +10,7 @@ Source: Kafka `GroupCoordinator`, `GroupMetadataManager`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from struct import error as StructError
 from typing import Final
 
@@ -40,7 +40,8 @@ from ..coordination.event_log import EventLog
 from ..coordination.record_writer import InTransaction, RecordWriter
 from ..coordination.timers import Clock, Timers
 from .arrivals import Arrivals
-from .committed_offsets import PartitionName, no_offset
+from .commits import Commit, prepare_commit
+from .committed_offsets import PartitionName, TopicIds, is_orphan, no_offset
 from .errors import join_error, sync_error
 from .group import Group
 from .hashing import utf16_length
@@ -48,6 +49,7 @@ from .members import Client, JoinReply, SyncReply
 from .membership import GroupState
 from .offsets_topic_records import (
     NO_TIMESTAMP,
+    NO_TOPIC_ID,
     GroupValue,
     OffsetKey,
     OffsetValue,
@@ -62,6 +64,8 @@ from .surroundings import Surroundings
 MAX_NAME_LENGTH: Final = 8_000
 """Maximum length of names that clients choose, in characters. A member id contains such a name and
 a UUID, and must fit into a string of a record, which has at most 32767 bytes."""
+TOMBSTONES_AT_ONCE: Final = 100
+"""Maximum number of tombstones that must share a batch; they fit also with the longest names."""
 
 OK: Final = KafkaErrorCode.NONE
 
@@ -78,6 +82,7 @@ class PartitionCoordinator:
         new_uuid: Callable[[], str],
         log: EventLog,
         on_decided: Callable[[], None],
+        id_of: TopicIds = lambda _topic: NO_TOPIC_ID,
     ) -> None:
         """`on_decided` is called when `writer` has records to append."""
         self.groups: dict[str, Group] = {}
@@ -87,14 +92,25 @@ class PartitionCoordinator:
         self._around = Surroundings(
             settings, self.writer, timers, clock, new_uuid, self.arrivals, log
         )
+        self._id_of = id_of
+        self._restored_topics: set[tuple[str, bytes]] = set()
+        """Name and id of the topics of the offsets from the log."""
+        self._is_abandoned = False
         self._is_started = False
         self._restored: list[Group] = []
         """Groups from the log. The sessions of their members start after the replay."""
 
     # ---- records -------------------------------------------------------------------------------
 
-    def apply(self, record: Record | InTransaction | Marker) -> None:
+    def apply(self, record: Record | Commit | InTransaction | Marker) -> None:
         """Apply one record of the log to the state."""
+        if self._is_abandoned:
+            return
+        if isinstance(record, Commit):
+            self.groups[record.group_id].offsets.update(record.values)
+            for partition in record.values if self._in_transactions else ():
+                self._in_transactions.supersede(OffsetKey(record.group_id, *partition))
+            return
         if isinstance(record, InTransaction):
             self._apply_pending(record.producer_id, *record.record)
             return
@@ -106,6 +122,8 @@ class PartitionCoordinator:
         if isinstance(key, OffsetKey):
             assert value is None or isinstance(value, OffsetValue)
             self._in_transactions.supersede(key)
+            if value is not None:
+                self._restored_topics.add((key.topic, value.topic_id))
             if group is None and value is not None:
                 group = self._create(key.group_id)
             if group is not None:
@@ -120,6 +138,8 @@ class PartitionCoordinator:
                     self._restored.append(group)
 
     def _apply_pending(self, producer_id: int, key: OffsetKey, value: OffsetValue) -> None:
+        if not self._is_started:
+            self._restored_topics.add((key.topic, value.topic_id))
         if self._in_transactions.add(producer_id, key, value):
             group = self.groups.get(key.group_id) or self._create(key.group_id)
             group.offsets.add_pending([(key.topic, key.partition)])
@@ -137,18 +157,36 @@ class PartitionCoordinator:
         group = self.groups[group_id] = Group(group_id, self._around)
         return group
 
-    def start(self) -> None:
-        """Start the sessions of restored members, after the replay."""
+    @property
+    def has_restored_orphans(self) -> bool:
+        """Whether the replay has found offsets of topics that seem to be deleted."""
+        return any(is_orphan(stored, self._id_of(name)) for name, stored in self._restored_topics)
+
+    def start(self) -> Iterator[int]:
+        """Start the sessions of restored members, after the replay. Yields the cost of steps."""
         self._is_started = True
-        restored, self._restored = self._restored, []
-        for group in restored:
-            group.membership.start_sessions()
+        self._restored_topics.clear()
+        while self._restored and not self._is_abandoned:
+            membership = self._restored.pop().membership
+            membership.start_sessions()
+            yield len(membership.members)
 
     def abandon(self) -> None:
         """Refuse all waiting requests with NOT_COORDINATOR and stop all timers."""
+        self._is_abandoned = True
         for group in self.groups.values():
-            group.membership.abandon()
+            if not group.is_empty or group.membership.members.pending:
+                group.membership.abandon()
         self.writer.refuse(KafkaErrorCode.NOT_COORDINATOR)
+
+    def release(self) -> Iterator[int]:
+        """Free the memory of the groups, after `abandon`. Yields the cost of steps."""
+        self._restored.clear()
+        while self.groups:
+            _, group = self.groups.popitem()
+            group.membership.abandon()
+            yield group.offsets.count
+        self.groups.clear()
 
     # ---- members -------------------------------------------------------------------------------
 
@@ -224,7 +262,11 @@ class PartitionCoordinator:
                 problem = KafkaErrorCode.UNKNOWN_MEMBER_ID
         else:
             problem = OK if request.generation_id < 0 else KafkaErrorCode.ILLEGAL_GENERATION
-        accepted = [each for each in request.partitions if self._has_valid_metadata(each)]
+        accepted = [
+            each
+            for each in request.partitions
+            if not each.metadata or self._has_valid_metadata(each)
+        ]
         if problem is not OK or not accepted:
             reply(self._committed(request, problem))
             return
@@ -232,27 +274,31 @@ class PartitionCoordinator:
             group = self._create(request.group_id)
         now_ms = self._around.clock.wall_ms()
         expire_ms = NO_TIMESTAMP if request.retention_ms < 0 else now_ms + request.retention_ms
-        records: list[Record] = [
-            (
-                OffsetKey(group.group_id, topic, number),
-                OffsetValue(offset, leader_epoch, metadata or "", now_ms, expire_ms),
-            )
-            for topic, number, offset, leader_epoch, metadata in accepted
-        ]
         offsets = group.offsets
-        names = [(each.topic, each.partition) for each in accepted]
 
         def on_written(error_code: KafkaErrorCode) -> None:
-            offsets.remove_pending(names)
-            reply(self._committed(request, commit_error(error_code)))
+            offsets.remove_pending(commit.values)
+            if error_code is OK and len(accepted) == len(request.partitions):
+                reply(response)
+            else:
+                reply(self._committed(request, commit_error(error_code)))
 
         try:
-            self.writer.write(records, on_written, producer)
+            commit, encoded, response = prepare_commit(
+                group.group_id, accepted, self._id_of, now_ms, expire_ms
+            )
+            changes: Sequence[Commit | InTransaction] = [commit]
+            if producer is not None:
+                changes = [
+                    InTransaction(producer[0], (OffsetKey(group.group_id, *partition), value))
+                    for partition, value in commit.values.items()
+                ]
+            self.writer.write_encoded(encoded, changes, on_written, producer)
         except StructError:  # a number does not fit into its field
             reply(self._committed(request, KafkaErrorCode.INVALID_REQUEST))
             self._forget_if_unused(group)
         else:
-            offsets.add_pending(names)
+            offsets.add_pending(commit.values)
 
     def _has_valid_metadata(self, partition: OffsetCommitPartition) -> bool:
         limit, metadata = self._around.settings.offset_metadata_max_bytes, partition.metadata
@@ -281,7 +327,9 @@ class PartitionCoordinator:
         if group is None:
             found = tuple([no_offset(*each) for each in request.partitions or ()])
         else:
-            found = group.offsets.fetch(request.partitions, require_stable=require_stable)
+            found = group.offsets.fetch(
+                request.partitions, self._id_of, require_stable=require_stable
+            )
         return OffsetFetchGroupResponse(request.group_id, 0, found)
 
     # ---- administration ------------------------------------------------------------------------
@@ -341,16 +389,20 @@ class PartitionCoordinator:
         """Delete the expired offsets of a group and those of deleted topics.
 
         An empty group is deleted with its last offset. The owner calls this regularly for every
-        group.
+        group. `deleted_topics` identifies the offsets that were stored without a topic id.
         """
+
+        def is_gone(topic: str, value: OffsetValue) -> bool:
+            if not value.topic_id and topic in deleted_topics:
+                return True
+            return is_orphan(value.topic_id, self._id_of(topic))
+
         group = self.groups.get(group_id)
-        if group is None:
+        if group is None or self._is_abandoned:
             return
         retention_ms = self._around.settings.offsets_retention_ms
         partitions = group.expired_partitions(self._around.clock.wall_ms(), retention_ms)
-        if deleted_topics:
-            gone = [each for each in group.offsets.partitions() if each[0] in deleted_topics]
-            partitions = list(dict.fromkeys(partitions + gone))
+        partitions = list(dict.fromkeys(partitions + group.offsets.select(is_gone)))
         if partitions or (group.is_empty and not group.offsets):
             # After a failure, the next call tries again.
             self._delete_offsets(group, partitions, lambda _error_code: None)
@@ -363,17 +415,21 @@ class PartitionCoordinator:
     ) -> None:
         def on_written(error_code: KafkaErrorCode) -> None:
             self._forget_if_unused(group)
-            reply(commit_error(error_code))
+            reply(commit_error(next(filter(None, earlier), error_code)))
 
-        records = group.tombstones(partitions)
-        if records:
-            self.writer.write(records, on_written)
+        earlier: list[KafkaErrorCode] = []
+        if records := group.tombstones(partitions):
+            for start in range(0, len(records), TOMBSTONES_AT_ONCE):
+                end = start + TOMBSTONES_AT_ONCE
+                self.writer.write(
+                    records[start:end], earlier.append if end < len(records) else on_written
+                )
         else:
             on_written(OK)
 
     def _forget_if_unused(self, group: Group) -> None:
         if group.is_unused and self.groups.get(group.group_id) is group:
-            del self.groups[group.group_id]
+            self.groups.pop(group.group_id).membership.abandon()
 
 
 def _fits_into_records(request: JoinGroupRequest, client: Client) -> bool:

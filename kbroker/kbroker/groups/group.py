@@ -79,13 +79,15 @@ class Group:
             else:
                 return []
 
-        def is_expired(value: OffsetValue) -> bool:
+        def is_expired(topic: str, value: OffsetValue) -> bool:
+            if topic in subscribed:
+                return False
             if value.expire_timestamp_ms != NO_TIMESTAMP:
                 return now_ms >= value.expire_timestamp_ms
             begin_ms = value.commit_timestamp_ms if since_ms == NO_TIMESTAMP else since_ms
             return now_ms - begin_ms >= retention_ms
 
-        return self.offsets.select(lambda topic: topic not in subscribed, is_expired)
+        return self.offsets.select(is_expired)
 
     def describe(self) -> DescribedGroup:
         """Describe the group. Only a stable group has subscriptions and assignments."""

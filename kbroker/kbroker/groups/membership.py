@@ -585,7 +585,7 @@ class Membership:
         self._forget_pending(member_id)
         if member is not None:
             member.answer_sync(sync_error(KafkaErrorCode.UNKNOWN_MEMBER_ID))
-            self._around.timers.cancel(member.session_timer)
+            self._around.timers.discard(member.session_timer)
 
     def _forget_pending(self, member_id: str) -> None:
         timer = self.members.pending.pop(member_id, None)
@@ -653,13 +653,13 @@ class Membership:
     def abandon(self) -> None:
         """Refuse the waiting requests with NOT_COORDINATOR and stop all timers."""
         for member in self.members.by_id.values():
-            self._around.timers.cancel(member.session_timer)
+            self._around.timers.discard(member.session_timer)
             code = KafkaErrorCode.NOT_COORDINATOR
             self._answer_join(member, join_error(code, member.member_id))
             member.answer_sync(sync_error(code))
         for member_id in list(self.members.pending):
             self._forget_pending(member_id)
-        self._around.timers.cancel(self._phase_timer)
+        self._around.timers.discard(self._phase_timer)
         self.state = GroupState.DEAD
 
 

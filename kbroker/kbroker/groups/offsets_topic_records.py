@@ -1,10 +1,12 @@
-"""Keys and values of the records in `__consumer_offsets`, byte for byte as Kafka writes them.
+"""Keys and values of the records in `__consumer_offsets`, in Kafka's format.
 
     offset key    = version i16 = 1 | group string | topic string | partition i32
-    offset value  = version i16 = 3 | offset i64 | leader_epoch i32 | metadata string
+    offset value  = version i16 = 4 | offset i64 | leader_epoch i32 | metadata compact string
+                    | commit_timestamp i64 | tag 0: topic_id uuid
+                  | version i16 = 3 | offset i64 | leader_epoch i32 | metadata string
                     | commit_timestamp i64
                   | version i16 = 1 | offset i64 | metadata string | commit_timestamp i64
-                    | expire_timestamp i64
+                    | expire_timestamp i64 | topic_id uuid, which Kafka neither writes nor reads
     group key     = version i16 = 2 | group string
     group value   = version i16 = 3 | protocol_type string | generation i32 | protocol string?
                     | leader string? | state_timestamp i64 | members array
@@ -21,13 +23,19 @@ Source: Kafka `OffsetCommitKey.json`, `OffsetCommitValue.json`, `GroupMetadataKe
 
 from __future__ import annotations
 
+from base64 import urlsafe_b64decode
+from functools import lru_cache
 from struct import Struct
+from sys import intern
 from typing import Final, NamedTuple
+
+from duolog_protocol.kafka.wire import LENGTHS
 
 from ..coordination.record_fields import FieldReader, encode_string
 
 NO_TIMESTAMP: Final = -1
 NO_LEADER_EPOCH: Final = -1
+NO_TOPIC_ID: Final = b""
 
 _I16: Final = Struct(">h")
 _I32: Final = Struct(">i")
@@ -41,6 +49,11 @@ _GROUP_KEY: Final = _I16.pack(2)
 _GROUP_VALUE: Final = _I16.pack(3)
 _NULL_STRING: Final = _I16.pack(-1)
 _FLEXIBLE_VERSION: Final = 4
+_ID_BYTES: Final = 16
+_ID_TAG: Final = bytes([1, 0, _ID_BYTES])
+"""The number of tagged fields, the tag of the topic id, and its size."""
+_USUAL_OFFSET: Final = Struct(">hqibq3s16s")
+"""Version 4 of an offset without metadata."""
 
 
 class OffsetKey(NamedTuple):
@@ -67,6 +80,8 @@ class OffsetValue(NamedTuple):
     commit_timestamp_ms: int
     expire_timestamp_ms: int
     """-1: the retention of the broker applies."""
+    topic_id: bytes = NO_TOPIC_ID
+    """Id of the topic at the time of the commit. Older records have none."""
 
 
 class StoredMember(NamedTuple):
@@ -116,11 +131,28 @@ def decode_record(encoded_key: bytes, value: bytes) -> Record | None:
     return None if key is None else (key, decode_offset_value(value))
 
 
+@lru_cache(maxsize=4096)
+def stored_topic_id(topic_id: str) -> bytes:
+    """Convert the id of a topic from the text in its znode to the bytes in a record."""
+    try:
+        return _checked_id(urlsafe_b64decode(topic_id + "=="))
+    except ValueError:
+        return NO_TOPIC_ID
+
+
+@lru_cache(maxsize=4096)  # the offsets of a topic then share one object
+def _checked_id(data: bytes) -> bytes:
+    return data if len(data) == _ID_BYTES and any(data) else NO_TOPIC_ID
+
+
+@lru_cache(maxsize=1024)
+def _offset_key_start(group_id: str, topic: str) -> bytes:
+    return _OFFSET_KEY + encode_string(group_id) + encode_string(topic)
+
+
 def encode_offset_key(group_id: str, topic: str, partition: int) -> bytes:
     """Encode the key of a committed offset."""
-    return b"".join(
-        (_OFFSET_KEY, encode_string(group_id), encode_string(topic), _I32.pack(partition))
-    )
+    return _offset_key_start(group_id, topic) + _I32.pack(partition)
 
 
 def encode_offset_value(value: OffsetValue) -> bytes:
@@ -129,18 +161,16 @@ def encode_offset_value(value: OffsetValue) -> bytes:
     An offset with an expiry time is written in version 1, as in Kafka. This version has no leader
     epoch.
     """
-    offset, leader_epoch, metadata, commit_ms, expire_ms = value
+    offset, epoch, metadata, commit_ms, expire_ms, topic_id = value
     if expire_ms != NO_TIMESTAMP:
-        return b"".join(
-            (
-                _OLD_OFFSET_START.pack(1, offset),
-                encode_string(metadata),
-                _TWO_I64.pack(commit_ms, expire_ms),
-            )
-        )
-    return b"".join(
-        (_OFFSET_START.pack(3, offset, leader_epoch), encode_string(metadata), _I64.pack(commit_ms))
-    )
+        times = _TWO_I64.pack(commit_ms, expire_ms)
+        return _OLD_OFFSET_START.pack(1, offset) + encode_string(metadata) + times + topic_id
+    if not topic_id:
+        return _OFFSET_START.pack(3, offset, epoch) + encode_string(metadata) + _I64.pack(commit_ms)
+    if not metadata:
+        return _USUAL_OFFSET.pack(4, offset, epoch, 1, commit_ms, _ID_TAG, topic_id)
+    text, end = metadata.encode(), _I64.pack(commit_ms) + _ID_TAG + topic_id
+    return _OFFSET_START.pack(4, offset, epoch) + LENGTHS[len(text) + 1] + text + end
 
 
 def encode_group_key(group_id: str) -> bytes:
@@ -186,7 +216,7 @@ def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
     reader = FieldReader(key)
     version = reader.i16()
     if version in {0, 1}:
-        return OffsetKey(reader.string(), reader.string(), reader.i32())
+        return OffsetKey(reader.string(), intern(reader.string()), reader.i32())
     if version == 2:
         return GroupKey(reader.string())
     return None
@@ -194,15 +224,19 @@ def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
 
 def decode_offset_value(value: bytes) -> OffsetValue:
     """Decode a committed offset. Raises UnreadableRecordError."""
+    if len(value) == _USUAL_OFFSET.size:
+        version, offset, epoch, length, commit_ms, tag, topic_id = _USUAL_OFFSET.unpack(value)
+        if (version, length, tag) == (4, 1, _ID_TAG):
+            return OffsetValue(offset, epoch, "", commit_ms, NO_TIMESTAMP, _checked_id(topic_id))
     reader = FieldReader(value)
     version = reader.version(_FLEXIBLE_VERSION)
     offset = reader.i64()
     leader_epoch = reader.i32() if version >= 3 else NO_LEADER_EPOCH
     metadata = reader.string()
     commit_ms = reader.i64()
-    return OffsetValue(
-        offset, leader_epoch, metadata, commit_ms, reader.i64() if version == 1 else NO_TIMESTAMP
-    )
+    expire_ms = reader.i64() if version == 1 else NO_TIMESTAMP
+    topic_id = reader.rest() if version == 1 else reader.tagged_fields().get(0, NO_TOPIC_ID)
+    return OffsetValue(offset, leader_epoch, metadata, commit_ms, expire_ms, _checked_id(topic_id))
 
 
 def decode_group_value(value: bytes) -> GroupValue:

@@ -10,9 +10,11 @@ Source: Kafka `GroupMetadataManager.doLoadGroupsAndOffsets`.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from itertools import chain
-from typing import Any
+from typing import Any, Final
+from zlib import crc32
 
 from duolog_protocol.batches.markers import decode_marker
 from duolog_protocol.batches.record_decoding import decode_columns
@@ -22,6 +24,9 @@ from ..coordination.record_fields import UnreadableRecordError
 from ..coordination.record_writer import InTransaction
 from .offsets_topic_records import decode_record
 from .pending_values import PendingValues
+
+_TABLES: Final = 256
+"""Number of tables for the keys. One table of millions would take too long to grow and to free."""
 
 
 class Replay:
@@ -40,19 +45,19 @@ class Replay:
         self._apply = apply
         self._decode = decode
         self._pending: PendingValues[bytes, bytes | None] = PendingValues()
-        self._latest: dict[bytes, bytes | None] = {}
+        self._latest: dict[int, dict[bytes, bytes | None]] = defaultdict(dict)
         self._survivors: Iterator[tuple[int, bytes, bytes | None]] | None = None
 
     def add(self, batches: bytes) -> None:
         """Add complete batches, in the order of the log. Raises CorruptBatchError."""
         assert self._survivors is None, "records are applied already"
-        latest, pending = self._latest, self._pending
+        pending = self._pending
         for position, header in iter_headers(batches):
             self.next_offset = header.next_offset
             if header.is_control:
                 marker = decode_marker(batches, position, header)
                 if marker is not None:
-                    latest.update(pending.end(marker.producer_id, marker.is_committed)[1])
+                    self._update(pending.end(marker.producer_id, marker.is_committed)[1])
                 continue
             columns = decode_columns(batches, position, header)
             records = dict(zip((key or b"" for key in columns.keys), columns.values, strict=True))
@@ -60,15 +65,21 @@ class Replay:
                 for key, value in records.items():
                     pending.add(header.producer_id, key, value)
                 continue
-            latest.update(records)
+            self._update(records)
             if pending:
                 for key in records:
                     pending.supersede(key)
 
+    def _update(self, records: dict[bytes, bytes | None]) -> None:
+        latest = self._latest
+        for key, value in records.items():
+            latest[crc32(key) % _TABLES][key] = value
+
     def apply_some(self, count: int) -> bool:
         """Apply up to `count` records. Returns True once all records are applied."""
         if self._survivors is None:
-            committed = ((NO_PRODUCER_ID, key, value) for key, value in self._latest.items())
+            tables = map(self._latest.pop, list(self._latest))
+            committed = ((NO_PRODUCER_ID, *each) for table in tables for each in table.items())
             self._survivors = chain(committed, self._pending)
         for _ in range(count):
             record = next(self._survivors, None)

@@ -35,6 +35,10 @@ class ControlPlane(Protocol):
         """The newest cluster metadata that this broker knows."""
         ...
 
+    async def refresh(self) -> None:
+        """Return once the image has all changes that zkserver stored before this call."""
+        ...
+
     async def create_topics(
         self, requests: tuple[NewTopicRequest, ...], timeout_ms: int, validate_only: bool
     ) -> tuple[CreateTopicResponse, ...]:

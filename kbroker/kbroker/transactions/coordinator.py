@@ -13,7 +13,7 @@ Source: Kafka `TransactionCoordinator`, `TransactionStateManager`, KIP-98, KIP-3
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -90,11 +90,18 @@ class PartitionTransactions:
         else:
             self.transactions[transactional_id] = value
 
-    def start(self) -> None:
-        """Continue the open transactions, after the replay."""
-        for transactional_id, current in self.transactions.items():
-            if current.state in OPEN:
+    def start(self) -> Iterator[int]:
+        """Continue the open transactions, after the replay. Yields the cost of steps."""
+        for transactional_id, current in self.transactions.copy().items():
+            if current.state in OPEN and not self._is_abandoned:
                 self._continue(transactional_id)
+            yield len(current.partitions)
+
+    def release(self) -> Iterator[int]:
+        """Free the memory of the transactions, after `abandon`. Yields the cost of steps."""
+        while self.transactions:
+            yield len(self.transactions.popitem()[1].partitions)
+        self.transactions.clear()
 
     def abandon(self) -> None:
         """Refuse all waiting requests with NOT_COORDINATOR and stop all timers."""

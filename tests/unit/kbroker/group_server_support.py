@@ -41,6 +41,8 @@ class MemoryTopic:
         self.refusal = KafkaErrorCode.NONE
         self.held: list[Callable[[], object]] | None = None
         self.appends_count = 0
+        self.topic_ids: dict[str, str | None] = {}
+        self.unread_topic_ids: dict[str, str | None] = {}
         self.is_created = True
         self.on_created: Callable[[], None] = lambda: None
         self.read_errors: list[Exception] = []
@@ -81,6 +83,12 @@ class MemoryTopic:
         if not self.is_created:
             self.is_created = True
             self.on_created()
+
+    def id_of(self, topic: str) -> str | None:
+        return self.topic_ids.get(topic, "")
+
+    async def refresh_metadata(self) -> None:
+        self.topic_ids |= self.unread_topic_ids
 
     def coordinator_of(self, partition: int) -> tuple[int, str, int] | None:
         return NODE if self.is_created else None

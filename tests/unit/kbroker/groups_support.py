@@ -87,7 +87,7 @@ class Groups:
         replay.add(log)
         while not replay.apply_some(10):
             pass
-        self.coordinator.start()
+        list(self.coordinator.start())
 
     def restarted(self) -> Groups:
         """Another broker that has read the log."""

@@ -67,7 +67,10 @@ class ConfigApis:
         A repeated resource is described once, so that a small request cannot fill the memory.
         """
         found: list[DescribedResource] = []
-        for resource in {each[:2]: each for each in reversed(request.resources)}.values():
+        wanted: dict[tuple[int, str], ConfigResource] = {}
+        for resource in request.resources:
+            wanted.setdefault(resource[:2], resource)
+        for resource in wanted.values():
             kind, name = resource.resource_type, resource.name
             try:
                 configs = self._describe(resource, request)

@@ -51,6 +51,7 @@ class ClusterControl:
         )
         self.run = link.run
         self.registered = link.registered
+        self.refresh = link.refresh
         self.wait_for = link.wait_for
         topics = TopicControl(link, settings, rng, log)
         self.create_topics = topics.create

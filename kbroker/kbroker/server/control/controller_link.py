@@ -98,6 +98,7 @@ class ControllerLink:
         )
         self._followers: list[Callable[[], Awaitable[None]]] = []
         self._duties: list[Callable[[MetadataImage], Awaitable[MetadataImage]]] = []
+        self._refreshes: list[asyncio.Event] = []
         self.image = EMPTY_IMAGE
         """The newest cluster metadata that this broker knows."""
         self._published = asyncio.Event()
@@ -122,6 +123,13 @@ class ControllerLink:
         """Wait until `is_reached` is true for the image. The caller sets a timeout."""
         while not is_reached(self.image):
             await self._published.wait()
+
+    async def refresh(self) -> None:
+        """See ControlPlane."""
+        refreshed = asyncio.Event()
+        self._refreshes.append(refreshed)
+        self.wake()
+        await refreshed.wait()
 
     # ---- the task ------------------------------------------------------------------------------
 
@@ -189,6 +197,8 @@ class ControllerLink:
         if self.registrar.epoch == -1 and not await self.registrar.register():
             self.wake()
             return
+        if refreshes_count := len(self._refreshes):
+            await self.zk.sync(znodes.TOPICS)  # the watch events arrive before its response
         await self._elect()
         await self.changes.watch()
         brokers = await self.reader.brokers(self._on_watch)
@@ -207,6 +217,8 @@ class ControllerLink:
         if self.election.is_controller:
             image = await self._settle_as_controller(image)
         await self.publish(image)
+        for _ in range(refreshes_count):
+            self._refreshes.pop(0).set()
         self._monitor.follow(
             [
                 each

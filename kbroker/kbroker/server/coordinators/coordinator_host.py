@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import gc
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
@@ -32,8 +32,8 @@ READ_BYTES: Final = 32 * 1024
 """Bytes of the log that are decoded in one turn of the event loop."""
 APPLIED_AT_ONCE: Final = 100
 """Records that are applied in one turn of the event loop."""
-CLEANED_AT_ONCE: Final = 100
-"""Groups or transactional ids that are checked for expiry in one turn of the event loop."""
+VISITED_AT_ONCE: Final = 200
+"""Groups, members, offsets or transactional ids that a sweep visits in one turn of the loop."""
 READ_RETRY_SECONDS: Final = 1.0
 STALL_MS: Final = 500
 """Delay of a timer from which on the process counts as having been suspended."""
@@ -77,6 +77,14 @@ class CoordinatorTopic(Protocol):
         """
         ...
 
+    def id_of(self, topic: str) -> str | None:
+        """Return the id of any topic: None if it does not exist, empty if its znode is invalid."""
+        ...
+
+    async def refresh_metadata(self) -> None:
+        """Return once this broker knows all topics that were created before this call."""
+        ...
+
     def coordinator_of(self, partition: int) -> tuple[int, str, int] | None:
         """Return node id, host and port of the leader of the partition; None: it has no leader."""
         ...
@@ -87,8 +95,12 @@ class Coordinator(Protocol):
 
     writer: RecordWriter[Any]
 
-    def start(self) -> None:
-        """Start the timers, after the replay."""
+    def start(self) -> Iterator[int]:
+        """Start the timers, after the replay. Each step yields the number of visited items."""
+        ...
+
+    def release(self) -> Iterator[int]:
+        """Free the state, after `abandon`, in such steps."""
         ...
 
     def abandon(self) -> None:
@@ -132,6 +144,7 @@ class CoordinatorHost(ABC, Generic[C]):
         self._is_catching_up = False
         self._led: dict[int, LedPartition[C]] = {}
         self._jobs: asyncio.Queue[Callable[[], Coroutine[None, None, None]]] = asyncio.Queue()
+        self._turn = asyncio.Lock()
         self.is_stopped = False
 
     @abstractmethod
@@ -170,6 +183,7 @@ class CoordinatorHost(ABC, Generic[C]):
             led.is_lost = True
             led.loaded.set()
             led.coordinator.abandon()
+            self._jobs.put_nowait(partial(self._sweep, led.coordinator.release()))
 
     def stop(self) -> None:
         """Refuse all waiting and all further requests."""
@@ -259,8 +273,10 @@ class CoordinatorHost(ABC, Generic[C]):
             self._timer = self._loop.call_later(CATCH_UP_MS / 1000, self._on_time, deadline_ms)
             return
         self._is_catching_up = False
-        self._timers.expire()
-        self._arm_timer()
+        if self._timers.expire():
+            self._arm_timer()
+        elif self._timer is None:
+            self._timer = self._loop.call_later(0, self._on_time, self._clock.now_ms())
 
     # ---- background ----------------------------------------------------------------------------
 
@@ -272,20 +288,33 @@ class CoordinatorHost(ABC, Generic[C]):
                 job = await self._jobs.get()
                 tasks.create_task(job())
 
+    async def _next_turn(self) -> None:
+        """Wait for a turn of the event loop in which no other partition does long work."""
+        async with self._turn:
+            await asyncio.sleep(0)
+
+    async def _sweep(self, steps: Iterable[int]) -> None:
+        """Run steps that yield the number of items they visited, and serve requests meanwhile."""
+        visited = 0
+        for count in steps:
+            visited += 1 + count
+            if visited >= VISITED_AT_ONCE:
+                visited = 0
+                await self._next_turn()
+
     async def _load(self, led: LedPartition[C], replay: Replay) -> None:
         while not led.is_lost:
             try:
                 batches = await self.topic.read(led.number, replay.next_offset, READ_BYTES)
                 if not batches:
                     break
+                await self._next_turn()
                 replay.add(batches)
             except (Error, OSError, CorruptBatchError) as error:
                 self._log.error(
                     f"{self.subject}_load_failed", partition=led.number, error=str(error)
                 )
                 await asyncio.sleep(READ_RETRY_SECONDS)
-            else:
-                await asyncio.sleep(0)
         while True:
             if led.is_lost:
                 return
@@ -293,7 +322,7 @@ class CoordinatorHost(ABC, Generic[C]):
                 break
             # Otherwise Python visits the objects of thousands of groups in one long collection.
             gc.collect(1)
-            await asyncio.sleep(0)
+            await self._next_turn()
         if replay.unreadable_count:
             self._log.error(
                 f"{self.subject}_records_unreadable",
@@ -307,7 +336,7 @@ class CoordinatorHost(ABC, Generic[C]):
         count = await self._restore(led)
         if led.is_lost:
             return
-        led.coordinator.start()
+        await self._sweep(led.coordinator.start())
         led.loaded.set()
         if count:
             self._log.info(

@@ -7,9 +7,8 @@ Source: Kafka `GroupCoordinator`, `GroupMetadataManager`.
 
 from __future__ import annotations
 
-import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from uuid import UUID
 
@@ -19,9 +18,10 @@ from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
 
 from ...groups.coordinator import MAX_NAME_LENGTH, PartitionCoordinator
+from ...groups.offsets_topic_records import stored_topic_id
 from ...groups.replay import Replay
 from ...groups.settings import GroupSettings
-from .coordinator_host import CLEANED_AT_ONCE, CoordinatorHost, CoordinatorTopic, LedPartition
+from .coordinator_host import CoordinatorHost, CoordinatorTopic, LedPartition
 
 
 class GroupCoordinator(CoordinatorHost[PartitionCoordinator]):
@@ -53,13 +53,22 @@ class GroupCoordinator(CoordinatorHost[PartitionCoordinator]):
             new_uuid=self._new_uuid,
             log=self._log,
             on_decided=partial(self._append_soon, led),
+            id_of=self._id_of,
         )
+
+    def _id_of(self, topic: str) -> bytes | None:
+        topic_id = self.topic.id_of(topic)
+        return None if topic_id is None else stored_topic_id(topic_id)
 
     def _new_uuid(self) -> str:
         return str(UUID(int=self._rng.getrandbits(128), version=4))
 
     async def _restore(self, led: LedPartition[PartitionCoordinator]) -> int:
         await self._load(led, Replay(led.coordinator.apply))
+        if not led.is_lost and led.coordinator.has_restored_orphans:
+            # The previous coordinator may have known newer topics than this broker does.
+            await self.topic.refresh_metadata()
+            self._jobs.put_nowait(partial(self._clean_up_partition, led, frozenset()))
         return len(led.coordinator.groups)
 
     def find(
@@ -90,8 +99,21 @@ class GroupCoordinator(CoordinatorHost[PartitionCoordinator]):
 
     async def clean_up(self, deleted_topics: frozenset[str] = frozenset()) -> None:
         """Delete expired offsets and the offsets of these deleted topics."""
-        for coordinator in self.coordinators:
-            for count, group_id in enumerate(list(coordinator.groups), 1):
-                coordinator.clean_up(group_id, deleted_topics)
-                if count % CLEANED_AT_ONCE == 0:
-                    await asyncio.sleep(0)
+        for led in list(self._led.values()):
+            if led.loaded.is_set():
+                await self._clean_up_partition(led, deleted_topics)
+            elif deleted_topics:
+                self._jobs.put_nowait(partial(self._clean_up_partition, led, deleted_topics))
+
+    async def _clean_up_partition(
+        self, led: LedPartition[PartitionCoordinator], deleted_topics: frozenset[str]
+    ) -> None:
+        def steps() -> Iterator[int]:
+            for group in list(led.coordinator.groups.values()):
+                led.coordinator.clean_up(group.group_id, deleted_topics)
+                yield group.offsets.count
+
+        await led.loaded.wait()
+        if led.coordinator.groups:
+            await self._next_turn()
+            await self._sweep(steps())

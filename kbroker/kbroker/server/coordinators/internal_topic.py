@@ -100,6 +100,17 @@ class InternalTopic:
         """See `coordinator_host.CoordinatorTopic`."""
         await self._creation.ensure_internal_topic(self.name)
 
+    def id_of(self, topic: str) -> str | None:
+        """See `coordinator_host.CoordinatorTopic`."""
+        image = self._control.image
+        if found := image.topics.get(topic):
+            return found.topic_id
+        return "" if topic in image.unreadable else None
+
+    async def refresh_metadata(self) -> None:
+        """See `coordinator_host.CoordinatorTopic`."""
+        await self._control.refresh()
+
     def coordinator_of(self, partition: int) -> tuple[int, str, int] | None:
         """See `coordinator_host.CoordinatorTopic`."""
         image = self._control.image

@@ -10,6 +10,7 @@ Source: Kafka `TransactionCoordinator`, `TransactionStateManager`.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
@@ -22,7 +23,7 @@ from ...groups.coordinator import MAX_NAME_LENGTH
 from ...groups.replay import Replay
 from ...transactions.coordinator import PartitionTransactions
 from ...transactions.state_records import State, Transaction, decode_record
-from .coordinator_host import CLEANED_AT_ONCE, CoordinatorHost, LedPartition
+from .coordinator_host import CoordinatorHost, LedPartition
 from .internal_topic import InternalTopic
 from .transaction_markers import MarkerWriter
 
@@ -91,8 +92,10 @@ class TransactionCoordinator(CoordinatorHost[PartitionTransactions]):
 
     async def clean_up(self) -> None:
         """Delete the transactional ids that have expired."""
+        await self._sweep(self._cleaning_steps())
+
+    def _cleaning_steps(self) -> Iterator[int]:
         for coordinator in self.coordinators:
-            for count, transactional_id in enumerate(list(coordinator.transactions), 1):
+            for transactional_id in list(coordinator.transactions):
                 coordinator.clean_up(transactional_id, self._expiration_ms)
-                if count % CLEANED_AT_ONCE == 0:
-                    await asyncio.sleep(0)
+                yield 0

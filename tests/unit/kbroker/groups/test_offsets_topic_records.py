@@ -120,3 +120,11 @@ def test_damaged_values_are_reported(version: int) -> None:
         decode_offset_value(bytes.fromhex("0005"))
     with pytest.raises(UnreadableRecordError, match="UTF-8"):
         decode_key(bytes.fromhex("0002" + "0001ff"))
+
+
+@pytest.mark.parametrize(("metadata", "encoded"), [("", "01"), ("hi", "03 6869")])
+def test_the_topic_id_is_a_tagged_field_of_version_4(metadata: str, encoded: str) -> None:
+    value = OffsetValue(42, 5, metadata, 7, -1, b"i" * 16)
+    start = bytes.fromhex(f"0004 000000000000002a 00000005 {encoded} 0000000000000007 01 00 10")
+    assert encode_offset_value(value) == start + b"i" * 16
+    assert decode_offset_value(start + b"i" * 16) == value

@@ -86,7 +86,7 @@ class World:
             replay.add(each.batch.encoded)
         while not replay.apply_some(100):
             pass
-        self.coordinator.start()
+        list(self.coordinator.start())
         for member in self.members:
             member.on_disconnected()
 

@@ -50,7 +50,7 @@ class World:
         replay = Replay(self.coordinator.apply, decode_record)
         replay.add(self.log)
         assert replay.apply_some(100)
-        self.coordinator.start()
+        list(self.coordinator.start())
 
     def store(self) -> None:
         writer = self.coordinator.writer

@@ -229,3 +229,54 @@ async def test_offsets_of_deleted_topics_are_removed() -> None:
         await until(lambda: server.topic.appends_count == 3)
         await server.ask(gm.OFFSET_COMMIT, commit("g", 3, topic="b"))
         assert [await offset_of(server, "g", topic) for topic in ("a", "b")] == [-1, 3]
+
+
+OLD_ID, NEW_ID = "b" * 21 + "A", "c" * 21 + "A"
+
+
+@pytest.mark.parametrize("retention_ms", [-1, 60_000])
+@pytest.mark.parametrize("current_id", [NEW_ID, None])
+async def test_offsets_of_a_topic_that_was_deleted_without_a_coordinator_are_removed(
+    retention_ms: int, current_id: str | None
+) -> None:
+    async with serving() as server:
+        server.topic.topic_ids["a"] = OLD_ID
+        await server.ask(gm.OFFSET_COMMIT, commit("g", 5)._replace(retention_ms=retention_ms))
+        server.topic.topic_ids["a"] = current_id
+        await server.gain_all()
+        assert await offset_of(server, "g") == -1
+        await until(lambda: not any(each.groups for each in server.coordinator.coordinators))
+
+
+async def test_a_commit_to_the_new_topic_survives_the_clean_up_for_the_deleted_one() -> None:
+    async with serving() as server:
+        server.topic.topic_ids["a"] = OLD_ID
+        await server.ask(gm.OFFSET_COMMIT, commit("g", 5))
+        server.topic.topic_ids["a"] = NEW_ID
+        assert await offset_of(server, "g") == -1
+        await server.ask(gm.OFFSET_COMMIT, commit("g", 1))
+        await server.coordinator.clean_up(frozenset({"a"}))
+        await server.ask(gm.OFFSET_COMMIT, commit("g", 3, topic="b"))
+        assert await offset_of(server, "g") == 1
+
+
+async def test_a_new_coordinator_with_old_metadata_keeps_the_offsets_of_a_new_topic() -> None:
+    async with serving() as server:
+        server.topic.topic_ids["a"] = server.topic.unread_topic_ids["a"] = NEW_ID
+        await server.ask(gm.OFFSET_COMMIT, commit("g", 5))
+        server.topic.topic_ids["a"] = OLD_ID
+        await server.gain_all()
+        assert await offset_of(server, "g") == 5
+
+
+async def test_partitions_load_in_different_turns_of_the_loop_and_free_their_old_state() -> None:
+    async with serving() as server:
+        for number in range(20):
+            await server.ask(gm.OFFSET_COMMIT, commit(f"g{number}", 5))
+        old = [each for each in server.coordinator.coordinators if each.groups]
+        loading, counts = asyncio.ensure_future(server.gain_all()), set()
+        while not loading.done():
+            await asyncio.sleep(0)
+            counts.add(sum(bool(each.groups) for each in server.coordinator.coordinators))
+        assert len(old) > 1 and counts == set(range(len(old) + 1))
+        assert not any(each.groups for each in old)
