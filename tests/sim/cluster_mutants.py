@@ -94,7 +94,7 @@ _mutant(
     "consumer_reads_to_log_end",
     "A consumer gets records above the high watermark (KAFKA-9835).",
     scenarios.former_leader_returns,
-    Edit(Replica, "read", "end_offset=limit", "end_offset=log.log_end_offset"),
+    Edit(Replica, "read", "stable if only_stable else end", "log.log_end_offset"),
 )
 _mutant(
     "acks_all_as_acks_one",

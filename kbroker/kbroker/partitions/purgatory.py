@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Hashable, Iterable
-from typing import Protocol
+from typing import Any, Protocol
 
 
 class Delayed(Protocol):
@@ -27,6 +27,14 @@ class Delayed(Protocol):
         ...
 
 
+class Listener(Protocol):
+    """State that is valid until a key changes."""
+
+    def on_changed(self, key: Any) -> None:
+        """The key has changed."""
+        ...
+
+
 class Purgatory:
     """Delayed operations, indexed by the keys whose changes can complete them."""
 
@@ -35,6 +43,7 @@ class Purgatory:
         self._watched: dict[Hashable, dict[Delayed, None]] = {}
         self._keys: dict[Delayed, tuple[Hashable, ...]] = {}
         self._deadlines: list[tuple[int, int, Delayed]] = []
+        self._listeners: dict[Hashable, dict[Listener, None]] = {}
         self._count = 0
 
     def __len__(self) -> int:
@@ -62,11 +71,24 @@ class Purgatory:
             self._deadlines = [entry for entry in self._deadlines if entry[2] in self._keys]
             heapq.heapify(self._deadlines)
 
+    def notify_once(self, key: Hashable, listener: Listener) -> None:
+        """Call a listener at the next change of `key`. Idempotent."""
+        self._listeners.setdefault(key, {})[listener] = None
+
+    def cancel_notice(self, key: Hashable, listener: Listener) -> None:
+        """Undo `notify_once`. Idempotent."""
+        listeners = self._listeners.get(key, {})
+        listeners.pop(listener, None)
+        if not listeners:
+            self._listeners.pop(key, None)
+
     def on_changed(self, key: Hashable) -> int:
         """Complete the operations that a change of `key` allows to complete; returns how many.
 
         If an operation raises, the others are tried all the same; then the first error is raised.
         """
+        for listener in self._listeners.pop(key, ()):
+            listener.on_changed(key)
         operations = self._watched.get(key)
         if not operations:
             return 0

@@ -27,6 +27,7 @@ from ..codec import (
     string,
     structure,
 )
+from ..types import TopicPartition
 
 MAX_FRAME_BYTES: Final = 100 * 1024 * 1024
 """Default of the maximum size of a request (`socket.request.max.bytes`)."""
@@ -129,13 +130,15 @@ class FetchRequest(NamedTuple):
     isolation_level: int
     """0 read_uncommitted, 1 read_committed."""
     session_id: int
-    """0 means no fetch session (KIP-227). Only followers have sessions."""
+    """0 means no fetch session (KIP-227). A consumer's session belongs to its connection."""
     session_epoch: int
-    """Number of the request in the session of a follower; 0 begins one, -1 means no session."""
+    """Number of the request in its session; 0 begins one, -1 means no session."""
     rack_id: str
     partitions: tuple[FetchPartition, ...]
     topic_ids: tuple[str, ...] = ()
     """From a follower: the topic id of each entry of `partitions` (KIP-516)."""
+    forgotten: tuple[TopicPartition, ...] = ()
+    """From a consumer: the partitions that leave its session."""
 
 
 class AbortedTransaction(NamedTuple):
@@ -174,7 +177,7 @@ class FetchPartitionResponse(NamedTuple):
 class FetchResponse(NamedTuple):
     """One entry for each partition of the request, in the same order.
 
-    In the session of a follower, one entry for each partition with changes.
+    In a session, one entry for each partition with changes.
     """
 
     session_id: int
@@ -425,6 +428,13 @@ FETCH: Final = Api(
             MAX_PARTITIONS_PER_REQUEST,
         ),
         since(1, _short_or_long_list(string(22), MAX_PARTITIONS_PER_REQUEST), ()),
+        since(
+            2,
+            _short_or_long_list(
+                structure(TopicPartition, _TOPIC, INT32), MAX_PARTITIONS_PER_REQUEST
+            ),
+            (),
+        ),
     ),
     Schema(
         FetchResponse,
@@ -446,7 +456,7 @@ FETCH: Final = Api(
             MAX_PARTITIONS_PER_REQUEST,
         ),
     ),
-    max_version=1,
+    max_version=2,
 )
 LIST_OFFSETS: Final = Api(
     2,

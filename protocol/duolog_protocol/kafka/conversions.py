@@ -22,7 +22,7 @@ from ..error_codes import KafkaErrorCode
 from ..errors import BrokerError, DecodeError
 from .error_responses import retriable_code
 from .layout import LAST_VERSION
-from .wire import UNKNOWN_ID_MARK, RequestTopics
+from .wire import UNKNOWN_ID_MARK, RequestTopics, topic_id_bytes
 
 NO_OPERATIONS: Final = -(1 << 31)
 """Value of `authorizedOperations` if the client has not requested them."""
@@ -39,7 +39,6 @@ FIRST_FETCH_WITH_ZSTD: Final = 10
 FIRST_INIT_WITH_PRODUCER_FENCED: Final = 4
 MAX_CONVERTED_BYTES: Final = 1024 * 1024
 """Maximum size of the records in one response after a conversion to an old format."""
-_FULL_FETCH_EPOCHS: Final = (0, -1)
 _CODEC_AT: Final = 22
 """Position of the byte of a record batch that contains the codec."""
 
@@ -194,17 +193,21 @@ def _without_zstd(
 # ---- Fetch -------------------------------------------------------------------------------------
 
 
-def _read_fetch(
-    request: broker.FetchRequest, _version: int, _topics: RequestTopics | None
-) -> broker.FetchRequest:
-    """Refuse incremental requests of fetch sessions (KIP-227), which are not supported.
+class IncrementalFetchResponse(broker.FetchResponse):
+    """A response in a fetch session. It can have topics that its request does not name."""
 
-    The client then sends a full request, which needs no session.
-    """
-    if request.session_epoch not in _FULL_FETCH_EPOCHS:
-        code = KafkaErrorCode.FETCH_SESSION_ID_NOT_FOUND
-        raise RefusedError(code, broker.FetchResponse(0, ()))
-    return request._replace(session_id=0) if request.session_id else request
+    topic_ids: Mapping[str, str]
+
+    def __new__(
+        cls,
+        session_id: int,
+        partitions: tuple[broker.FetchPartitionResponse, ...],
+        topic_ids: Mapping[str, str],
+    ) -> Self:
+        """Create a response that is equal to a `FetchResponse` with the first two fields."""
+        found = tuple.__new__(cls, (session_id, partitions))
+        found.topic_ids = topic_ids
+        return found
 
 
 def _write_fetch(
@@ -215,6 +218,10 @@ def _write_fetch(
 ) -> broker.FetchResponse:
     if version < FIRST_FETCH_WITH_BATCHES:
         return _with_old_messages(request, response, 0 if version < 2 else 1)
+    if topics is not None and type(response) is IncrementalFetchResponse:
+        for found in response.partitions:
+            if found.topic not in topics:
+                topics[found.topic] = topic_id_bytes(response.topic_ids[found.topic])
     if topics is None or not topics.has_unknown:
         return response
     return response._replace(
@@ -657,7 +664,7 @@ class KafkaApiVersionsResponse(NamedTuple):
 
 CONVERSIONS: Final[dict[int, Conversion]] = {
     0: Conversion(response=KafkaProduceResponse, read=_read_produce, write=_write_produce),
-    1: Conversion(read=_read_fetch, write=_write_fetch),
+    1: Conversion(write=_write_fetch),
     2: Conversion(write=_write_list_offsets, last_version=0),
     3: Conversion(KafkaMetadataRequest, KafkaMetadataResponse, _read_metadata, _write_metadata),
     9: Conversion(write=_write_offset_fetch, last_version=1),

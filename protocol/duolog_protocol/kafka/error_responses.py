@@ -45,6 +45,11 @@ def _produce(request: broker.ProduceRequest, code: int, text: str) -> broker.Pro
 
 
 def _fetch(request: broker.FetchRequest, code: int, _text: str) -> broker.FetchResponse:
+    if code in {
+        KafkaErrorCode.FETCH_SESSION_ID_NOT_FOUND,
+        KafkaErrorCode.INVALID_FETCH_SESSION_EPOCH,
+    }:
+        return broker.FetchResponse(0, ())
     return broker.FetchResponse(
         0,
         tuple(

@@ -28,7 +28,7 @@ LAYOUTS: Final = """
     session_id i@7+=0, session_epoch i@7+=-1, partitions [topic s@0-12, topic t@13+, *[partition i,
     current_leader_epoch i@9+=-1, fetch_offset l, last_fetched_epoch i@12+=-1,
     log_start_offset l@5+=-1, partition_max_bytes i]],
-    forgotten_topics [topic s@0-12, topic_id u@13+, partitions [i]]@7+, rack_id s@11+="",
+    forgotten [topic s@0-12, topic t@13+, *partition [i]]@7+=(), rack_id s@11+="",
     topic_ids =(), {replica_id i=-1, replica_epoch l=-1}@15+#1
   throttle_time_ms i@1+, error_code h@7+, session_id i@7+, partitions [topic s@0-12, topic t@13+,
     *[partition i, error_code h, high_watermark l, last_stable_offset l@4+, log_start_offset l@5+,

@@ -3,17 +3,32 @@
 Adjacent fields of fixed size, with the length or count that follows them, are decoded by one
 `struct` call. Before each call, the function checks that these fields are within the request. This
 check also detects that the string before them was too long.
+
+Consumers repeat the positions of their idle partitions in each Fetch request, so a cache maps the
+bytes of a position to its message.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
+from functools import lru_cache
+from itertools import repeat
 from struct import Struct, unpack_from
 from types import NoneType
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
 from .layout import ABSENT, EMPTY_LIST, INLINE, LIST, STRUCTURE, TRUE, Field, in_version
-from .wire import MAX_LIST_ELEMENTS, Problems, RequestTopics, read_tags, read_varint, topic_id_text
+from .wire import (
+    CACHED_ELEMENTS,
+    MAX_CACHED_NAME,
+    MAX_LIST_ELEMENTS,
+    Problems,
+    RequestTopics,
+    read_tags,
+    read_varint,
+    topic_id_text,
+)
 
 ReadRequest = Callable[[bytes | bytearray, int, int, RequestTopics | None], Any]
 """(buffer, start, end, topics) -> message. Raises DecodeError."""
@@ -52,6 +67,7 @@ class RequestCompiler:
 
     def __init__(self, name: str, version: int, is_flexible: bool) -> None:
         self._version = version
+        self._repeats_elements = name == "Fetch"
         self._is_flexible = is_flexible
         self._lines: list[str] = []
         self._indent = 1
@@ -64,6 +80,7 @@ class RequestCompiler:
             "read_tags": read_tags,
             "topic_id_text": topic_id_text,
             "unpack_from": unpack_from,
+            "repeat": repeat,
             "new": tuple.__new__,
         }
         self._count = 0
@@ -235,6 +252,8 @@ class RequestCompiler:
             self._line(f"{result} = unpack_from(f'>{{{size}}}{letter}', b, p)")
             self._line(f"p += {size} * {least_bytes}")
             return
+        if self._repeats_elements and field.is_flat and field.fields:
+            self._cached_elements(cls, field, outer["topic"], result, size)
         self._line(f"for _ in range({size}):")
         self._indent += 1
         if field.item:
@@ -254,6 +273,28 @@ class RequestCompiler:
                 values = self._structure(element, field.fields, path, outer)
                 self._line(f"{result}.append({self._new(element, field.fields, values)})")
         self._indent -= 1
+
+    def _cached_elements(
+        self, cls: type[Any], field: Field, topic: str, result: str, size: str
+    ) -> None:
+        """Read all elements of a topic through a cache, unless one has tagged fields."""
+        fields = list(in_version(field.fields, self._version))
+        struct = Struct(">" + "".join(_FIXED[each.kind] for each in fields))
+        step = struct.size + self._is_flexible
+        values = {each.name: each.name for each in fields}
+        exec(
+            "def element(topic, raw):\n"
+            f"    {', '.join(values)} = {self._constant('unpack', struct.unpack_from)}(raw)\n"
+            f"    return {self._new(cls, field.fields, values | {'topic': 'topic'})}",
+            self._names,
+        )
+        decode = self._constant("decode", lru_cache(CACHED_ELEMENTS)(self._names["element"]))
+        split = self._constant("split", re.compile(b"(?s).{%d}" % step).findall)
+        untagged = f" and b[p + {step - 1}:e:{step}].count(0) == {size}" * self._is_flexible
+        self._line(f"e = p + {size} * {step}")
+        self._line(f"if len({topic}) <= {MAX_CACHED_NAME}{untagged}:")
+        self._line(f"    {result} += map({decode}, repeat({topic}), {split}(b, p, e))")
+        self._line(f"    p = e; {size} = 0")
 
     def _flat(self, element: type[Any], field: Field, inner: Field, path: str, result: str) -> None:
         """Read one element of an outer list whose inner lists are merged into one list."""

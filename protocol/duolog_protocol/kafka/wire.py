@@ -6,6 +6,7 @@ import struct
 from binascii import a2b_base64, b2a_base64
 from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache
+from operator import itemgetter
 from typing import Any, Final
 
 from ..errors import DecodeError
@@ -16,6 +17,11 @@ MAX_TAGGED_FIELDS: Final = 10_000
 ZERO_ID: Final = bytes(16)
 UNKNOWN_ID_MARK: Final = ":"
 """First character of the placeholder name for an unknown topic id. It is invalid in topic names."""
+_first: Final = itemgetter(0)
+CACHED_ELEMENTS: Final = 4096
+"""Size of each cache for the partitions of Fetch; an entry takes about 400 bytes."""
+MAX_CACHED_NAME: Final = 255
+"""Longer topic names are invalid, and do not enter a cache."""
 
 
 class Problems:
@@ -136,7 +142,7 @@ def pack_integers(letter: str, values: Sequence[int]) -> bytes:
 
 def by_topic(entries: Sequence[Any]) -> Collection[Sequence[Any]]:
     """Group entries by their first field. Topics keep the order of their first entries."""
-    if len(entries) == 1:
+    if len(entries) == 1 or len({*map(_first, entries)}) == 1:
         return (entries,)
     groups: dict[str, list[Any]] = {}
     for entry in entries:
@@ -178,7 +184,6 @@ class RequestTopics(dict[str, bytes]):
     __slots__ = ("_resolve", "has_unknown")
 
     def __init__(self, resolve: Callable[[str], str | None]) -> None:
-        super().__init__()
         self._resolve = resolve
         self.has_unknown = False
 

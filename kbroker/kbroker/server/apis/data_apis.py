@@ -24,7 +24,7 @@ from duolog_protocol.broker.broker_messages import (
     ProduceRequest,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import InvalidRequestError, InvalidRequiredAcksError
+from duolog_protocol.errors import BrokerError, InvalidRequestError, InvalidRequiredAcksError
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskExecutor
 
@@ -127,9 +127,10 @@ class DataApis:
             raise InvalidRequestError(
                 f"replica_id is {request.replica_id}, must be -1 for a consumer or a broker id"
             )
-        if request.session_id != 0 and request.replica_id == -1:
-            raise InvalidRequestError(
-                f"session_id is {request.session_id}, must be 0: fetch sessions are not supported"
+        if request.session_epoch not in {0, -1} and request.replica_id == -1:
+            raise BrokerError(
+                "unknown fetch session: send a full request",
+                KafkaErrorCode.FETCH_SESSION_ID_NOT_FOUND,
             )
         if request.max_bytes > self._max_fetch_bytes:
             request = request._replace(max_bytes=self._max_fetch_bytes)

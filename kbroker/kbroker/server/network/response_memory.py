@@ -5,20 +5,32 @@ from __future__ import annotations
 from typing import Final
 
 UNLIMITED: Final = 1 << 62
+SHARES: Final = 16
+MIN_ROOM_BYTES: Final = 1024 * 1024
+"""Room of a fetch response when the memory is used up: that of one large batch."""
 
 
 class ResponseMemory:
     """Memory for large responses of all connections.
 
-    If it is used up, a fetch response has only one batch. So slow consumers cannot exhaust the
-    memory of the broker, and every consumer makes progress.
+    One fetch response gets at most a sixteenth, so a few consumers that stop reading do not affect
+    the others. If the memory is used up, responses shrink to `MIN_ROOM_BYTES`.
     """
 
-    __slots__ = ("left_bytes",)
+    __slots__ = ("_share_bytes", "left_bytes")
 
     def __init__(self, limit_bytes: int = UNLIMITED) -> None:
+        self._share_bytes = limit_bytes // SHARES
         self.left_bytes = limit_bytes
-        """Negative if responses with a single batch have exceeded the limit."""
+        """Negative if responses of the minimum size have exceeded the limit."""
+
+    def room_bytes(self, min_bytes: int, max_bytes: int) -> int:
+        """Return the maximum size of the records for a fetch request with these limits."""
+        share = self._share_bytes
+        if min_bytes > share or share > self.left_bytes:
+            share = min(max(share, min_bytes), self.left_bytes)
+        share = share if share > MIN_ROOM_BYTES else MIN_ROOM_BYTES
+        return share if share < max_bytes else max_bytes
 
     def take(self, size_bytes: int) -> None:
         """Count a response, or records that are read for it."""

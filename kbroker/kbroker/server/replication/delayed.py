@@ -6,7 +6,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -35,6 +35,7 @@ Answer = Callable[[Any], None]
 MAX_COLD_READS: Final = 1_000
 """Maximum number of fetches that wait for the disk thread. It is far below the limit of the disk
 thread's queue, so that fetches from a stalled disk leave room for syncs and checkpoints."""
+_new: Final = tuple.__new__
 
 
 class ColdReads:
@@ -86,7 +87,15 @@ class ColdReads:
 class DelayedProduce:
     """A produce request whose batches are appended but not acknowledged."""
 
-    __slots__ = ("_acks", "_answer", "_appended", "_partitions", "_replicas")
+    __slots__ = (
+        "_acks",
+        "_answer",
+        "_appended",
+        "_done",
+        "_has_errors",
+        "_partitions",
+        "_replicas",
+    )
 
     def __init__(
         self,
@@ -101,75 +110,39 @@ class DelayedProduce:
         self._appended = appended
         self._replicas = replicas
         self._answer = answer
+        self._has_errors = False
+        self._done: list[ProducePartitionResponse] = []
+        """The answers for the first partitions. No change makes the request check them again."""
 
     def keys(self) -> list[tuple[str, int]]:
         """Return the partitions whose changes can complete the request."""
-        return [(each.topic, each.partition) for each in self._partitions]
+        return [each[:2] for each in self._partitions]
 
-    def try_complete(self) -> bool:
-        """Answer if every batch is acknowledged or has failed."""
-        if len(self._appended) == 1 and not self._appended[0].error_code:  # the usual request
-            (done,), key = self._appended, self._partitions[0][:2]
-            code = self._replicas.acknowledgement(key, done, self._acks)
-            if code is None:
-                return False
+    def try_complete(self, missing_code: int | None = None) -> bool:
+        """Answer if every batch is acknowledged or has failed; the others get `missing_code`."""
+        done, partitions = self._done, self._partitions
+        while (at := len(done)) < len(partitions):
+            key, appended = partitions[at][:2], self._appended[at]
+            failure, message, offset, _, time_ms, start, leader, _ = appended
+            code = failure or self._replicas.acknowledgement(key, appended, self._acks)
             if code == 0:
-                offsets = done.base_offset, done.log_append_time_ms, done.log_start_offset
-                self._answer(
-                    ProduceResponse((ProducePartitionResponse(*key, 0, None, *offsets, -1, -1),))
-                )
-                return True
-        codes = self._codes()
-        if None in codes:
-            return False
-        self._respond(codes)
+                result = 0, message, offset, time_ms, start, -1, -1
+            elif (code := code or missing_code) is None:
+                return False
+            else:
+                result = int(code), message, -1, time_ms, start, *leader
+                self._replicas.append_errors[code] += 1
+                self._has_errors = True
+            done.append(_new(ProducePartitionResponse, key + result))
+        response = _new(ProduceResponse, (tuple(done),))
+        self._answer(
+            _with_record_errors(response, self._appended) if self._has_errors else response
+        )
         return True
 
     def on_expired(self) -> None:
         """Answer with REQUEST_TIMED_OUT for the batches that are not acknowledged yet."""
-        self._respond(
-            [KafkaErrorCode.REQUEST_TIMED_OUT if code is None else code for code in self._codes()]
-        )
-
-    def _codes(self) -> list[int | None]:
-        acknowledgement, acks = self._replicas.acknowledgement, self._acks
-        return [
-            appended.error_code
-            or acknowledgement((partition.topic, partition.partition), appended, acks)
-            for partition, appended in zip(self._partitions, self._appended, strict=True)
-        ]
-
-    def _respond(self, codes: Sequence[int | None]) -> None:
-        response = produce_response(self._partitions, self._appended, codes)
-        if any(codes):
-            self._replicas.append_errors.update([code for code in codes if code])
-            response = _with_record_errors(response, self._appended)
-        self._answer(response)
-
-
-def produce_response(
-    partitions: Sequence[ProducePartition],
-    appended: Sequence[Appended],
-    codes: Sequence[int | None],
-) -> ProduceResponse:
-    """Return the response with the given error code of each partition."""
-    return ProduceResponse(
-        tuple(
-            [
-                ProducePartitionResponse(
-                    partition.topic,
-                    partition.partition,
-                    int(code or 0),
-                    each.message,
-                    -1 if code else each.base_offset,
-                    each.log_append_time_ms,
-                    each.log_start_offset,
-                    *(each.leader if code else (-1, -1)),
-                )
-                for partition, each, code in zip(partitions, appended, codes, strict=True)
-            ]
-        )
-    )
+        self.try_complete(KafkaErrorCode.REQUEST_TIMED_OUT)
 
 
 def _with_record_errors(response: ProduceResponse, appended: Sequence[Appended]) -> ProduceResponse:
@@ -183,9 +156,21 @@ def _with_record_errors(response: ProduceResponse, appended: Sequence[Appended])
 
 
 class DelayedFetch:
-    """A fetch request of a consumer or a follower that waits for `min_bytes`."""
+    """A fetch request that waits for `min_bytes`.
 
-    __slots__ = ("_answer", "_cold_reads", "_errors", "_partitions", "_read_partition", "_request")
+    It reads all partitions of the request. `consumer_fetches` and `follower_fetches` restrict it to
+    the partitions with changes.
+    """
+
+    __slots__ = (
+        "_answer",
+        "_cold_reads",
+        "_counted",
+        "_errors",
+        "_missing_bytes",
+        "_read_partition",
+        "_request",
+    )
 
     def __init__(
         self,
@@ -195,7 +180,9 @@ class DelayedFetch:
         answer: Answer,
     ) -> None:
         self._request = request
-        self._partitions: Sequence[FetchPartition] = request.partitions
+        self._missing_bytes = min(request.min_bytes, max(request.max_bytes, 1))
+        self._counted: dict[FetchPartition, FetchPartition] = {}
+        """For each position: the offset and the room after the records that were counted."""
         self._read_partition = replicas.read
         if request.replica_id >= 0:
             self._read_partition = partial(replicas.read_as_follower, request.replica_id)
@@ -214,92 +201,133 @@ class DelayedFetch:
         A follower reads up to the end of the log, so it waits for appends, and not for a higher
         high watermark (KAFKA-9952).
         """
-        keys = [(each.topic, each.partition) for each in self._partitions]
+        keys = [each[:2] for each in self._request.partitions]
         return [appended_key(key) for key in keys] if self._request.replica_id >= 0 else [*keys]
 
     def try_complete(self) -> bool:
         """Answer if `min_bytes` are available, a partition has an error, or none is requested."""
-        reads, size_bytes, must_answer = self._read()
-        if size_bytes < self._request.min_bytes and not must_answer and self._partitions:
-            return False
-        self._respond(reads)
-        return True
+        if not self._request.partitions:
+            self._missing_bytes = 0
+        return self._answer_if_enough(self._request.partitions)
 
     def on_expired(self) -> None:
         """Answer with the available records."""
-        self._respond(self._read()[0])
+        self._missing_bytes = 0
+        self._answer_if_enough(())
 
-    def _read(self) -> tuple[list[Read], int, bool]:
-        left = self._request.max_bytes
-        left = min(left, self._cold_reads.memory.left_bytes)
-        size_bytes, must_answer = 0, False
+    def _positions(self) -> Sequence[FetchPartition]:
+        """Return the positions to read, in the order in which they get room in the response."""
+        return self._request.partitions
+
+    def _on_idle(self, _position: FetchPartition, _read: Read, /) -> bool:
+        """Return whether `_send` does not need this position, which is at the end of the log."""
+        return False
+
+    def _room_bytes(self) -> int:
+        """Return the maximum size of the records in the response."""
+        request = self._request
+        return self._cold_reads.memory.room_bytes(request.min_bytes, request.max_bytes)
+
+    def _count(self, changed: Iterable[FetchPartition]) -> bool:
+        """Count the records that are new since the last call. Returns whether the wait is over."""
+        for position in changed:
+            rest = self._counted.get(position, position)
+            topic, partition, epoch, _, _, _, room = rest
+            limit = max(min(room, self._missing_bytes), 0)
+            read = self._read_partition(rest, limit, min_one_batch=room > 0 or rest is position)
+            found = read.slice
+            if found is None:
+                if read.needs_answer:
+                    return True
+                continue
+            # A batch that does not fit counts with its part within the limit, as in Kafka.
+            size_bytes = max(found.size_bytes, limit) if read.has_more else found.size_bytes
+            self._missing_bytes -= size_bytes if rest is position else min(size_bytes, room)
+            if self._missing_bytes <= 0 or found.has_next_segment:
+                return True
+            self._counted[position] = FetchPartition(
+                topic, partition, epoch, found.end_offset, -1, -1, room - size_bytes
+            )
+        return False
+
+    def _answer_if_enough(self, changed: Iterable[FetchPartition]) -> bool:
+        """Answer if the wait is over. Only the `changed` positions can have ended it."""
+        is_over = self._missing_bytes <= 0
+        # A follower gets each record at once, because a producer may wait for it.
+        if not is_over and self._request.min_bytes > 1 and self._request.replica_id < 0:
+            if not self._count(changed):
+                return False
+            is_over = True
+        left, is_empty = self._room_bytes(), True
+        positions: list[FetchPartition] = []
         reads: list[Read] = []
-        for partition in self._partitions:
-            limit = min(left, partition.partition_max_bytes)
-            found = self._read_partition(partition, max(limit, 0), min_one_batch=size_bytes == 0)
-            if found.slice is not None:
-                size_bytes += found.slice.size_bytes
-                left -= found.slice.size_bytes
-                must_answer = must_answer or found.slice.has_next_segment
-            elif found.error_code or found.diverging is not None or found.preferred_replica >= 0:
-                must_answer = True
-            reads.append(found)
-        return reads, size_bytes, must_answer
+        for position in self._positions():
+            limit = position.partition_max_bytes
+            limit = limit if 0 <= limit <= left else max(min(limit, left), 0)
+            read = self._read_partition(position, limit, min_one_batch=is_empty)
+            if read.slice is not None:
+                left -= read.slice.size_bytes
+                is_empty, is_over = False, True
+            elif read.needs_answer:
+                is_over = True
+            elif not read.has_more and self._on_idle(position, read):
+                continue
+            positions.append(position)
+            reads.append(read)
+        if is_over:
+            self._respond(positions, reads)
+        return is_over
 
-    def _respond(self, reads: list[Read]) -> None:
+    def _respond(self, positions: list[FetchPartition], reads: list[Read]) -> None:
         """Answer from memory or page cache if possible, else after a read in the disk thread."""
         pieces: list[Sequence[Piece]] = []
         for read in reads:
             cached = () if read.slice is None else read.slice.read_cached()
             if cached is None:
-                self._respond_from_disk(reads)
+                self._respond_from_disk(positions, reads)
                 return
             pieces.append(cached)
-        self._send(reads, pieces)
+        self._on_read(positions, reads, pieces)
 
-    def _respond_from_disk(self, reads: list[Read]) -> None:
+    def _respond_from_disk(self, positions: list[FetchPartition], reads: list[Read]) -> None:
         def read_all() -> list[Sequence[Piece]]:
             return [() if read.slice is None else read.slice.read() for read in reads]
 
-        def done(pieces: list[Sequence[Piece]] | None) -> None:
-            if pieces is None:
-                code = KafkaErrorCode.KAFKA_STORAGE_ERROR
-                failed = [read._replace(error_code=int(code), slice=None) for read in reads]
-                self._send(failed, [()] * len(reads))
-            else:
-                self._send(reads, pieces)
-
         size_bytes = sum([0 if read.slice is None else read.slice.size_bytes for read in reads])
-        self._cold_reads.submit(read_all, done, size_bytes)
+        self._cold_reads.submit(read_all, partial(self._on_read, positions, reads), size_bytes)
 
-    def _send(self, reads: list[Read], pieces: Sequence[Sequence[Piece]]) -> None:
+    def _on_read(
+        self,
+        positions: list[FetchPartition],
+        reads: list[Read],
+        pieces: list[Sequence[Piece]] | None,
+    ) -> None:
+        if pieces is None:
+            code = int(KafkaErrorCode.KAFKA_STORAGE_ERROR)
+            reads = [read._replace(error_code=code, slice=None) for read in reads]
+            pieces = [()] * len(reads)
         for read in reads:
-            if read.slice is not None and read.replica is not None:
-                read.replica.sent_bytes += read.slice.size_bytes
-                read.replica.sent_count += read.slice.end_offset - read.slice.start_offset
+            found, replica = read.slice, read.replica
+            if found is not None and replica is not None:
+                replica.sent_bytes += found.size_bytes
+                replica.sent_count += found.end_offset - found.start_offset
             elif read.error_code:
                 self._errors[read.error_code] += 1
-        self._answer(
-            FetchResponse(0, tuple(map(partition_response, self._partitions, reads, pieces)))
-        )
+        self._send(positions, [*map(partition_response, positions, reads, pieces)])
+
+    def _send(
+        self, _positions: Sequence[FetchPartition], found: list[FetchPartitionResponse], /
+    ) -> None:
+        self._answer(FetchResponse(0, tuple(found)))
 
 
 def partition_response(
     partition: FetchPartition, read: Read, pieces: Sequence[Piece]
 ) -> FetchPartitionResponse:
     """Return the response for one partition. Record batches are passed on unchanged."""
-    leader_id, leader_epoch = read.leader if read.error_code else (-1, -1)
-    return FetchPartitionResponse(
-        partition.topic,
-        partition.partition,
-        read.error_code,
-        read.high_watermark,
-        read.high_watermark if read.last_stable_offset is None else read.last_stable_offset,
-        read.log_start_offset,
-        read.aborted,
-        read.preferred_replica,
-        read.diverging,
-        leader_id,
-        leader_epoch,
-        pieces[0] if len(pieces) == 1 else b"".join(pieces),
-    )
+    code, end, start, _, leader, diverging, _, stable, aborted, preferred, _ = read
+    leader_id, epoch = leader if code else (-1, -1)
+    stable = end if stable is None else stable
+    records = pieces[0] if len(pieces) == 1 else b"".join(pieces)
+    rest = code, end, stable, start, aborted, preferred, diverging, leader_id, epoch, records
+    return _new(FetchPartitionResponse, partition[:2] + rest)

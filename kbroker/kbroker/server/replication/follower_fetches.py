@@ -21,15 +21,13 @@ from duolog_protocol.broker.broker_messages import (
     FetchRequest,
     FetchResponse,
 )
-from duolog_protocol.codec import Piece
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 
 from ...partitions.purgatory import Purgatory
-from .delayed import Answer, ColdReads, DelayedFetch, partition_response
-from .replica import Read
+from .delayed import Answer, ColdReads, DelayedFetch
 from .replica_manager import ReplicaManager
 
 NO_SESSION: Final = -1
@@ -63,7 +61,7 @@ class _SessionFetch(DelayedFetch):
     """A fetch of a session. Reads only partitions with news, and at its deadline also reports
     changed high watermarks."""
 
-    __slots__ = ("_replica_manager", "_session", "is_sweep")
+    __slots__ = ("_partitions", "_replica_manager", "_session", "is_sweep")
 
     def __init__(
         self,
@@ -76,6 +74,7 @@ class _SessionFetch(DelayedFetch):
         super().__init__(request, replicas, cold_reads, answer)
         self._replica_manager = replicas
         self._session = session
+        self._partitions: Sequence[FetchPartition] = ()
         self.is_sweep = False
         """Whether the answer reports all changes, as at the deadline."""
 
@@ -93,7 +92,7 @@ class _SessionFetch(DelayedFetch):
         asked = [positions[key] for key in news if key in positions]
         news.clear()
         self._partitions = asked
-        return bool(asked) and super().try_complete()
+        return bool(asked) and self._answer_if_enough(asked)
 
     def on_expired(self) -> None:
         """Answer with all changes, and let the follower join the ISRs that it can join now."""
@@ -113,14 +112,22 @@ class _SessionFetch(DelayedFetch):
         self._partitions = ()
         super().on_expired()
 
-    def _send(self, reads: list[Read], pieces: Sequence[Sequence[Piece]]) -> None:
+    def _positions(self) -> Sequence[FetchPartition]:
+        return self._partitions
+
+    def _room_bytes(self) -> int:
+        """Ignore the memory that consumers use: they must not slow the replication."""
+        return self._request.max_bytes
+
+    def _send(
+        self, positions: Sequence[FetchPartition], answers: list[FetchPartitionResponse]
+    ) -> None:
         """Send the partitions with changes, and remove those that the follower will send again."""
         session = self._session
         changed: list[FetchPartitionResponse] = []
-        for position, read, records in zip(self._partitions, reads, pieces, strict=True):
+        for position, found in zip(positions, answers, strict=True):
             key = position[:2]
-            found = partition_response(position, read, records)
-            offsets = read.high_watermark, read.log_start_offset
+            offsets = found.high_watermark, found.log_start_offset
             if is_answer(found):
                 if session.positions.get(key) is position:
                     del session.positions[key]
@@ -129,9 +136,7 @@ class _SessionFetch(DelayedFetch):
                 if session.known.get(key) == offsets:
                     continue
             changed.append(found)
-            if read.error_code:
-                self._errors[read.error_code] += 1
-            else:
+            if not found.error_code:
                 session.known[key] = offsets
         self._answer(FetchResponse(session.session_id, tuple(changed)))
 

@@ -36,7 +36,6 @@ from duolog_protocol.broker.broker_messages import (
 )
 from duolog_protocol.checksums import Buffer
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import OffsetOutOfRangeError
 from duolog_protocol.kafka.conversions import RecordError
 from duolog_protocol.types import LeaderAndEpoch, TopicPartition
 
@@ -50,6 +49,9 @@ from ...storage.log import DeletedSegment, Log, LogSlice
 NO_OFFSET: Final = -1
 ACKS_ALL: Final = -1
 READ_COMMITTED: Final = 1
+_NONE_ABORTED: Final[tuple[AbortedTransaction, ...]] = ()
+_new: Final = tuple.__new__
+"""Creates a named tuple directly, which takes half the time of a call of its class."""
 
 
 class Origin(Enum):
@@ -92,6 +94,13 @@ class Read(NamedTuple):
     aborted: tuple[AbortedTransaction, ...] = ()
     preferred_replica: int = -1
     """The follower from which the consumer should read instead."""
+    has_more: bool = False
+    """Whether a consumer could read further records."""
+
+    @property
+    def needs_answer(self) -> bool:
+        """Whether the reader must act on this result, so that its fetch must not wait."""
+        return self.error_code != 0 or self.diverging is not None or self.preferred_replica >= 0
 
 
 def refused(code: int, message: str, leader: LeaderAndEpoch = NO_LEADER) -> Appended:
@@ -344,8 +353,8 @@ class Replica:
         leader = state.leader
         if not state.is_leader and not (near and self._serves_as_follower(request.fetch_offset)):
             return unread(KafkaErrorCode.NOT_LEADER_OR_FOLLOWER, leader)
-        problem = state.epoch_problem(request.current_leader_epoch)
-        if problem is not None:
+        epoch = request.current_leader_epoch
+        if epoch != leader.leader_epoch and (problem := state.epoch_problem(epoch)) is not None:
             return unread(problem, leader)
         start, end = log.log_start_offset, state.high_watermark
         offset = request.fetch_offset
@@ -359,16 +368,17 @@ class Replica:
         if near and (nearest := state.nearest_follower(near, offset)) >= 0:
             return Read(0, end, start, None, leader, None, self, stable, preferred_replica=nearest)
         limit = stable if only_stable else end
-        try:
-            found = log.read(
+        found, aborted = None, _NONE_ABORTED
+        if offset < limit:
+            read = log.read(
                 offset, max_bytes=max_bytes, end_offset=limit, min_one_batch=min_one_batch
             )
-        except OffsetOutOfRangeError:
-            return Read(KafkaErrorCode.OFFSET_OUT_OF_RANGE, end, start, None, leader)
-        if not found.size_bytes:
-            return Read(0, end, start, None, leader, None, self, stable)
-        aborted = log.aborted.overlapping(offset, found.end_offset) if only_stable else ()
-        return Read(0, end, start, found, leader, None, self, stable, aborted)
+            if read.size_bytes:
+                aborted = log.aborted.overlapping(offset, read.end_offset) if only_stable else ()
+                found, offset = read, read.end_offset
+        return _new(
+            Read, (0, end, start, found, leader, None, self, stable, aborted, -1, offset < limit)
+        )
 
     def _serves_as_follower(self, offset: int) -> bool:
         """Only the leader can tell a consumer that its offset is out of range."""

@@ -86,6 +86,7 @@ class ReplicaManager:
         )
         self.identify, self.listen = roles.identify, roles.listen
         self.apply_image, self.fence, self.unfence = roles.apply_image, roles.fence, roles.unfence
+        self.defer = defer
         self.get = table.replicas.get
         """Returns the replica of a partition, None if this broker has none."""
         self.append_errors: Counter[int] = Counter()

@@ -244,10 +244,11 @@ def test_damaged_old_messages_are_left_to_the_broker(codec: KafkaCodec) -> None:
         check_client_records(bytearray(call.message.partitions[0].records), wall_ms=0)
 
 
-def test_a_fetch_that_refers_to_a_session_is_told_that_there_is_none(codec: KafkaCodec) -> None:
+def test_the_error_of_a_fetch_session_has_no_partitions(codec: KafkaCodec) -> None:
     body = fetch_body({"Topic": "t"}, SessionId=4, SessionEpoch=1)
-    response = reply(1, 12, read(codec, 1, 12, body))
+    response = reply(1, 12, codec.error(read(codec, 1, 12, body), 70, ""))
     assert response["ErrorCode"] == KafkaErrorCode.FETCH_SESSION_ID_NOT_FOUND
+    assert response["Responses"] == []
 
 
 def test_produce_keeps_records_where_they_are_and_groups_the_response(codec: KafkaCodec) -> None:

@@ -142,14 +142,13 @@ NATIVE_NAMES = {
 }
 """By API: native names of fields that Kafka names otherwise, not only in another spelling."""
 REQUEST_NAMES = {
+    1: {"partitions": "partition"},
     3: {"name": "topics", "topic_id": "topics"},
     10: {"key": "keys"},
     20: {"name": "names", "topic_id": "names"},
 }
 """As `NATIVE_NAMES`, for requests only."""
-UNUSED = re.compile(
-    "ClusterId|.*CommitTimestamp|ForgottenTopicsData.*|SessionId|.*ReplicaDirectoryId|.*MaxNumOffsets"
-)
+UNUSED = re.compile("ClusterId|.*CommitTimestamp|.*ReplicaDirectoryId|.*MaxNumOffsets")
 """Fields of requests that no handler needs."""
 ONE_ELEMENT_BELOW = {9: 8, 10: 4, 13: 3, 24: 4}
 """By API: first version whose responses hold more than one element."""

@@ -88,23 +88,25 @@ async def test_a_client_gets_its_next_response_when_it_has_read_the_last_one(
     await until(lambda: memory.left_bytes == limit_bytes)
 
 
-async def test_without_memory_a_fetch_response_has_one_batch(tmp_path: Path) -> None:
+async def test_fetch_responses_shrink_only_when_the_memory_is_used_up(tmp_path: Path) -> None:
     world = World(tmp_path)
     await world.lead(0)
     for _ in range(5):
-        world.produce(b"x" * 100)
+        world.produce(b"x" * 600_000)
     (log,) = world.logs.logs.values()
     batch_bytes = log.size_bytes // 5
-    partition = kb.FetchPartition("t", 0, -1, 0, -1, -1, 1 << 20)
-    request = kb.FetchRequest(-1, -1, 500, 1, 1 << 20, 0, 0, -1, "", (partition, partition))
+    partition = kb.FetchPartition("t", 0, -1, 0, -1, -1, 8 << 20)
+    request = kb.FetchRequest(-1, -1, 500, 1, 8 << 20, 0, 0, -1, "", (partition, partition))
     answers: list[kb.FetchResponse] = []
-    memory = ResponseMemory(2 * batch_bytes)
+    memory = ResponseMemory(32 * batch_bytes)
     reads = ColdReads(world.disk, memory=memory)
 
     def sizes() -> list[int]:
         assert DelayedFetch(request, world.replicas, reads, answers.append).try_complete()
         return [len(each.records) // batch_bytes for each in answers.pop().partitions]
 
+    assert sizes() == [2, 0]
+    memory.take(30 * batch_bytes)
     assert sizes() == [2, 0]
     memory.take(3 * batch_bytes)
     assert sizes() == [1, 0]

@@ -130,8 +130,8 @@ async def test_what_a_request_gets_wrong_is_said_and_the_connection_lives(world:
         await ask(client, kb.PRODUCE, twice._replace(partitions=twice.partitions * 2))
     with pytest.raises(InvalidRequestError, match="replica_id"):
         await ask(client, kb.FETCH, fetch(0)._replace(replica_id=-2))
-    with pytest.raises(InvalidRequestError, match="session"):
-        await ask(client, kb.FETCH, fetch(0)._replace(session_id=5))
+    with pytest.raises(BrokerError, match="session"):
+        await ask(client, kb.FETCH, fetch(0)._replace(session_id=5, session_epoch=1))
     world.control.refusing = NotControllerError("broker 2 is")
     with pytest.raises(NotControllerError, match="broker 2"):
         await ask(client, kb.CREATE_TOPICS, kb.CreateTopicsRequest([], 1, False))
