@@ -14,7 +14,7 @@ import pytest
 from duolog_protocol.distinguished_name import MAX_NAME_CHARS, format_name, is_name, subject_name
 from duolog_protocol.errors import DecodeError
 
-TLS = Path(__file__).resolve().parents[3] / "data" / "tls"
+TLS = Path(__file__).resolve().parents[2] / "data" / "tls"
 UTF8, PRINTABLE, T61, BMP, UNIVERSAL, IA5, GENERAL = 0x0C, 0x13, 0x14, 0x1E, 0x1C, 0x16, 0x1B
 CN = "2.5.4.3"
 EMAIL = "1.2.840.113549.1.9.1"

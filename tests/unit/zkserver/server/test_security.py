@@ -12,9 +12,10 @@ from duolog_protocol.errors import ConfigError
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.config import load_config
 from duolog_runtime.logs import RecordingLogger
+from duolog_runtime.users_file import MAX_USERS_FILE_BYTES
 from zkserver.access.auth import DEFAULT_SCHEMES
 from zkserver.config import ServerConfig
-from zkserver.security import MAX_USERS_FILE_BYTES, load_auth, load_tls, read_users
+from zkserver.security import load_auth, load_tls, read_users
 
 DIGEST = "super:D/InIHSb7yEEbrWz8b9l71RjZJU="
 TLS = {"tls_certificate_file": "server.pem"}
