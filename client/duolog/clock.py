@@ -8,6 +8,8 @@ from __future__ import annotations
 import time
 from typing import Protocol
 
+from duolog_runtime.clocks import RealClock
+
 
 class Clock(Protocol):
     """Interface of a source of time."""
@@ -21,14 +23,10 @@ class Clock(Protocol):
         ...
 
 
-class SystemClock:
-    """The clocks of the operating system."""
+class SystemClock(RealClock):
+    """The clocks of the operating system. A test that freezes time changes only the timestamps."""
 
     __slots__ = ()
-
-    def now_ms(self) -> int:
-        """Return monotonic time in ms."""
-        return time.monotonic_ns() // 1_000_000
 
     def wall_ms(self) -> int:
         """Return the time in ms since the Unix epoch."""

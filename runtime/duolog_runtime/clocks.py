@@ -2,12 +2,22 @@
 
 `now_ms` is monotonic and used for all deadlines. `wall_ms` is the time of day. It is written into
 transactions and records, can jump, and is never compared with `now_ms`.
+
+Servers can run inside a test that patches the module `time`. `RealClock` ignores such patches, as a
+server in a container would: freezegun leaves `clock_gettime_ns` alone, and time-machine the C
+library.
 """
 
 from __future__ import annotations
 
+import sys
 import time
-from typing import Protocol
+from collections.abc import Callable
+from functools import cache
+from typing import Final, Protocol
+
+_MONOTONIC: Final[int] = getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)
+"""The clock of `time.monotonic`, on macOS and elsewhere."""
 
 
 class Clock(Protocol):
@@ -31,10 +41,27 @@ class RealClock:
     __slots__ = ()
 
     def now_ms(self) -> int:
-        return time.monotonic_ns() // 1_000_000
+        read = _c_clock() if "time_machine" in sys.modules else time.clock_gettime_ns
+        return read(_MONOTONIC) // 1_000_000
 
     def wall_ms(self) -> int:
-        return time.time_ns() // 1_000_000
+        read = _c_clock() if "time_machine" in sys.modules else time.clock_gettime_ns
+        return read(time.CLOCK_REALTIME) // 1_000_000
+
+
+@cache
+def _c_clock() -> Callable[[int], int]:
+    """Return `clock_gettime` of the C library, with a result in ns."""
+    import ctypes
+
+    clock_gettime, timespec = ctypes.PyDLL(None).clock_gettime, ctypes.c_long * 2
+
+    def read(clock_id: int) -> int:
+        found = timespec()
+        clock_gettime(clock_id, found)
+        return int(found[0] * 1_000_000_000 + found[1])
+
+    return read
 
 
 class ManualClock:
