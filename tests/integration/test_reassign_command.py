@@ -34,6 +34,12 @@ async def test_a_throttled_move_survives_the_controller_and_is_cancelled_or_comp
         async with Producer(bootstrap_servers=cluster.bootstrap_servers) as producer:
             for value in values:
                 await producer.send_and_wait("t", value)
+        row = {"topic": "t", "partition": 0, "replicas": [1002], "log_dirs": ["/other"]}
+        plan.write_text(json.dumps({"partitions": [row]}))
+        with pytest.raises(Error, match="broker 1002 has no log directory /other"):
+            await command("execute", plan)
+        plan.write_text(plan.read_text().replace("/other", second.server.config.data + "/"))
+        await command("execute", plan)
         plan.write_text(await command("generate", "--brokers", "1001,1003", "-r", 2))
         undo = json.loads(await command("execute", plan, "--throttle", 1))
         assert undo["partitions"] == [{"topic": "t", "partition": 0, "replicas": [1002]}]

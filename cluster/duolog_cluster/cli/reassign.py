@@ -6,6 +6,7 @@ import argparse
 import asyncio
 import sys
 from collections.abc import Sequence
+from pathlib import PurePosixPath
 from typing import Final
 
 from duolog import Admin, TopicPartition
@@ -13,7 +14,7 @@ from duolog_protocol.errors import Error
 
 from .common import add_bootstrap, parser, run_async, sentence, table
 from .notices import notice
-from .reassignment_plan import Plan, balanced, plan_text, read_plan
+from .reassignment_plan import Plan, balanced, plan_text, read_plan, read_plan_and_log_dirs
 from .waiting import admin_of, connected
 
 _SIDES: Final = ("leader", "follower")
@@ -91,7 +92,7 @@ async def _generate(options: argparse.Namespace) -> None:
 
 
 async def _execute(options: argparse.Namespace) -> None:
-    plan = await read_plan(options.file)
+    plan, log_dirs = await read_plan_and_log_dirs(options.file)
     if options.throttle is not None and options.throttle < 1:
         raise Error(f"--throttle is {options.throttle}: give at least 1 byte per second")
     async with admin_of(options.bootstrap_servers) as admin:
@@ -103,6 +104,9 @@ async def _execute(options: argparse.Namespace) -> None:
                     f"{_name(key)}: broker {min(unknown)} is not running: "
                     f"choose from {sorted(running)}"
                 )
+        for broker_id, path in sorted(log_dirs):
+            if broker_id in running:
+                await _check_log_dir(admin, broker_id, path)
         for key, each in (await admin.list_partition_reassignments(list(plan))).items():
             before[key] = tuple([one for one in each.replicas if one not in each.adding_replicas])
         if options.throttle is not None:
@@ -118,6 +122,12 @@ async def _execute(options: argparse.Namespace) -> None:
             f"started; to finish, run: duolog reassign verify --wait {options.file}",
             file=sys.stderr,
         )
+
+
+async def _check_log_dir(admin: Admin, broker_id: int, path: str) -> None:
+    (own,) = (await admin.describe_log_dirs(broker_id))[broker_id]
+    if PurePosixPath(path) != PurePosixPath(own.path):
+        raise Error(f'broker {broker_id} has no log directory {path}: write {own.path} or "any"')
 
 
 async def _verify(options: argparse.Namespace, plan: Plan | None = None) -> None:

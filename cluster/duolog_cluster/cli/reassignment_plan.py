@@ -21,6 +21,12 @@ Plan = dict[TopicPartition, tuple[int, ...]]
 
 async def read_plan(file: str) -> Plan:
     """Read a plan in UTF-8 or UTF-16; `-` means standard input. Raises Error."""
+    plan, _ = await read_plan_and_log_dirs(file)
+    return plan
+
+
+async def read_plan_and_log_dirs(file: str) -> tuple[Plan, set[tuple[int, str]]]:
+    """Read a plan as `read_plan` does; also return the directories it names, with their brokers."""
     try:
         value = json.loads(await read_stdin() if file == "-" else Path(file).read_bytes())
     except OSError as error:
@@ -31,6 +37,7 @@ async def read_plan(file: str) -> Plan:
     if not rows or not isinstance(rows, list):
         raise Error(f'{file} has no list "partitions": `duolog reassign generate` prints a plan')
     plan: Plan = {}
+    log_dirs: set[tuple[int, str]] = set()
     for row in rows:
         place = f"{file}: {json.dumps(row)[:200]}"
         match row:
@@ -44,10 +51,12 @@ async def read_plan(file: str) -> Plan:
             raise Error(f"{place} must have one or more different replicas")
         if key in plan:
             raise Error(f"{place} repeats a partition: name it once")
-        if row.get("log_dirs") not in (None, ["any"] * len(ids)):
-            raise Error(f'{place}: a broker has one log directory, so remove "log_dirs"')
+        if (paths := row.get("log_dirs")) is not None:
+            if not isinstance(paths, list) or list(map(type, paths)) != [str] * len(ids):
+                raise Error(f'{place}: "log_dirs" must have a path or "any" for each replica')
+            log_dirs |= {each for each in zip(ids, paths, strict=True) if each[1] != "any"}
         plan[key] = tuple(ids)
-    return plan
+    return plan, log_dirs
 
 
 def plan_text(plan: Plan) -> str:
