@@ -77,10 +77,11 @@ class TopicPlan(NamedTuple):
 
     def image(self) -> TopicImage:
         """Return the topic's image before the first leader election."""
-        partitions = {
-            each: PartitionImage(replicas, NO_LEADER, -1, (), NO_STATE, 0, 0)
-            for each, replicas in self.replicas.items()
+        states = {
+            replicas: PartitionImage(replicas, NO_LEADER, -1, (), NO_STATE, 0, 0)
+            for replicas in set(self.replicas.values())
         }
+        partitions = {number: states[replicas] for number, replicas in self.replicas.items()}
         return TopicImage(self.name, self.topic_id, partitions, self.configs)
 
 
@@ -276,7 +277,6 @@ def elections(
     controller_epoch: int,
     *,
     defaults: ElectionRules = DEFAULT_RULES,
-    settled: MetadataImage | None = None,
 ) -> list[StateChange]:
     """Return the state changes for all partitions whose leader or ISR must change.
 
@@ -284,15 +284,9 @@ def elections(
     registered again or is stopping. A leader that has registered again may be elected, but in a new
     leader epoch: its log may have lost records, which lets consumers detect that (KIP-320). If the
     leader stays, brokers that are not in sync any more leave the ISR in the same leader epoch.
-
-    `settled` is an image that needed no changes with the same defaults: topics that are the same
-    object in it are skipped.
     """
     changes: list[StateChange] = []
-    known = settled.topics if settled and settled.brokers == image.brokers else {}
     for topic in image.topics.values():
-        if known.get(topic.name) is topic:
-            continue
         rules = defaults.of(topic)
         for number, partition in topic.partitions.items():
             if partition.partition_epoch == NO_STATE:

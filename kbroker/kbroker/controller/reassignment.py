@@ -89,19 +89,11 @@ def missing_replicas(
 
 
 def completions(
-    image: MetadataImage,
-    controller_epoch: int,
-    defaults: ElectionRules,
-    settled: MetadataImage | None = None,
+    image: MetadataImage, controller_epoch: int, defaults: ElectionRules
 ) -> list[StateChange]:
-    """Return the changes that complete the reassignments whose new replicas are all in sync.
-
-    `settled` is the image after the previous call; topics without changes since are skipped.
-    """
+    """Return the changes that complete the reassignments whose new replicas are all in sync."""
     changes: list[StateChange | None] = []
     for name, topic in image.topics.items():
-        if settled is not None and settled.topics.get(name) is topic:
-            continue
         for number, partition in topic.partitions.items():
             if partition.adding_replicas or partition.removing_replicas:
                 final = Assignment(partition.assignment.target)

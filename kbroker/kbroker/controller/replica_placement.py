@@ -29,10 +29,15 @@ def place_replicas(
     brokers = by_alternating_rack(racks)
     rack_count = len(set(racks.values()))
     found: dict[int, tuple[int, ...]] = {}
+    placed: dict[tuple[int, int], tuple[int, ...]] = {}
     for partition in partitions:
         if partition and partition % len(brokers) == 0:
             shift += 1
         first = (partition + start_index) % len(brokers)
+        pattern = first, shift % max(len(brokers) - 1, 1)
+        if pattern in placed:  # thousands of partitions have few different lists of replicas
+            found[partition] = placed[pattern]
+            continue
         chosen = [brokers[first]]
         used_racks = {racks[brokers[first]]}
         steps = count(shift * rack_count)
@@ -43,7 +48,7 @@ def place_replicas(
             if is_new_rack and broker not in chosen:
                 chosen.append(broker)
                 used_racks.add(racks[broker])
-        found[partition] = tuple(chosen)
+        found[partition] = placed[pattern] = tuple(chosen)
     return found
 
 

@@ -126,7 +126,7 @@ class PartitionControl:
         if not self._is_rebalance_due:
             return image
         self._is_rebalance_due = False
-        return await writer.write_decided(
+        return await writer.write_in_slices(
             image,
             lambda newest: preferred_elections(newest, writer.controller_epoch, writer.defaults),
         )

@@ -9,6 +9,7 @@ topic is written before its partition states, and the request to delete a topic 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
@@ -27,6 +28,7 @@ from duolog_runtime.logs import Logger
 
 from ...controller import planning as decide
 from ...controller import znodes
+from ...controller.image_slices import Slice, part_of, slices
 from ...controller.metadata_image import MetadataImage
 from ...controller.planning import StateChange, TopicPlan
 from ...controller.reassignment import changed_topics, completions
@@ -35,6 +37,8 @@ from .znode_reader import ZnodeReader, in_parallel
 NO_VERSION: Final = -1
 _DELETION_TRIES: Final = 5
 _ELECTION_TRIES: Final = 10
+
+Choice = Callable[[MetadataImage], list[StateChange]]
 
 
 class ControllerLost(Exception):
@@ -66,24 +70,26 @@ class ZnodeWriter:
         defaults = self.controller_epoch, self.defaults
         if self._settled_defaults != defaults:
             self._settled_defaults, self._settled = defaults, None
-        image = await self.write_decided(
-            image,
-            lambda newest: decide.elections(
-                newest,
-                self.controller_epoch,
-                defaults=self.defaults,
-                settled=self._settled,
-            ),
+        epoch, rules = defaults
+        image = await self.write_in_slices(
+            image, lambda part: decide.elections(part, epoch, defaults=rules), self._settled
         )
-        image = await self.write_decided(
-            image,
-            lambda newest: completions(newest, self.controller_epoch, self.defaults, self._settled),
+        self._settled = await self.write_in_slices(
+            image, lambda part: completions(part, epoch, rules), self._settled
         )
-        self._settled = image
+        return self._settled
+
+    async def write_in_slices(
+        self, image: MetadataImage, choose: Choice, settled: MetadataImage | None = None
+    ) -> MetadataImage:
+        """Call `write_decided` for few partitions at a time; skip those that `settled` has too."""
+        for partitions in slices(image, settled):
+            image = await self.write_decided(image, choose, partitions)
+            await asyncio.sleep(0)
         return image
 
     async def write_decided(
-        self, image: MetadataImage, choose: Callable[[MetadataImage], list[StateChange]]
+        self, image: MetadataImage, choose: Choice, only: Slice | None = None
     ) -> MetadataImage:
         """Write the states that `choose` returns for an image, and return the updated image.
 
@@ -92,7 +98,7 @@ class ZnodeWriter:
         """
         for _ in range(_ELECTION_TRIES):
             is_outdated = False
-            for batch in decide.batches(choose(image)):
+            for batch in decide.batches(choose(part_of(image, only) if only else image)):
                 try:
                     image = await self._write_states(image, batch)
                 except BadVersionError:
