@@ -139,7 +139,8 @@ def test_kbroker_uses_only_the_zookeeper_client() -> None:
     for path in sources("kbroker"):
         ours = {name for name in imports(path) if name.split(".")[0] == "duolog"}
         assert all(
-            name in COORDINATION_CLIENT or name.startswith(("duolog.zk.", "duolog.core.zk"))
+            name in COORDINATION_CLIENT
+            or name.startswith(("duolog.zk.", "duolog.acls", "duolog.core.zk"))
             for name in ours
         ), f"{path.relative_to(ROOT)} imports {sorted(ours)}"
 
@@ -229,6 +230,12 @@ def test_servers_create_no_threads_and_no_sockets() -> None:
             if "server" in path.parts:
                 names = {name.split(".")[0] for name in imports(path)}
                 assert not names & banned, f"{path.relative_to(ROOT)}: {sorted(names & banned)}"
+
+
+def test_one_function_connects_to_other_brokers() -> None:
+    name = "duolog_runtime.connection.connect"
+    users = {path.name for path in sources("kbroker") if name in imports(path)}
+    assert users == {"dialer.py", "zk_access.py"}
 
 
 def tracked() -> list[Path]:

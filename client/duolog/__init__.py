@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     )
     from duolog_runtime.tls_context import client_tls_context
 
+    from .access_values import AclBinding, AclFilter, QuotaEntity
     from .acls import (
         CREATOR_ALL_ACL,
         OPEN_ACL_UNSAFE,
@@ -62,6 +63,8 @@ if TYPE_CHECKING:
 
 _HOMES = {
     "Acl": "duolog_protocol.types",
+    "AclBinding": "duolog.access_values",
+    "AclFilter": "duolog.access_values",
     "Admin": "duolog.admin",
     "Barrier": "duolog.recipes.barrier",
     "CREATOR_ALL_ACL": "duolog.acls",
@@ -88,6 +91,7 @@ _HOMES = {
     "Perms": "duolog_protocol.types",
     "Producer": "duolog.producer",
     "Queue": "duolog.recipes.queue",
+    "QuotaEntity": "duolog.access_values",
     "READ_ACL_UNSAFE": "duolog.acls",
     "ReadLock": "duolog.recipes.lock",
     "RecordMetadata": "duolog.values",
@@ -121,6 +125,8 @@ __all__ = [
     "OPEN_ACL_UNSAFE",
     "READ_ACL_UNSAFE",
     "Acl",
+    "AclBinding",
+    "AclFilter",
     "Admin",
     "Barrier",
     "Consumer",
@@ -145,6 +151,7 @@ __all__ = [
     "Perms",
     "Producer",
     "Queue",
+    "QuotaEntity",
     "ReadLock",
     "RecordMetadata",
     "Retry",

@@ -1,8 +1,8 @@
 """`Admin`: manages topics, partitions, settings, consumer groups and transactions.
 
 Owns the operations on topics and the cluster. The modules `admin_partitions`, `admin_configs`,
-`admin_groups` and `admin_transactions` add the others. Method names are aiokafka's and those of
-Kafka's `Admin`.
+`admin_groups`, `admin_transactions` and `admin_security` add the others. Method names are
+aiokafka's and those of Kafka's `Admin`.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from duolog_protocol.types import TopicPartition
 from .admin_configs import ConfigOperations, setting_text
 from .admin_groups import GroupOperations
 from .admin_partitions import PartitionOperations
+from .admin_security import SecurityOperations
 from .admin_transactions import TransactionOperations
 from .arguments import Names, entries, names, several
 from .offset_lookup import list_offsets
@@ -39,8 +40,14 @@ from .values import (
 TOPICS_PER_REQUEST: Final = 100
 
 
-class Admin(PartitionOperations, ConfigOperations, GroupOperations, TransactionOperations):
-    """Manages topics, partitions, settings, consumer groups and transactions.
+class Admin(
+    PartitionOperations,
+    ConfigOperations,
+    GroupOperations,
+    TransactionOperations,
+    SecurityOperations,
+):
+    """Manages topics, partitions, settings, consumer groups, transactions and access.
 
     Use it as `async with Admin(...) as admin`, or call `start` and `stop`. The settings have the
     meaning that they have for `Producer`; an invalid one raises ConfigError.
@@ -71,16 +78,14 @@ class Admin(PartitionOperations, ConfigOperations, GroupOperations, TransactionO
         for batch in _batches(_new_topics(topics)):
             wanted = [_new_topic_request(topic) for topic in batch]
             request = kb.CreateTopicsRequest(wanted, timeout_ms, validate_only)
-            response = await self._controller(kb.CREATE_TOPICS, request, timeout_ms)
-            _raise_first(response.topics)
+            _raise_first(await self._change_topics(kb.CREATE_TOPICS, request, timeout_ms))
 
     async def delete_topics(self, names: Names, *, timeout: float | None = None) -> None:
         """Delete one or more topics and their records. Raises UnknownTopicOrPartitionError."""
         timeout_ms = self._timeout_ms(timeout)
         for batch in _batches(_topic_names(names)):
             request = kb.DeleteTopicsRequest(tuple(batch), timeout_ms)
-            response = await self._controller(kb.DELETE_TOPICS, request, timeout_ms)
-            _raise_first(response.topics)
+            _raise_first(await self._change_topics(kb.DELETE_TOPICS, request, timeout_ms))
 
     async def list_topics(self, *, timeout: float | None = None) -> list[str]:
         """Return the names of all topics, sorted."""
@@ -112,7 +117,11 @@ class Admin(PartitionOperations, ConfigOperations, GroupOperations, TransactionO
         for index, topic in enumerate(response.topics):
             if topic.error_code:
                 is_missing = topic.error_code == KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-                problem = "does not exist" if is_missing else "cannot be described"
+                problem = (
+                    "does not exist"
+                    if is_missing
+                    else f"cannot be described: {broker_error(topic.error_code)}"
+                )
                 raise broker_error(topic.error_code, f"topic {topic.name!r} {problem}")
             ordered = sorted(partitions.get(index, ()))
             found[topic.name] = TopicDescription(

@@ -11,10 +11,8 @@ from collections.abc import Iterable
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
-from duolog_protocol.broker.admin_messages import ADMIN_APIS
-from duolog_protocol.broker.broker_messages import BROKER_APIS
-from duolog_protocol.broker.group_messages import GROUP_APIS
-from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS
+from duolog_protocol.broker.catalog import ALL_APIS
+from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerNotAvailableError
 
 from .arguments import several
@@ -86,7 +84,7 @@ class AdminConnection:
             clock=self._clock,
             rng=self._rng,
             on_change=lambda: None,
-            apis=BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS,
+            apis=ALL_APIS,
         )
         self._cluster = cluster
         try:
@@ -128,6 +126,26 @@ class AdminConnection:
 
     async def _controller(self, api: Any, request: Any, timeout_ms: int) -> Any:
         return await self._cluster_client().call_controller(api, request, timeout_ms=timeout_ms)
+
+    async def _change_topics(self, api: Any, request: Any, timeout_ms: int) -> list[Any]:
+        """Return a result for each topic of a request; retry those over the quota (KIP-599).
+
+        The topics are the first field of the request. Each is a name, or begins with its name.
+        """
+        cluster, deadline_ms = self._cluster_client(), self._clock.now_ms() + timeout_ms
+        code = KafkaErrorCode.THROTTLING_QUOTA_EXCEEDED
+        done: list[Any] = []
+        while True:
+            results = (await self._controller(api, request, timeout_ms)).topics
+            over = {each[0] for each in results if each.error_code == code}
+            address = cluster.address_of(cluster.metadata.controller_id)
+            wait_ms = cluster.connections.throttle_ms(address) if address else 0
+            timeout_ms = deadline_ms - self._clock.now_ms()
+            if not over or wait_ms >= timeout_ms:
+                return [*done, *results]
+            done += [each for each in results if each.error_code != code]
+            again = [e for e in request[0] if (e if isinstance(e, str) else e[0]) in over]
+            request = request._make((tuple(again), *request[1:]))
 
     async def _node(self, node_id: int, api: Any, request: Any, timeout: float | None) -> Any:
         """Send a request to one broker. Raises RequestTimeoutError after `timeout` seconds."""

@@ -45,10 +45,7 @@ class PartitionOperations(AdminConnection):
                 replicas = tuple([am.NewPartitionReplicas(tuple(e)) for e in new.new_assignments])
             wanted.append(am.NewPartitions(name, new.total_count, replicas))
         request = am.CreatePartitionsRequest(tuple(wanted), timeout_ms, validate_only)
-        response: am.CreatePartitionsResponse = await self._controller(
-            am.CREATE_PARTITIONS, request, timeout_ms
-        )
-        for result in response.topics:
+        for result in await self._change_topics(am.CREATE_PARTITIONS, request, timeout_ms):
             if result.error_code:
                 text = result.error_message or f"topic {result.topic!r}"
                 raise group_error(result.error_code, text)

@@ -149,6 +149,10 @@ class Connections:
         """Return the end of the backoff, in monotonic ms. Before it `ready` starts no attempt."""
         return self._endpoint(address, purpose).not_before_ms
 
+    def throttle_ms(self, address: Address, purpose: Purpose = Purpose.REQUESTS) -> int:
+        """Return for how long a quota still delays the next request."""
+        return self._throttle_ms(self._endpoint(address, purpose))
+
     async def get(self, address: Address, purpose: Purpose = Purpose.REQUESTS) -> ClientLink:
         """Return the open connection, or open one after the backoff of earlier failures.
 

@@ -89,12 +89,28 @@ class BlockingCluster:
         """Client addresses of the zkservers, separated by commas."""
         return self._cluster.zookeeper
 
+    def client_settings(self, user: str = "admin") -> dict[str, Any]:
+        """Return the arguments with which a client of duolog or aiokafka connects as a user."""
+        return self._cluster.client_settings(user)
+
+    def confluent_settings(self, user: str = "admin") -> dict[str, Any]:
+        """Return the settings with which a client of confluent-kafka connects as a user."""
+        return self._cluster.confluent_settings(user)
+
+    def token(self, user: str, seconds: int = 3600) -> str:
+        """Return an OAuth token for a user; with negative `seconds`, it has expired."""
+        access = self._cluster.access
+        if access is None or access.issuer is None:
+            raise Error('the cluster accepts no tokens: set sasl_mechanism="OAUTHBEARER"')
+        return access.issuer.token(user, seconds)
+
     @property
     def environment(self) -> dict[str, str]:
         """The environment of this process with the addresses, for child processes.
 
         `KAFKA_BOOTSTRAP_SERVERS` and `DUOLOG_BOOTSTRAP_SERVERS` have those of the brokers,
-        `ZOOKEEPER_CONNECT` and `DUOLOG_ZOOKEEPER` those of the zkservers.
+        `ZOOKEEPER_CONNECT` and `DUOLOG_ZOOKEEPER` those of the zkservers. On a secured cluster,
+        `DUOLOG_COMMAND_CONFIG` names a file with librdkafka's settings of the user admin.
         """
         addresses = {
             "KAFKA_BOOTSTRAP_SERVERS": self.bootstrap_servers,
@@ -102,6 +118,8 @@ class BlockingCluster:
             "DUOLOG_BOOTSTRAP_SERVERS": self.bootstrap_servers,
             "DUOLOG_ZOOKEEPER": self.zookeeper,
         }
+        if self._cluster.access:
+            addresses["DUOLOG_COMMAND_CONFIG"] = self._cluster.access.command_config
         return {**os.environ, **addresses}
 
     # ---- servers -------------------------------------------------------------------------------

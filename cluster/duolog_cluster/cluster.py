@@ -17,9 +17,9 @@ import asyncio
 import random
 import shutil
 import tempfile
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from duolog import Admin, NewTopic, TopicPartition, ZkClient
 from duolog_protocol.errors import ConfigError, Error, SessionExpiredError
@@ -41,6 +41,9 @@ from .request_faults import RequestFault, RequestFaults
 from .server_thread import ServerThread
 from .temporary_files import LoopDisk, TemporaryFiles
 from .zk_members import client_port, keep_members, members_in, new_members
+
+if TYPE_CHECKING:
+    from .security.cluster_access import ClusterAccess
 
 T = TypeVar("T")
 
@@ -95,6 +98,11 @@ class Cluster:
 
     With three or more brokers, `topics` have three replicas, unless `broker_settings` has a
     `default_replication_factor`.
+
+    `security` is the protocol of the brokers: "SASL_SSL", "SASL_PLAINTEXT", or "SSL" with client
+    certificates. `users` maps names to passwords, or lists names; the super user "admin" always
+    exists. `acls` has tuples with the fields of `AclBinding`; with None, each user may do
+    everything. `client_settings` logs in with `sasl_mechanism`. The zkservers stay open.
     """
 
     def __init__(
@@ -110,7 +118,17 @@ class Cluster:
         zk_settings: dict[str, Any] | None = None,
         topics: dict[str, int] | None = None,
         threads: bool = False,
+        security: str = "PLAINTEXT",
+        users: Mapping[str, str] | Iterable[str] = (),
+        acls: Iterable[Sequence[str]] | None = None,
+        sasl_mechanism: str = "SCRAM-SHA-512",
     ) -> None:
+        self.access: ClusterAccess | None = None
+        """Certificates and tokens of a secured cluster."""
+        if security != "PLAINTEXT" or users or acls is not None:
+            from .security import cluster_access
+
+            self.access = cluster_access.ClusterAccess(security, sasl_mechanism, users, acls)
         self._directory = data
         self._own_directory = data is None
         self._files = files or (TemporaryFiles() if data is None else RealFiles())
@@ -150,11 +168,23 @@ class Cluster:
         """Addresses of the brokers, separated by commas."""
         return ",".join(f"127.0.0.1:{broker.port}" for broker in self.brokers)
 
+    def client_settings(self, user: str = "admin") -> dict[str, Any]:
+        """Return the arguments with which a client of duolog or aiokafka connects as a user."""
+        login = self.access.client_settings(user) if self.access else {}
+        return {"bootstrap_servers": self.bootstrap_servers, **login}
+
+    def confluent_settings(self, user: str = "admin") -> dict[str, Any]:
+        """Return the settings with which a client of confluent-kafka connects as a user."""
+        login = self.access.confluent_settings(user) if self.access else {}
+        return {"bootstrap.servers": self.bootstrap_servers, **login}
+
     async def __aenter__(self) -> Self:
         """Start all servers. Return when the zkservers serve and the brokers are registered."""
         if self._directory is None:
             self._directory = tempfile.mkdtemp(prefix="duolog-cluster-")
         try:
+            if self.access:
+                self.access.create_files(self._directory)
             if self._has_threads:
                 for member in (*self.zk_servers, *self.brokers):
                     member.thread = ServerThread(member.name)
@@ -166,10 +196,13 @@ class Cluster:
             for broker in self.brokers:
                 await self.start_broker(broker)
             await self._until_brokers_know_each_other()
+            if self.access and self.brokers:
+                async with asyncio.timeout(SERVE_SECONDS), Admin(**self.client_settings()) as admin:
+                    await self.access.create_users_and_acls(admin, self._serving())
             if self._topics:
                 factor = 3 if len(self.brokers) >= 3 else 1
                 factor = self._broker_settings.get("default_replication_factor", factor)
-                async with Admin(bootstrap_servers=self.bootstrap_servers) as admin:
+                async with Admin(**self.client_settings()) as admin:
                     new = [NewTopic(name, count, factor) for name, count in self._topics.items()]
                     await admin.create_topics(new)
                 for name in self._topics:
@@ -284,6 +317,7 @@ class Cluster:
                 "port": member.port,
                 "zookeeper": self.zookeeper,
                 "zookeeper_session_timeout_ms": 4_000,
+                **(self.access.broker_settings(member.port) if self.access else {}),
                 **self._broker_settings,
             }
             log: Logger = member.log
@@ -419,7 +453,7 @@ class Cluster:
         new_id, key = to.broker_id, TopicPartition(topic, partition)
         until = partial(self._until_partitions, topic, partition, timeout)
         replicas = sorted(state.replicas, key=lambda each: each != new_id)
-        async with Admin(bootstrap_servers=to.address) as admin:
+        async with Admin(**self.client_settings() | {"bootstrap_servers": to.address}) as admin:
             await admin.alter_partition_reassignments({key: replicas}, timeout=timeout)
             await until(
                 f"{to.name} in sync",

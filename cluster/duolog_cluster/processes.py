@@ -15,12 +15,15 @@ import signal
 import sys
 from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 
 from duolog_protocol.errors import ConfigError, Error
 
 from .zk_members import client_port, free_ports, keep_members, members_in, new_members, ports_of
 from .zk_words import Reach, ServerState, state_of
+
+if TYPE_CHECKING:
+    from .security.files import SecurityFiles
 
 START_SECONDS: Final = 30.0
 STOP_SECONDS: Final = 15.0
@@ -445,9 +448,11 @@ class Pair:
         zkserver_arguments: Sequence[str] = (),
         kbroker_arguments: Sequence[str] = (),
         quiet: bool = True,
+        secure: bool = False,
     ) -> None:
         """`zk` and `brokers` are the numbers of servers; their ports follow `zk_port` and `port`.
 
+        `secure` requires TLS, logins and ACLs on all servers, also at later starts with `data`.
         Raises ConfigError if the directory belongs to a cluster of another size.
         """
         if brokers < 1:
@@ -456,16 +461,26 @@ class Pair:
             rule = f"{data} holds the data of {stored}: use that number, or another directory"
             raise ConfigError("brokers", brokers, rule)
         self._data = data
+        self.security: SecurityFiles | None = None
+        """Certificates and client files of a secured cluster; they exist after the start."""
+        if secure or os.path.isdir(f"{data}/security"):
+            from .security import files
+
+            self.security = files.SecurityFiles(f"{data}/security")
+            zkserver_arguments = ["--config", self.security.zkserver_config, *zkserver_arguments]
+            kbroker_arguments = ["--config", self.security.kbroker_config, *kbroker_arguments]
         self.ensemble: Final = ZkEnsemble(
             data, zk, port=zk_port, arguments=zkserver_arguments, quiet=quiet
         )
         self.kbrokers: list[Daemon] = []
         """The processes, ordered by broker id."""
         ports = list(range(port, port + brokers))
-        if port == 0 and brokers > 1:
+        if port == 0 and (brokers > 1 or self.security):
             ports = free_ports(brokers, reserved=ports_of(self.ensemble.members))
         for broker_id, each in enumerate(ports, 1):
             directory, arguments = f"{data}/kbroker", list(kbroker_arguments)
+            if self.security:
+                arguments.insert(0, f"--listeners=SASL_SSL://127.0.0.1:{each}")
             if brokers > 1:
                 directory += f"-{broker_id}"
                 arguments[:0] = [
@@ -492,11 +507,21 @@ class Pair:
         """Client addresses of the zkservers, separated by commas."""
         return self.ensemble.address
 
+    def client_settings(self) -> dict[str, Any]:
+        """Return the arguments with which duolog's clients connect as the administrator."""
+        login = self.security.admin_arguments() if self.security else {}
+        return {"bootstrap_servers": self.bootstrap_servers, **login}
+
     async def __aenter__(self) -> Self:
         """Start all processes concurrently; the brokers wait for zkserver.
 
         On an error every process is stopped. Raises DaemonFailedError.
         """
+        if self.security:
+            for directory in self.ensemble.directories:
+                os.makedirs(directory, exist_ok=True)
+                os.chmod(directory, 0o700)  # the znodes contain credentials
+            self.security.create((), ",".join(f"127.0.0.1:{each.port}" for each in self.kbrokers))
         try:
             await _start_all([self.ensemble, *self.kbrokers])
             if len(self.kbrokers) > 1:
@@ -513,7 +538,8 @@ class Pair:
         from duolog import Admin
 
         async def until_all_are_known(broker: Daemon) -> None:
-            async with Admin(bootstrap_servers=broker.address, retry_backoff_ms=10) as admin:
+            settings = self.client_settings() | {"bootstrap_servers": broker.address}
+            async with Admin(**settings, retry_backoff_ms=10) as admin:
                 while True:
                     found = await admin.describe_cluster()
                     if len(found.brokers) >= len(self.kbrokers) and found.controller_id != -1:

@@ -24,7 +24,8 @@ def pytest_configure(config: pytest.Config) -> None:
     """Register the mark."""
     config.addinivalue_line(
         "markers",
-        "duolog(brokers=1, zk=1, topics={}, broker_settings={}, zk_settings={}): "
+        "duolog(brokers=1, zk=1, topics={}, broker_settings={}, zk_settings={}, "
+        "security='PLAINTEXT', users={}, acls=None, sasl_mechanism='SCRAM-SHA-512'): "
         "the cluster that the fixtures duolog_cluster and duolog_module_cluster start",
     )
 

@@ -328,6 +328,19 @@ class BrokerConfig:
     """Time for which a client can save an unused byte or connection rate (Kafka: same name)."""
     controller_quota_window_num: int = 11
     """Seconds for which a client can save an unused rate of topic changes (Kafka: same name)."""
+    zookeeper_ssl_client_enable: bool = False
+    """Use TLS for the connections to zkserver (Kafka: same name)."""
+    zookeeper_ssl_keystore_location: str = ""
+    """PEM file with the certificate and the unencrypted key for zkserver (Kafka: same name)."""
+    zookeeper_ssl_truststore_location: str = ""
+    """PEM file with zkserver's authorities; empty means those of the system (Kafka: same name)."""
+    zookeeper_ssl_endpoint_identification_algorithm: str = "https"
+    """Check of the host name in zkserver's certificate; empty disables it (Kafka: same name)."""
+    zookeeper_digest_file: str = ""
+    """File with USER:PASSWORD, the identity of all brokers in zkserver; empty means that the
+    subject of the certificate is the identity."""
+    zookeeper_set_acl: bool = False
+    """Close new and existing znodes of the cluster to other identities (Kafka: same name)."""
 
     def __post_init__(self) -> None:
         if not self.data:

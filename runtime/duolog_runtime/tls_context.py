@@ -35,6 +35,13 @@ _VERIFY: Final = {
     "need": ssl.CERT_REQUIRED,
 }
 _MISMATCH: Final = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH")
+_KAFKA_NAMES: Final = {
+    "certificate_file": "keystore_location",
+    "key_file": "key_location",
+    "ca_file": "truststore_location",
+}
+_JAVA_KEYSTORES: Final = (b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce")
+_PKCS12_VERSION: Final = b"\x02\x01\x03"
 _Signature = tuple[tuple[int, int, int] | None, ...]
 """(modification time in ns, size, inode) of each file, or None for a missing one"""
 
@@ -57,6 +64,10 @@ class TlsFiles(NamedTuple):
     client_auth: ClientAuth = "none"
     prefix: str = "tls_"
     """Prefix of the names of these settings, for error messages."""
+
+    def setting(self, field: str) -> str:
+        """Return the name of the setting for a field. Settings with `ssl_` have Kafka's names."""
+        return self.prefix + (_KAFKA_NAMES.get(field, field) if "ssl_" in self.prefix else field)
 
 
 class FollowedFiles(Generic[T]):
@@ -135,10 +146,26 @@ def peer_tls_contexts(files: TlsFiles) -> PeerContexts:
     dialling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     dialling.check_hostname = False
     _load_own(dialling, files)
-    _load_authorities(dialling, files.ca_file, f"{files.prefix}ca_file")
+    _load_authorities(dialling, files.ca_file, files.setting("ca_file"))
     for each in (accepting, dialling):
         each.minimum_version = ssl.TLSVersion.TLSv1_3
     return PeerContexts(accepting, dialling)
+
+
+def dialling_tls_context(files: TlsFiles, *, check_hostname: bool) -> ssl.SSLContext:
+    """Create the context with which a server connects to another one. Raises ConfigError.
+
+    Without `ca_file`, it trusts the authorities of the system.
+    """
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = check_hostname
+    if files.ca_file:
+        _load_authorities(context, files.ca_file, files.setting("ca_file"))
+    else:
+        context.load_default_certs()
+    if files.certificate_file:
+        _load_own(context, files)
+    return context
 
 
 def server_tls_context(files: TlsFiles) -> ssl.SSLContext:
@@ -153,7 +180,7 @@ def server_tls_context(files: TlsFiles) -> ssl.SSLContext:
     _load_own(context, files)
     context.verify_mode = _VERIFY[files.client_auth]
     if files.client_auth != "none":
-        ca_field = f"{files.prefix}ca_file"
+        ca_field = files.setting("ca_file")
         if not files.ca_file:
             rule = f"is required, because {files.prefix}client_auth requests certificates"
             raise ConfigError(ca_field, "", rule)
@@ -163,9 +190,9 @@ def server_tls_context(files: TlsFiles) -> ssl.SSLContext:
 
 def _load_own(context: ssl.SSLContext, files: TlsFiles) -> None:
     """Load the certificate and its key. Raises ConfigError."""
-    certificate_field = f"{files.prefix}certificate_file"
-    password_field = f"{files.prefix}key_password_file"
-    key_field, key_file = f"{files.prefix}key_file", files.key_file
+    certificate_field = files.setting("certificate_file")
+    password_field = files.setting("key_password_file")
+    key_field, key_file = files.setting("key_file"), files.key_file
     certificate = _read(certificate_field, files.certificate_file)
     if not key_file:
         key_field, key_file = certificate_field, files.certificate_file
@@ -175,7 +202,7 @@ def _load_own(context: ssl.SSLContext, files: TlsFiles) -> None:
 
     def password() -> bytes:
         if not files.key_password_file:
-            has_setting = files.prefix == "tls_"
+            has_setting = files.prefix in ("tls_", "ssl_")
             rule = f"is encrypted: set {password_field}" if has_setting else "must not be encrypted"
             raise ConfigError(key_field, key_file, rule)
         text = _read(password_field, files.key_password_file, private=True)
@@ -222,6 +249,8 @@ def client_tls_context(
         try:
             context.load_cert_chain(certificate_file, key_file, lambda: key_password or "")
         except (OSError, ValueError) as error:  # an SSLError is an OSError
+            if isinstance(error, ssl.SSLError):
+                _read("certificate_file", certificate_file)  # recognizes Java's formats
             rule = f"cannot be loaded: {error}"
             raise ConfigError("certificate_file", certificate_file, rule) from error
     return context
@@ -243,15 +272,33 @@ def _read(field: str, path: str, *, private: bool = False) -> bytes:
     """
     try:
         with open(path, "rb") as file:
+            content = file.read(MAX_FILE_BYTES + 1)
+            _refuse_java_format(field, path, content[:8])
             if private and os.fstat(file.fileno()).st_mode & 0o007:
                 rule = "is accessible for all users of this machine: run chmod o= on it"
                 raise ConfigError(field, path, rule)
-            content = file.read(MAX_FILE_BYTES + 1)
     except OSError as error:
         raise ConfigError(field, path, f"cannot be read: {error.strerror or error}") from error
     if len(content) > MAX_FILE_BYTES:
         raise ConfigError(field, path, f"is larger than {MAX_FILE_BYTES} bytes")
     return content
+
+
+def _refuse_java_format(field: str, path: str, start: bytes) -> None:
+    """Raise ConfigError with the converting command, if a file begins like JKS or PKCS#12."""
+    is_jks = start.startswith(_JAVA_KEYSTORES)
+    if not is_jks and not (start.startswith(b"\x30") and _PKCS12_VERSION in start):
+        return
+    from shlex import quote
+
+    source, kind, first = quote(str(path)), "PKCS#12", ""
+    if is_jks:
+        first = f"keytool -importkeystore -srckeystore {source} -destkeystore "
+        source, kind = quote(f"{path}.p12"), "JKS"
+        first += f"{source} -deststoretype PKCS12 && "
+    option = "-nokeys" if field.endswith(("ca_file", "truststore_location")) else "-nodes"
+    command = f"{first}openssl pkcs12 -in {source} {option} -out {quote(f'{path}.pem')}"
+    raise ConfigError(field, path, f"is a {kind} file; convert it to PEM: {command}")
 
 
 def _require_pem(field: str, path: str, content: bytes, what: str) -> None:

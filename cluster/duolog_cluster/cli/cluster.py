@@ -17,6 +17,7 @@ from duolog_protocol.errors import ConfigError, Error
 from ..zk_words import Reach, address_of, state_of
 from .cluster_state import ClusterState, counted, read_state, reason_of
 from .common import add_bootstrap, parser, run_async, sentence, table
+from .credentials import client_arguments
 from .notices import notice
 from .waiting import admin_of
 
@@ -88,7 +89,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 async def _describe(options: argparse.Namespace) -> int:
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         state = await read_state(admin, options.timeout)
     cluster, brokers, problems = state.cluster, _brokers(state), list(state.problems())
     if options.json:
@@ -156,7 +157,7 @@ async def _check(options: argparse.Namespace) -> tuple[list[str], str]:
         for each in await asyncio.gather(*(state_of(*at, options.timeout) for at in zkservers))
         if each.reach is not Reach.SERVING
     ]
-    admin = Admin(bootstrap_servers=options.bootstrap_servers)
+    admin = Admin(**client_arguments(options))
     try:
         await admin.start(options.timeout)
         state = await read_state(admin, options.timeout)
@@ -168,7 +169,7 @@ async def _check(options: argparse.Namespace) -> tuple[list[str], str]:
 
 
 async def _elect_leaders(options: argparse.Namespace) -> int:
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         partitions = [
             TopicPartition(topic.name, each.partition)
             for topic in await admin.describe_topics(options.names, timeout=options.timeout)

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Coroutine, Sequence
 from typing import Any, Final, TypeVar
 
+from .credentials import add_credentials, file_settings
 from .interrupts import cancel_on_interrupt
 
 T = TypeVar("T")
@@ -20,6 +21,10 @@ DEFAULT_BOOTSTRAP: Final = "127.0.0.1:9092"
 DEFAULT_ZOOKEEPER: Final = "127.0.0.1:2181"
 
 
+class _Fallback(str):
+    """A default that a settings file can replace."""
+
+
 class Parser(argparse.ArgumentParser):
     """Accepts options before, between and after the other arguments, also before a subcommand.
 
@@ -27,6 +32,16 @@ class Parser(argparse.ArgumentParser):
     """
 
     _is_interleaving = False
+
+    def parse_args(  # type: ignore[override]
+        self, args: Sequence[str] | None = None, namespace: Any = None
+    ) -> Any:
+        """Parse the arguments. Addresses that no option gives can come from --command-config."""
+        options = super().parse_args(args, namespace)
+        if isinstance(getattr(options, "bootstrap_servers", None), _Fallback):
+            servers = file_settings(options).get("bootstrap.servers")
+            options.bootstrap_servers = servers or DEFAULT_BOOTSTRAP
+        return options
 
     def parse_known_args(  # type: ignore[override]
         self, args: Sequence[str] | None = None, namespace: Any = None
@@ -84,15 +99,16 @@ def sentence(text: str) -> str:
 
 
 def add_bootstrap(to: argparse.ArgumentParser) -> None:
-    """Add --bootstrap-servers, with its default from DUOLOG_BOOTSTRAP_SERVERS."""
+    """Add --bootstrap-servers, with its default from DUOLOG_BOOTSTRAP_SERVERS, and credentials."""
     to.add_argument(
         "-b",
         "--bootstrap-servers",
-        default=os.environ.get("DUOLOG_BOOTSTRAP_SERVERS", DEFAULT_BOOTSTRAP),
+        default=os.environ.get("DUOLOG_BOOTSTRAP_SERVERS", _Fallback(DEFAULT_BOOTSTRAP)),
         metavar="HOST:PORT[,...]",
         help="addresses of one or more brokers, which name the others "
         "(default: $DUOLOG_BOOTSTRAP_SERVERS, or %(default)s)",
     )
+    add_credentials(to)
 
 
 def add_zookeeper(to: argparse.ArgumentParser) -> None:

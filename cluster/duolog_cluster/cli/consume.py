@@ -20,6 +20,7 @@ from duolog import (
 )
 
 from .common import ESCAPE, add_bootstrap, escape, parser, run_async
+from .credentials import client_arguments
 from .notices import notice
 from .waiting import admin_of, connected, reported_idleness
 
@@ -129,12 +130,12 @@ async def _consume(options: argparse.Namespace, show: Callable[[ConsumerRecord],
         await _consume_in_group(options, show)
         return 0
     servers = options.bootstrap_servers
-    async with admin_of(servers) as admin:
+    async with admin_of(options) as admin:
         (topic,) = await admin.describe_topics([options.topic])  # fails fast if it does not exist
     numbers = [each.partition for each in topic.partitions]
     # If retention deletes records before they are read, continue with the oldest remaining ones.
     client = Consumer(
-        bootstrap_servers=servers,
+        **client_arguments(options),
         auto_offset_reset="earliest",
         isolation_level=options.isolation_level,
     )
@@ -168,14 +169,14 @@ async def _consume_in_group(
     servers = options.bootstrap_servers
     client = Consumer(
         options.topic,
-        bootstrap_servers=servers,
+        **client_arguments(options),
         client_id="duolog-consume",
         group_id=options.group,
         auto_offset_reset=resets[options.offset],
         enable_auto_commit=False,
         isolation_level=options.isolation_level,
     )
-    async with connected(Admin(bootstrap_servers=servers), servers) as admin:
+    async with connected(Admin(**client_arguments(options)), servers) as admin:
         (topic,) = await admin.describe_topics([options.topic])  # fails fast if it does not exist
         partitions = [TopicPartition(options.topic, each.partition) for each in topic.partitions]
         async with (

@@ -59,7 +59,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 async def _list(options: argparse.Namespace) -> None:
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         groups = await admin.list_consumer_groups()
     if options.json:
         print(json.dumps([each._asdict() for each in groups]))
@@ -69,7 +69,7 @@ async def _list(options: argparse.Namespace) -> None:
 
 
 async def _describe(options: argparse.Namespace) -> None:
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         (group,) = await admin.describe_consumer_groups([options.group])
         lags = await admin.consumer_group_lag(options.group)
     owners = {tp: member for member in group.members for tp in member.assignment}
@@ -117,7 +117,7 @@ async def _describe(options: argparse.Namespace) -> None:
 
 
 async def _delete(options: argparse.Namespace) -> None:
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         await admin.delete_consumer_groups(options.groups)
     for name in options.groups:
         print(f"deleted {name}")

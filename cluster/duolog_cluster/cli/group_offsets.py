@@ -70,7 +70,7 @@ def add_reset(to: argparse.ArgumentParser) -> None:
 async def reset_offsets(options: argparse.Namespace) -> None:
     """Show the new offsets of a group, and set them with `--execute`."""
     timestamp_ms = _timestamp_ms(options, datetime.now(UTC))
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         committed = {
             tp: found.offset
             for tp, found in (await admin.list_consumer_group_offsets(options.group)).items()

@@ -12,13 +12,13 @@ from functools import partial
 from typing import Final
 
 from duolog import Error, Producer, RecordMetadata, UnknownTopicOrPartitionError
-from duolog.connection import parse_servers
 
 from .cluster_state import counted
 from .common import add_bootstrap, parser, run_async, unescaped
+from .credentials import client_arguments
 from .notices import NOTICE_S, say
 from .text_input import STDIN, Line, read_lines
-from .waiting import connected, problem_of
+from .waiting import broker_addresses, connected, problem_of
 
 _REQUEST_MS: Final = 10_000
 _DELIVERY_MS: Final = 30_000
@@ -129,7 +129,7 @@ async def _produce(options: argparse.Namespace) -> int:
             os.stat(name)  # report a missing file before the first record is sent
     results = _Results()
     producer = Producer(
-        bootstrap_servers=servers,
+        **client_arguments(options),
         acks=options.acks if options.acks == "all" else int(options.acks),
         compression_type=options.compression,
         linger_ms=options.linger_ms,
@@ -194,7 +194,7 @@ async def _report_problems(results: _Results, servers: str) -> None:
         is_stalled = before == results.acknowledged + results.failed < results.sent
         if is_stalled and not is_reported:
             waiting = results.sent - before
-            problem = await problem_of(parse_servers(servers))
+            problem = await problem_of(broker_addresses(servers))
             say(
                 f"waiting for the brokers at {servers} to acknowledge {counted(waiting, 'record')}"
                 + (f": {problem}" if problem else "")

@@ -13,6 +13,7 @@ from duolog import Admin, TopicPartition
 from duolog_protocol.errors import Error
 
 from .common import add_bootstrap, parser, run_async, sentence, table
+from .credentials import client_arguments
 from .notices import notice
 from .reassignment_plan import Plan, balanced, plan_text, read_plan, read_plan_and_log_dirs
 from .waiting import admin_of, connected
@@ -81,7 +82,7 @@ def broker_ids(text: str) -> list[int]:
 
 
 async def _generate(options: argparse.Namespace) -> None:
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         current = await _replicas(admin, options.topics or await admin.list_topics())
         racks = {each.node_id: each.rack for each in (await admin.describe_cluster()).brokers}
     for each in options.brokers or ():
@@ -95,7 +96,7 @@ async def _execute(options: argparse.Namespace) -> None:
     plan, log_dirs = await read_plan_and_log_dirs(options.file)
     if options.throttle is not None and options.throttle < 1:
         raise Error(f"--throttle is {options.throttle}: give at least 1 byte per second")
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         before = await _replicas_of(admin, plan)
         running = {each.node_id for each in (await admin.describe_cluster()).brokers}
         for key, replicas in plan.items():
@@ -133,7 +134,7 @@ async def _check_log_dir(admin: Admin, broker_id: int, path: str) -> None:
 async def _verify(options: argparse.Namespace, plan: Plan | None = None) -> None:
     plan = plan or await read_plan(options.file)
     servers = options.bootstrap_servers
-    async with connected(Admin(bootstrap_servers=servers), servers) as admin:
+    async with connected(Admin(**client_arguments(options)), servers) as admin:
         with notice("waiting until the new replicas are in sync; Ctrl-C does not cancel the move"):
             while moving := await admin.list_partition_reassignments(list(plan)):
                 if not options.wait:
@@ -156,7 +157,7 @@ async def _verify(options: argparse.Namespace, plan: Plan | None = None) -> None
 
 
 async def _list(options: argparse.Namespace) -> None:
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         moving = await admin.list_partition_reassignments()
     rows = [
         [*key, *[",".join(map(str, ids)) or "-" for ids in moving[key][2:]]]
@@ -167,7 +168,7 @@ async def _list(options: argparse.Namespace) -> None:
 
 async def _cancel(options: argparse.Namespace) -> None:
     plan = await read_plan(options.file)
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         moving = await admin.list_partition_reassignments(list(plan))
         await admin.alter_partition_reassignments(dict.fromkeys(moving))
         await _remove_throttle(admin, plan)

@@ -22,6 +22,7 @@ from duolog.values import OffsetSpec
 from duolog_protocol.errors import ConfigError, UnknownTopicOrPartitionError
 
 from .common import add_bootstrap, parser, run_async
+from .credentials import client_arguments
 from .notices import say
 from .top_tables import Sample, tables, text_of
 from .waiting import connected
@@ -71,7 +72,7 @@ def _parser() -> argparse.ArgumentParser:
 
 async def _top(options: argparse.Namespace) -> None:
     servers = options.bootstrap_servers
-    async with connected(Admin(bootstrap_servers=servers), servers) as admin:
+    async with connected(Admin(**client_arguments(options)), servers) as admin:
         if options.once:
             before = await take_sample(admin)
             await asyncio.sleep(ONCE_S)

@@ -97,7 +97,7 @@ def _parser() -> argparse.ArgumentParser:
 
 async def _create(options: argparse.Namespace) -> None:
     configs = _settings(options.config)
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         topics = [
             NewTopic(name, options.partitions, options.replication_factor, topic_configs=configs)
             for name in options.names
@@ -122,7 +122,7 @@ async def _alter(options: argparse.Namespace) -> None:
     changes = {**dict.fromkeys(options.default), **_settings(options.config)}
     if not changes and options.partitions is None:
         raise ConfigError("TOPIC", options.names[0], "needs a change: use -p, -c or -d")
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         settings = dict.fromkeys(options.names, changes)
         counts = dict.fromkeys(options.names, options.partitions)
         for validate_only in (True, False):  # a refused command changes nothing
@@ -135,13 +135,13 @@ async def _alter(options: argparse.Namespace) -> None:
 
 
 async def _list(options: argparse.Namespace) -> None:
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         names = sorted(await admin.list_topics())
     print(json.dumps(names) if options.json else "\n".join(names))
 
 
 async def _describe(options: argparse.Namespace) -> None:
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         topics = await admin.describe_topics(options.names)
         configs = await admin.describe_configs(options.names)
     if options.json:
@@ -177,7 +177,7 @@ async def _describe(options: argparse.Namespace) -> None:
 
 
 async def _delete(options: argparse.Namespace) -> None:
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         await admin.delete_topics(options.names)
     for name in options.names:
         print(f"deleted {name}")

@@ -82,7 +82,7 @@ def _state(text: str) -> str:
 
 
 async def _list(options: argparse.Namespace) -> None:
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         found = await admin.list_transactions(
             states=options.state, min_duration_ms=options.min_duration_ms
         )
@@ -96,7 +96,7 @@ async def _describe(options: argparse.Namespace) -> None:
     if options.id is None:
         await _describe_topic(options)
         return
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         (found,) = await admin.describe_transactions(options.id)
     if options.json:
         partitions = [each._asdict() for each in found.partitions]
@@ -114,7 +114,7 @@ async def _describe(options: argparse.Namespace) -> None:
 
 
 async def _describe_topic(options: argparse.Namespace) -> None:
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         (topic,) = await admin.describe_topics(options.topic)
         producers = await admin.describe_producers(
             [TopicPartition(topic.name, each.partition) for each in topic.partitions]
@@ -135,7 +135,7 @@ async def _describe_topic(options: argparse.Namespace) -> None:
 
 
 async def _abort(options: argparse.Namespace) -> None:
-    async with admin_of(options.bootstrap_servers) as admin:
+    async with admin_of(options) as admin:
         if options.id is None:
             topic, partition, offset = options.topic, options.partition, options.start_offset
             await admin.abort_transaction(TopicPartition(topic, partition), offset)

@@ -11,6 +11,7 @@ import argparse
 import asyncio
 import json
 import os
+import shlex
 import signal
 import sys
 import tempfile
@@ -91,6 +92,12 @@ def _parser() -> argparse.ArgumentParser:
         "so a power loss can lose the latest ones",
     )
     found.add_argument(
+        "--secure",
+        action="store_true",
+        help="require TLS, a login and ACLs. This creates certificates, the user admin, and files "
+        "with its settings for clients. A secured DIR stays secured",
+    )
+    found.add_argument(
         "--json", action="store_true", help="print the addresses as one line of JSON"
     )
     found.add_argument("-v", "--verbose", action="store_true", help="show the logs of the daemons")
@@ -121,6 +128,7 @@ class _Up:
             brokers=(kbrokers_in(data) or 1) if options.brokers is None else options.brokers,
             kbroker_arguments=["--durability", options.durability] if options.durability else [],
             quiet=not options.verbose,
+            secure=options.secure,
         )
         self._ensemble = self._pair.ensemble
         self._names = {**_named(self._ensemble.servers), **_named(self._pair.kbrokers)}
@@ -224,12 +232,19 @@ class _Up:
     def _announce(self) -> None:
         pair = self._pair
         names = {each: name.replace(" ", "-") for each, name in self._names.items()}
+        files = {}
+        if pair.security is not None:
+            files = {
+                "java": pair.security.java_config,
+                "librdkafka": pair.security.librdkafka_config,
+            }
         if self._options.json:
             ready = {
                 "zookeeper": pair.zookeeper,
                 "bootstrap_servers": pair.bootstrap_servers,
                 "data": self._data,
                 "pids": {name: each.pid for each, name in names.items()},
+                **{f"{client}_config": path for client, path in files.items()},
             }
             print(json.dumps(ready), flush=True)
             return
@@ -241,6 +256,7 @@ class _Up:
                 rows |= {names[each]: f"{each.address} (process {each.pid})" for each in servers}
                 rows[title] = ",".join(each.address for each in servers)
         rows["data"] = f"{self._data}{'' if self._options.data else ' (temporary)'}"
+        rows |= files
         width = max(map(len, rows))
         for name, value in rows.items():
             print(f"{name:<{width}}  {value}")
@@ -250,6 +266,8 @@ class _Up:
             exports.append(f"DUOLOG_BOOTSTRAP_SERVERS={pair.bootstrap_servers}")
         if pair.zkserver.port != _ZK_PORT:
             exports.append(f"DUOLOG_ZOOKEEPER={pair.zookeeper}")
+        if files:
+            exports.append(f"DUOLOG_COMMAND_CONFIG={shlex.quote(files['java'])}")
         if exports:
             _warn(f"for other duolog commands, run: export {' '.join(exports)}")
 

@@ -5,7 +5,9 @@ A command gives up after a few seconds if nothing listens at the address of its 
 
 from __future__ import annotations
 
+import argparse
 import asyncio
+import re
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from typing import Any, Final, TypeVar
@@ -15,6 +17,7 @@ from duolog.connection import parse_servers
 from duolog.core.zk_session import parse_hosts
 from duolog_runtime.connection import describe_os_error
 
+from .credentials import client_arguments
 from .notices import NOTICE_S, notice, say
 
 GIVE_UP_S: Final = 4.0
@@ -26,9 +29,10 @@ Client = TypeVar("Client", Admin, Consumer, Producer)
 
 
 @asynccontextmanager
-async def admin_of(servers: str) -> AsyncIterator[Admin]:
+async def admin_of(options: argparse.Namespace) -> AsyncIterator[Admin]:
     """Return an `Admin`, whose calls in the block are reported if they take over a second."""
-    async with connected(Admin(bootstrap_servers=servers), servers) as admin:
+    servers = options.bootstrap_servers
+    async with connected(Admin(**client_arguments(options)), servers) as admin:
         with notice(f"waiting for the answer of the brokers at {servers}"):
             yield admin
 
@@ -38,7 +42,7 @@ async def connected(client: Client, servers: str) -> AsyncIterator[Client]:
     """Start a client of the brokers, and stop it at the end. Raises Error."""
     advice = "start a broker with `duolog up`, or give the address of one with -b"
     with notice(f"waiting for a broker at {servers}"):
-        await _started(client.start(), parse_servers(servers), servers, advice)
+        await _started(client.start(), broker_addresses(servers), servers, advice)
     try:
         yield client
     finally:
@@ -108,6 +112,11 @@ async def _started(
         if not starting.done():
             starting.cancel()
             await asyncio.wait({starting})
+
+
+def broker_addresses(servers: str) -> list[Address]:
+    """Parse addresses that a client has accepted; each can begin with its security protocol."""
+    return parse_servers(re.sub(r"\w+://", "", servers))
 
 
 async def problem_of(addresses: Sequence[Address]) -> str | None:

@@ -20,6 +20,7 @@ from duolog_protocol.errors import ConfigError, Error, ZkError
 from ..zk_words import WORD_SECONDS
 from . import zk_quota, zk_status, zk_verbs
 from .common import add_zookeeper, parser, run_async, sentence
+from .credentials import add_credentials, zk_arguments
 from .notices import notice
 from .waiting import zk_connected
 
@@ -48,7 +49,7 @@ def run(words: Sequence[str]) -> int:
 
 async def _with_client(options: argparse.Namespace) -> None:
     client = ZkClient(
-        options.zookeeper, session_timeout=options.session_timeout, auth_data=options.auth
+        options.zookeeper, session_timeout=options.session_timeout, **zk_arguments(options)
     )
     async with zk_connected(client, options.zookeeper, as_json=options.json) as zk:
         text = _waits_for(options)
@@ -108,7 +109,8 @@ def _common() -> argparse.ArgumentParser:
         default=[],
         type=_credential,
         metavar="SCHEME:CREDENTIAL",
-        help="authenticate first, for example with digest:user:password; repeatable",
+        help="authenticate first, for example with digest:user:password; repeatable. Other "
+        "users of this machine can see arguments: prefer --digest-file",
     )
     common.add_argument(
         "--session-timeout",
@@ -117,6 +119,7 @@ def _common() -> argparse.ArgumentParser:
         metavar="SECONDS",
         help="requested session timeout (default %(default)g)",
     )
+    add_credentials(common, for_zkserver=True)
     return common
 
 

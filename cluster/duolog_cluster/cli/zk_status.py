@@ -25,6 +25,7 @@ from zkserver.zab.members import Member, parse_config
 
 from ..zk_words import Reach, ServerState, address_of, ask, state_of
 from .common import table
+from .credentials import zk_arguments
 from .zk_verbs import show
 
 CONFIG_PATH: Final = "/zookeeper/config"
@@ -176,7 +177,7 @@ async def _members(address: Address, options: argparse.Namespace) -> Members | N
         async with ZkClient(
             address_of(host, port),
             session_timeout=options.session_timeout,
-            auth_data=options.auth,
+            **zk_arguments(options),
         ) as zk:
             return _parsed((await zk.get(CONFIG_PATH))[0] or b"")
     return None

@@ -114,6 +114,7 @@ def encode_broker(
     listeners: tuple[Listener, ...] = (),
     log_epochs: tuple[int, int] | None = None,
     lost_logs: Mapping[tuple[str, int], int] | None = None,
+    protocols: Mapping[str, str] | None = None,
 ) -> bytes:
     """Encode a broker's registration, version 5.
 
@@ -128,7 +129,7 @@ def encode_broker(
         "jmx_port": -1,
         "timestamp": str(timestamp_ms),
         "endpoints": [str(each) for each in listeners],
-        "listener_security_protocol_map": {each.name: PLAINTEXT for each in listeners},
+        "listener_security_protocol_map": protocols or {each.name: PLAINTEXT for each in listeners},
         "features": {},
     }
     if rack is not None:

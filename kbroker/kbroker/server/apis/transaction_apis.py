@@ -35,6 +35,7 @@ from ..coordinators.transaction_coordinator import TransactionCoordinator
 from ..coordinators.transaction_markers import MarkerWriter
 from ..coordinators.transaction_verifier import Results, TransactionVerifier
 from ..network.broker_calls import BrokerCalls
+from ..network.dialer import PLAIN_DIALER, Dialer
 from ..network.requests import Handler, RequestContext
 from ..replication.replica_manager import ReplicaManager
 from .group_apis import with_unknown
@@ -57,12 +58,13 @@ class TransactionApis:
         *,
         clock: Clock,
         log: Logger,
+        dialer: Dialer = PLAIN_DIALER,
     ) -> None:
         self._replicas = replicas
         self._groups = groups
         self._clock = clock
         self._max_timeout_ms = config.transaction_max_timeout_ms
-        self._calls = BrokerCalls(config.offsets_commit_timeout_ms + NETWORK_MS)
+        self._calls = BrokerCalls(config.offsets_commit_timeout_ms + NETWORK_MS, dialer)
         self._markers = MarkerWriter(replicas, topic, groups, self._calls, clock=clock, log=log)
         self.coordinator = TransactionCoordinator(
             topic,

@@ -12,6 +12,7 @@ from duolog_runtime.logs import Logger
 from ...controller.metadata_image import EMPTY_IMAGE, MetadataImage
 from ...controller.partition_changes import must_hand_over
 from ..control_plane import DataPlane
+from ..network.dialer import PLAIN_DIALER, Dialer
 from .broker_settings import BrokerSettings
 from .config_control import ConfigControl
 from .controller_link import ControllerLink
@@ -35,6 +36,7 @@ class ClusterControl:
         clock: Clock,
         rng: random.Random,
         log: Logger,
+        dialer: Dialer = PLAIN_DIALER,
     ) -> None:
         self._log = log
         self._names: dict[str, str] = {}
@@ -48,6 +50,7 @@ class ClusterControl:
             clock=clock,
             rng=rng,
             log=log,
+            dialer=dialer,
         )
         self.run = link.run
         self.registered = link.registered

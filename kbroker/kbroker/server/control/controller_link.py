@@ -44,6 +44,7 @@ from ...controller.metadata_image import (
     TopicImage,
 )
 from ..control_plane import DataPlane
+from ..network.dialer import PLAIN_DIALER, Dialer
 from .admin_queue import AdminQueue, text_of
 from .broker_monitor import BrokerMonitor
 from .controller_election import ControllerElection
@@ -71,6 +72,7 @@ class ControllerLink:
         clock: Clock,
         rng: random.Random,
         log: Logger,
+        dialer: Dialer = PLAIN_DIALER,
     ) -> None:
         self.zk = zk
         self.registrar = registrar
@@ -85,7 +87,7 @@ class ControllerLink:
         self.isrs = IsrWriter(zk)
         self.changes = TopicChanges(zk, self.wake)
         self.requests = AdminQueue(self._has_work.set, self.code_of)
-        self._monitor = BrokerMonitor(broker_timeout_ms, self.wake, rng, log)
+        self._monitor = BrokerMonitor(broker_timeout_ms, self.wake, rng, log, dialer)
         self.election = ControllerElection(
             zk,
             registrar,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from ...controller import znodes
@@ -19,6 +20,8 @@ class Registration(NamedTuple):
     rack: str | None
     listeners: tuple[Listener, ...] = ()
     continuity: Continuity | None = None
+    protocols: Mapping[str, str] | None = None
+    """Security protocol of each listener, for tools."""
 
     def encode(self, wall_ms: int, *, is_stopping: bool = False) -> bytes:
         """Return the data of the znode."""
@@ -32,4 +35,5 @@ class Registration(NamedTuple):
             listeners=self.listeners,
             log_epochs=None if logs is None else (logs.directory_epoch, logs.crash_epoch),
             lost_logs=None if logs is None else logs.log_epochs,
+            protocols=self.protocols,
         )

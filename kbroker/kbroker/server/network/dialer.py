@@ -3,20 +3,31 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache, partial
 from ssl import SSLContext
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest
 from duolog_protocol.broker.broker_messages import BROKER_APIS, MAX_FRAME_BYTES, MAX_RESPONSE_BYTES
 from duolog_protocol.connection import Push
-from duolog_protocol.errors import ConnectionLostError, RemoteProtocolError, broker_error
+from duolog_protocol.errors import (
+    ConfigError,
+    ConnectionLostError,
+    RemoteProtocolError,
+    broker_error,
+)
 from duolog_runtime.broker_login import log_in, tls_failure
+from duolog_runtime.clocks import Clock
 from duolog_runtime.connection import ClientLink, connect
+from duolog_runtime.logs import Logger
 
+from ...config import BrokerConfig
 from ...controller.metadata_image import BrokerInfo
+from ...security_config import listener_security
 
 if TYPE_CHECKING:
     from duolog_runtime.sasl_client import Mechanism
+    from duolog_runtime.tls_context import TlsFiles
 
 HELLO: Final = ApiVersionsRequest("kbroker", "")
 
@@ -82,3 +93,49 @@ class Dialer(NamedTuple):
 
 
 PLAIN_DIALER: Final = Dialer()
+
+
+def dialer_of(config: BrokerConfig, clock: Clock, log: Logger) -> Dialer:
+    """Return the dialer for the inter-broker listener. Raises ConfigError."""
+    name = config.inter_broker_listener()
+    listener, tls = listener_security(config)[name], None
+    if listener.has_tls:
+        from ...security_files import tls_files
+
+        checks_host = bool(config.ssl_endpoint_identification_algorithm)
+        tls = followed_tls(tls_files(listener), checks_host, clock, log)
+    return Dialer(name, tls, _login_of(config) if listener.mechanisms else None)
+
+
+def followed_tls(
+    files: TlsFiles, checks_host: bool, clock: Clock, log: Logger
+) -> Callable[[], SSLContext]:
+    """Return the source of a client's context, which follows new files. Raises ConfigError."""
+    from duolog_runtime.tls_context import FollowedFiles, dialling_tls_context
+
+    load = partial(dialling_tls_context, check_hostname=checks_host)
+    return FollowedFiles(files, clock, log, load).current
+
+
+def _login_of(config: BrokerConfig) -> Callable[[], Mechanism]:
+    from duolog_runtime.sasl_client import password_mechanism
+    from duolog_runtime.users_file import read_users
+
+    user, mechanism_of = config.sasl_inter_broker_user, lru_cache(1)(password_mechanism)
+    password = ""
+
+    def login() -> Mechanism:
+        nonlocal password
+        try:
+            password = read_users(config.sasl_users_file).get(user, "") if user else ""
+        except ConfigError:
+            if not password:  # otherwise keep the last valid content, as the listeners do
+                raise
+        if not password:
+            rule = "must be a user of sasl_users_file, because the other brokers require a login"
+            raise ConfigError("sasl_inter_broker_user", user, rule)
+        return mechanism_of(config.sasl_mechanism_inter_broker_protocol, user, password)
+
+    if user:  # a single broker needs none
+        login()
+    return login

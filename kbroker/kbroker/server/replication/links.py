@@ -14,26 +14,25 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest, error_message
-from duolog_protocol.broker.broker_messages import FETCH, MAX_FRAME_BYTES, FetchRequest
-from duolog_protocol.connection import Push, Response
+from duolog_protocol.apis import error_message
+from duolog_protocol.broker.broker_messages import FETCH, FetchRequest
+from duolog_protocol.connection import Response
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import (
     BrokerError,
     ConnectionLostError,
     Error,
-    RemoteProtocolError,
     RequestTimeoutError,
-    broker_error,
 )
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
-from duolog_runtime.connection import ClientLink, connect, new_scratch
+from duolog_runtime.connection import ClientLink, new_scratch
 from duolog_runtime.logs import Logger
 
 from ...controller.metadata_image import BrokerInfo
 from ...partitions.partition import IsrChange
 from ..logs.log_manager import LogManager
+from ..network.dialer import PLAIN_DIALER, Dialer
 from .isrs import Isrs
 from .replica import Replica
 from .replica_fetcher import DEFAULT_LIMITS, FetchLimits, ReplicaFetcher
@@ -114,7 +113,9 @@ class ReplicationLinks:
         log: Logger,
         limits: FetchLimits = DEFAULT_LIMITS,
         lag_check_seconds: float = 15.0,
+        dialer: Dialer = PLAIN_DIALER,
     ) -> None:
+        self._dialer = dialer
         self._replicas = replicas
         self._logs = logs
         self._clock = clock
@@ -224,7 +225,7 @@ class ReplicationLinks:
             return  # the next change of the metadata continues
         if self._replicas.fenced is not None:
             return  # the leader needs the next broker epoch
-        address, now_ms = (broker.host, broker.port), self._clock.now_ms()
+        address, now_ms = self._dialer.address_of(broker), self._clock.now_ms()
         link = source.link
         if link is not None and source.address != address:
             link.abort()  # the broker has restarted at another address
@@ -234,7 +235,7 @@ class ReplicationLinks:
                 self._wake_at(source, source.retry_at_ms)
             elif not source.is_connecting:
                 source.is_connecting = True
-                self._tasks.create_task(self._connect(source, address))
+                self._tasks.create_task(self._connect(source, broker))
             return
         if source.in_flight and source.answer_by_ms <= now_ms:
             link.abort(RequestTimeoutError(f"{link.peer} did not answer a fetch in time"))
@@ -250,13 +251,10 @@ class ReplicationLinks:
         if times_ms:
             self._wake_at(source, min(times_ms))
 
-    async def _connect(self, source: _Source, address: tuple[str, int]) -> None:
+    async def _connect(self, source: _Source, broker: BrokerInfo) -> None:
         """Try to connect to a broker, then fetch or set the time of the next attempt."""
         link: ClientLink | None = None
-
-        def on_push(_push: Push) -> None:
-            assert link is not None
-            link.abort(RemoteProtocolError("a broker sends no events"))
+        address = self._dialer.address_of(broker)
 
         def on_closed(_reason: BaseException | None) -> None:
             if link is not None and source.link is link:
@@ -265,19 +263,8 @@ class ReplicationLinks:
 
         try:
             async with asyncio.timeout(CONNECT_SECONDS):
-                link = await connect(
-                    *address,
-                    max_frame_bytes=MAX_FRAME_BYTES,
-                    on_push=on_push,
-                    on_closed=on_closed,
-                    scratch=self._scratch,
-                )
-                hello = ApiVersionsRequest("kbroker", "")
-                found = await link.call(API_VERSIONS, hello, broker_error)
-                link.endpoint.learn_versions(found.message, {FETCH.key: FETCH})
+                link = await self._dialer.open(broker, on_closed, self._scratch)
         except (Error, TimeoutError) as error:
-            if link is not None:
-                link.abort()
             delay_ms = min(RECONNECT_MS << min(source.failures, 10), RECONNECT_MAX_MS)
             source.retry_at_ms = self._clock.now_ms() + delay_ms
             source.failures += 1
@@ -290,7 +277,8 @@ class ReplicationLinks:
                 )
         else:
             source.failures = 0
-            source.link, source.address, source.in_flight = link, address, 0
+            source.link = None if link.closed else link
+            source.address, source.in_flight = address, 0
             source.fetcher.begin_session()
         finally:
             source.is_connecting = False

@@ -1,0 +1,1 @@
+"""Certificates, passwords and settings of secured clusters."""

@@ -1,0 +1,125 @@
+"""The users and ACLs of a `Cluster`, and the settings with which its clients log in."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from duolog import AclBinding, Admin
+from duolog.client_config import arguments_of
+from duolog.security import PROTOCOLS
+from duolog.settings import one_of
+from duolog_protocol.errors import ConfigError
+from duolog_runtime.sasl_client import MECHANISMS
+
+from .files import ADMIN, BROKER, SecurityFiles
+from .tokens import TokenIssuer, UserTokens
+
+_POLL_SECONDS: Final = 0.002
+
+
+class ClusterAccess:
+    """The security of the brokers of one cluster; `Cluster` describes the arguments."""
+
+    files: SecurityFiles
+    """Exists after `create_files`, as does the next attribute."""
+    command_config: str
+    """Path of the settings with which the command `duolog` logs in as the administrator."""
+
+    def __init__(
+        self,
+        protocol: str,
+        mechanism: str,
+        users: Mapping[str, str] | Iterable[str],
+        acls: Iterable[Sequence[str]] | None,
+    ) -> None:
+        """Raises ConfigError."""
+        self._protocol, self._mechanism = str(protocol).upper(), str(mechanism).upper()
+        one_of("security", self._protocol, PROTOCOLS[1:])
+        one_of("sasl_mechanism", self._mechanism, MECHANISMS)
+        if not isinstance(users, Mapping):
+            names = [users] if isinstance(users, str) else users
+            users = {each: f"{each}-secret" for each in names}
+        if BROKER in users:
+            raise ConfigError("users", BROKER, "is the user of the brokers: choose another name")
+        self._users = dict(users)
+        self._acls = None if acls is None else [_binding(each) for each in acls]
+        self._passwords: dict[str, str] = {}
+        """The passwords that are valid now."""
+        self.issuer: TokenIssuer | None = None
+        """Signs tokens if the mechanism is OAUTHBEARER."""
+
+    def create_files(self, directory: str) -> None:
+        """Create certificates and the first users."""
+        self.files = SecurityFiles(f"{directory}/security")
+        # A stored password could lock the cluster's own client out at the next start.
+        self.files.create(admin_password=self._users.get(ADMIN))
+        self._passwords = self._users | {ADMIN: self.files.admin_settings()["sasl.password"]}
+        login = self.confluent_settings(ADMIN)
+        if self._mechanism == "OAUTHBEARER":
+            self.issuer = TokenIssuer(self.files.directory)
+            login["sasl.mechanism"] = "PLAIN"
+        self.command_config = self.files.write_properties("command", login)
+
+    def broker_settings(self, port: int) -> dict[str, Any]:
+        """Return the settings of a broker."""
+        found = self.files.broker_settings() | {"listeners": f"{self._protocol}://127.0.0.1:{port}"}
+        if self._acls is None:
+            del found["authorizer_class_name"]
+        if self.issuer is not None:
+            return found | self.issuer.broker_settings
+        return found | {"sasl_mechanism_inter_broker_protocol": self._mechanism}
+
+    async def create_users_and_acls(self, admin: Admin, broker_ids: Iterable[int]) -> None:
+        """Return when all brokers know them. The caller sets a time limit."""
+        for user, password in self._users.items():
+            if user != ADMIN and self._protocol != "SSL":
+                await admin.set_password(user, password)
+        await admin.create_acls(self._acls or ())
+
+        async def state(broker_id: int | None) -> object:
+            acls = self._acls and await admin.describe_acls(broker_id=broker_id)
+            return acls, await admin.describe_users(broker_id=broker_id)
+
+        wanted, waiting = await state(None), list(broker_ids)
+        while waiting:
+            if await state(waiting[-1]) == wanted:
+                waiting.pop()
+            else:
+                await asyncio.sleep(_POLL_SECONDS)
+
+    def confluent_settings(self, user: str) -> dict[str, Any]:
+        """Return the security settings of a user for confluent-kafka. Raises ConfigError."""
+        one_of("user", user, tuple(self._passwords))
+        found: dict[str, Any] = {"security.protocol": self._protocol}
+        if self._protocol.endswith("SSL"):
+            found["ssl.ca.location"] = self.files.ca_file
+        if self._protocol == "SSL":
+            path = self.files.certificate(user)
+            return found | {"ssl.certificate.location": path, "ssl.key.location": path}
+        found["sasl.mechanism"] = self._mechanism
+        if self.issuer is not None:
+            return found | {"oauth_cb": UserTokens(self.issuer, user)}
+        return found | {"sasl.username": user, "sasl.password": self._passwords[user]}
+
+    def client_settings(self, user: str) -> dict[str, Any]:
+        """Return the security settings of a user for duolog and aiokafka. Raises ConfigError."""
+        settings = self.confluent_settings(user)
+        if "oauth_cb" not in settings:
+            return arguments_of(settings)
+        if aiokafka := sys.modules.get("aiokafka.abc"):
+            aiokafka.AbstractTokenProvider.register(UserTokens)  # aiokafka checks the class
+        login = {
+            "sasl_mechanism": settings.pop("sasl.mechanism"),
+            "sasl_oauth_token_provider": settings["oauth_cb"],
+        }
+        return arguments_of(settings) | login
+
+
+def _binding(given: Sequence[str]) -> AclBinding:
+    if not isinstance(given, tuple | list) or not 3 <= len(given) <= len(AclBinding._fields):
+        rule = "must be a list of ACLs, such as [('alice', 'READ', 'TOPIC', 'orders')]"
+        raise ConfigError("acls", given, rule)
+    return AclBinding(*given)

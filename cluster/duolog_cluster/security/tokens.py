@@ -1,0 +1,60 @@
+"""An identity provider for tests: signs OAuth tokens, and publishes its key in a file."""
+
+from __future__ import annotations
+
+import json
+import time
+from pathlib import Path
+from typing import Final
+
+from duolog_protocol.errors import ConfigError
+
+AUDIENCE: Final = "kafka"
+TOKEN_SECONDS: Final = 3600
+
+
+class TokenIssuer:
+    """Signs the tokens that a broker with `broker_settings` accepts."""
+
+    def __init__(self, directory: Path) -> None:
+        """Raises ConfigError if the library for tokens is missing."""
+        try:
+            from jwt.algorithms import ECAlgorithm
+        except ImportError as error:
+            rule = "needs a library: install duolog[oauth]"
+            raise ConfigError("sasl_mechanism", "OAUTHBEARER", rule) from error
+        from cryptography.hazmat.primitives.asymmetric import ec
+
+        self._key = ec.generate_private_key(ec.SECP256R1())
+        public = ECAlgorithm.to_jwk(self._key.public_key(), as_dict=True)
+        path = directory.absolute() / "jwks.json"
+        path.write_text(json.dumps({"keys": [{**public, "kid": "1", "alg": "ES256"}]}))
+        self.broker_settings = {
+            "sasl_enabled_mechanisms": "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512,OAUTHBEARER",
+            "sasl_oauthbearer_jwks_endpoint_url": path.as_uri(),
+            "sasl_oauthbearer_expected_audience": AUDIENCE,
+        }
+
+    def token(self, user: str, seconds: int = TOKEN_SECONDS) -> str:
+        """Return a token that expires after `seconds`, which can be negative."""
+        import jwt
+
+        now = int(time.time())
+        claims = {"sub": user, "aud": AUDIENCE, "iat": now + min(seconds, 0), "exp": now + seconds}
+        return jwt.encode(claims, self._key, "ES256", {"kid": "1"})
+
+
+class UserTokens:
+    """The tokens of one user, in the forms that clients request."""
+
+    def __init__(self, issuer: TokenIssuer, user: str) -> None:
+        self._issuer = issuer
+        self._user = user
+
+    async def token(self) -> str:
+        """Return a new token, for duolog and aiokafka."""
+        return self._issuer.token(self._user)
+
+    def __call__(self, _config: str | None) -> tuple[str, float, str]:
+        """Return a new token with its expiry and its user, for confluent-kafka."""
+        return self._issuer.token(self._user), time.time() + TOKEN_SECONDS, self._user

@@ -1,0 +1,136 @@
+"""The identity of a broker in zkserver, and the ACLs that close the cluster's znodes to others.
+
+All brokers of a cluster need the same identity: the user of `zookeeper_digest_file` if there is
+one, otherwise the subject of their certificates.
+
+Source: KIP-38 and KIP-515. `close_znodes` does the work of Kafka's `ZkSecurityMigrator`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, Final
+
+from duolog.acls import CREATOR_ALL_ACL, READ_ACL_UNSAFE, make_digest_acl
+from duolog.zk import ZkClient
+from duolog_protocol.errors import ConfigError, Error, NoAuthError, NoNodeError
+from duolog_protocol.types import Acl, Perms
+from duolog_runtime.clocks import Clock
+from duolog_runtime.config import is_loopback, require
+from duolog_runtime.connection import ClientLink, connect
+from duolog_runtime.logs import Logger
+from duolog_runtime.text_files import read_secret
+
+from ...config import BrokerConfig
+from ...controller import znodes
+from ..network.dialer import followed_tls
+
+ROOTS: Final = frozenset(
+    path.split("/")[1]
+    for path in (
+        *znodes.PERSISTENT_PARENTS,
+        *(znodes.CONTROLLER, znodes.CONTROLLER_EPOCH, znodes.CLUSTER_ID, znodes.PRODUCER_IDS),
+    )
+)
+"""The children of the root that belong to the cluster, besides those of ACLs."""
+ACL_ROOTS: Final = "kafka-acl"
+CONCURRENT_ZNODES: Final = 64
+RETRY_SECONDS: Final = 1.0
+
+
+class ZkAccess:
+    """The credentials of one broker for zkserver."""
+
+    def __init__(self, config: BrokerConfig, clock: Clock, log: Logger) -> None:
+        """Read the files. Raises ConfigError."""
+        self._config = config
+        self._log = log
+        self._acl: tuple[Acl, ...] = CREATOR_ALL_ACL
+        self.client_arguments: dict[str, Any] = {}
+        """Arguments of each `ZkClient` of this broker."""
+        keystore, digest_file = config.zookeeper_ssl_keystore_location, config.zookeeper_digest_file
+        truststore = config.zookeeper_ssl_truststore_location
+        if config.zookeeper_ssl_client_enable:
+            from duolog_runtime.tls_context import TlsFiles
+
+            files = TlsFiles(keystore, ca_file=truststore, prefix="zookeeper_ssl_")
+            checks_host = bool(config.zookeeper_ssl_endpoint_identification_algorithm)
+            self._tls = followed_tls(files, checks_host, clock, log)
+            self.client_arguments["connect"] = self._connect
+        elif keystore or truststore:
+            rule = "must be true to use the certificates for zkserver"
+            raise ConfigError("zookeeper_ssl_client_enable", False, rule)
+        if digest_file:
+            user, _, password = read_secret("zookeeper_digest_file", digest_file).partition(":")
+            rule = "must contain USER:PASSWORD"
+            require(bool(user and password), "zookeeper_digest_file", digest_file, rule)
+            self.client_arguments["auth_data"] = ("digest", f"{user}:{password}")
+            self._acl = (make_digest_acl(user, password, all=True),)
+        if config.zookeeper_set_acl:
+            rule = "needs an identity: set zookeeper_ssl_keystore_location or zookeeper_digest_file"
+            require(bool(keystore or digest_file), "zookeeper_set_acl", True, rule)
+            self.client_arguments["default_acl"] = self._acl
+        elif not config.insecure and not all(
+            is_loopback(each.host) for each in config.opened_listeners().values()
+        ):
+            reason = "each client of zkserver can change users and ACLs: set zookeeper_set_acl"
+            log.warning("znodes_left_open", reason=reason)
+
+    async def _connect(self, host: str, port: int, **arguments: Any) -> ClientLink:
+        return await connect(host, port, **arguments, ssl_context=self._tls())
+
+    async def close_znodes(self, zk: ZkClient) -> None:
+        """With `zookeeper_set_acl`, give all znodes of the cluster the brokers' ACL.
+
+        Each start repeats this, because brokers without the setting create open znodes. Raises
+        ConfigError if this broker has no identity, or not that of the cluster.
+        """
+        while self._config.zookeeper_set_acl:
+            try:
+                count = await self._close_all(zk)
+            except ConfigError:
+                raise
+            except Error as error:
+                self._log.warning("znodes_not_closed", error=str(error))
+                await asyncio.sleep(RETRY_SECONDS)
+            else:
+                self._log.info("znodes_closed", count=count)
+                return
+
+    async def _close_all(self, zk: ZkClient) -> int:
+        """Close parents before their children, so that no stranger adds a child unnoticed."""
+        acl, count = self._acl, 0
+        if acl is CREATOR_ALL_ACL:
+            acl = tuple(Acl(Perms.ALL, *each) for each in await zk.whoami() if each[0] == "x509")
+            rule = "needs a zkserver that requests certificates: set its tls_client_auth"
+            require(bool(acl), "zookeeper_set_acl", True, rule)
+
+        async def close(path: str, wanted: tuple[Acl, ...] = acl) -> list[str]:
+            nonlocal count
+            try:
+                found, stat = await zk.get_acls(path)
+                if set(found) != set(wanted):
+                    stat = await zk.set_acls(path, wanted)
+                    count += 1
+                return await zk.get_children(path) if stat.num_children else []
+            except NoNodeError:
+                return []
+            except NoAuthError:
+                rule = f"cannot close {zk.chroot}{path}, which belongs to another identity: "
+                advice = "give all brokers the same one, and each cluster its own chroot"
+                raise ConfigError("zookeeper_set_acl", True, rule + advice) from None
+
+        await zk.ensure_path("/")
+        await zk.sync("/")
+        # The ACL of the root decides about creating and deleting /controller.
+        top = await close("/", (*acl, *READ_ACL_UNSAFE))
+        waiting = [f"/{each}" for each in top if each in ROOTS or each.startswith(ACL_ROOTS)]
+        while waiting:
+            paths = waiting[-CONCURRENT_ZNODES:]
+            del waiting[-CONCURRENT_ZNODES:]
+            results = await asyncio.gather(*map(close, paths), return_exceptions=True)
+            for path, children in zip(paths, results, strict=True):
+                if isinstance(children, BaseException):
+                    raise children
+                waiting += [f"{path}/{each}" for each in children]
+        return count
