@@ -2,18 +2,66 @@
 
 from __future__ import annotations
 
+import os
+from ssl import SSLContext
 from typing import Final
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.tls_context import TlsFiles
+from duolog_runtime.logs import Logger
+from duolog_runtime.tls_context import TlsFiles, server_tls_context
 from duolog_runtime.users_file import read_users
 
+from .access.users import Users
 from .security_config import ListenerSecurity
 
-__all__ = ["read_users", "tls_files"]
+__all__ = ["UsersFile", "listener_context", "read_users", "tls_files"]
 
 _JAVA_KEYSTORES: Final = (b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce")
 _PKCS12_VERSION: Final = b"\x02\x01\x03"
+_SETTINGS: Final = {
+    "ssl_certificate_file": "ssl_keystore_location",
+    "ssl_key_file": "ssl_key_location",
+    "ssl_ca_file": "ssl_truststore_location",
+}
+
+
+class UsersFile:
+    """Keeps the passwords equal to `sasl_users_file`. An invalid new content is ignored."""
+
+    def __init__(self, path: str, users: Users, log: Logger) -> None:
+        """Raises ConfigError."""
+        self._path = path
+        self._users = users
+        self._log = log
+        self._read_state = self._state()
+        if path:
+            users.passwords = read_users(path)
+
+    def current(self) -> Users:
+        """Return the users, after reading the file again if it has changed."""
+        if (state := self._state()) != self._read_state:
+            self._read_state = state
+            try:
+                self._users.passwords = read_users(self._path)
+            except ConfigError as error:
+                self._log.warning("users_file_not_read", reason=str(error))
+        return self._users
+
+    def _state(self) -> tuple[int, ...]:
+        try:
+            found = os.stat(self._path)
+        except OSError:
+            return ()
+        return found.st_ctime_ns, found.st_size, found.st_ino
+
+
+def listener_context(files: TlsFiles) -> SSLContext:
+    """Return the context of a listener. Raises ConfigError with the broker's name of a setting."""
+    try:
+        return server_tls_context(files)
+    except ConfigError as error:
+        rule = error.rule.replace("must not be encrypted", "needs ssl_key_password_file")
+        raise ConfigError(_SETTINGS.get(error.field, error.field), error.value, rule) from None
 
 
 def tls_files(listener: ListenerSecurity) -> TlsFiles:

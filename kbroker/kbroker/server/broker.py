@@ -17,10 +17,11 @@ import asyncio
 import random
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from duolog.zk import SessionState, ZkClient
-from duolog_protocol.broker.broker_messages import MAX_FRAME_BYTES
+from duolog_protocol.broker.broker_messages import MAX_RESPONSE_BYTES
 from duolog_protocol.errors import (
     ConfigError,
     DiskFullError,
@@ -36,10 +37,12 @@ from duolog_runtime.listening import listen, port_of
 from duolog_runtime.logs import Logger
 from duolog_runtime.tasks import first_of
 
+from ..access.check import Topics
 from ..config import BrokerConfig
 from ..controller.listeners import Listener
 from ..controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from ..partitions.purgatory import Purgatory
+from ..security_config import address_limits
 from ..storage.checkpoints import MetaProperties
 from ..storage.continuity import Continuity
 from ..storage.log_types import NO_ROOM
@@ -48,8 +51,10 @@ from .apis.config_apis import ConfigApis
 from .apis.data_apis import MAX_WAIT_MS, DataApis
 from .apis.group_apis import GroupApis
 from .apis.partition_logs import PartitionLogs
+from .apis.security_apis import SecurityApis
 from .apis.topic_apis import TopicApis
 from .apis.transaction_apis import TransactionApis
+from .control.access_store import AccessStore
 from .control.broker_settings import BrokerSettings
 from .control.cluster_control import ClusterControl
 from .control.registrar import Registrar
@@ -65,6 +70,7 @@ from .metrics.values import metrics_endpoint
 from .network.addresses import Addresses
 from .network.api_table import Apis
 from .network.connections import Connections, Limits
+from .network.gate import Gate
 from .replication.links import ReplicationLinks
 from .replication.replica_fetcher import FetchLimits
 from .replication.replica_manager import ReplicaManager
@@ -172,6 +178,7 @@ class Broker:
         self.control: ClusterControl | None = None
         self._groups: GroupCoordinator | None = None
         self.transactions: TransactionApis | None = None
+        self._access: AccessStore | None = None
         self._metrics: HttpServer | None = None
 
     async def serve(self, stop: asyncio.Event, on_listening: Callable[[], None]) -> None:
@@ -254,7 +261,9 @@ class Broker:
         if config.metrics_port < 0:
             return
         self._metrics = metrics_endpoint(self, self._log)
-        port = await self._metrics.start(config.host, config.metrics_port, "metrics_port")
+        port = await self._metrics.start(
+            config.metrics_host or config.host, config.metrics_port, "metrics_port"
+        )
         self._log.info("metrics_served", port=port)
 
     @property
@@ -271,6 +280,7 @@ class Broker:
         """Connect to zkserver and serve until `stop` is set or the log directory fails."""
         assert self.control is not None and self._groups is not None
         assert self.transactions is not None
+        assert self._access is not None
         await self._start_metrics()
         stopping = tasks.create_task(stop.wait(), name="stop")
         connecting = tasks.create_task(self._connect(zk), name="connect")
@@ -282,6 +292,7 @@ class Broker:
         connecting.result()
         jobs = self._upkeep(self.control)
         children = [
+            tasks.create_task(self._access.run(), name="access"),
             tasks.create_task(self.control.run(), name="control"),
             tasks.create_task(self._admit_kafka_clients(), name="admission"),
             tasks.create_task(run_periodically(jobs, self._clock), name="upkeep"),
@@ -350,23 +361,32 @@ class Broker:
         limits = Limits(
             max_connections=config.max_connections,
             max_connections_per_ip=config.max_connections_per_ip,
-            max_frame_bytes=min(config.socket_request_max_bytes, MAX_FRAME_BYTES),
+            max_frame_bytes=config.socket_request_max_bytes,
             max_in_flight=config.max_in_flight_requests_per_connection,
             max_unsent_bytes=config.max_unsent_bytes,
             max_idle_ms=config.connections_max_idle_ms,
+            by_address=address_limits(config),
         )
-        connections = Connections(self._loop, tasks, limits, self._log)
+        topics = Topics(
+            self._partition_count, config.num_partitions, config.auto_create_topics_enable
+        )
+        gate = Gate(config, topics, self._clock, self._log)
+        connections = Connections(self._loop, tasks, limits, self._log, gate)
         connections.hold_kafka_clients()
         replicas = self.replicas
         connections.is_outdated = lambda: bool(replicas.fenced) and len(replicas.image.brokers) > 1
         return connections
+
+    def _partition_count(self, name: str) -> int:
+        topic = None if self.control is None else self.control.image.topics.get(name)
+        return 0 if topic is None else len(topic.partitions)
 
     async def _listen(self, connections: Connections) -> None:
         advertised = self.config.advertised()
         setting = "listeners" if self.config.listeners else "port"
         for name, host, port in self.config.opened_listeners().values():
             server = await listen(
-                self._loop, connections.new_link, host, port, setting, backlog=1024
+                self._loop, partial(connections.new_link, name), host, port, setting, backlog=1024
             )
             self._servers.append(server)
             self._addresses.add(Listener(name, host, port_of(server)), advertised.get(name))
@@ -378,7 +398,7 @@ class Broker:
 
     def _registration(self, broker_id: int) -> Registration:
         listeners = tuple(self._addresses.listeners.values())
-        name = self.config.inter_broker_listener_name.upper() or listeners[0].name
+        name = self.config.inter_broker_listener()
         _, host, port = next(each for each in listeners if each.name == name)
         return Registration(
             broker_id, host, port, self.config.rack or None, listeners, self._continuity
@@ -434,12 +454,16 @@ class Broker:
             response_memory=connections.response_memory,
         )
         group_apis = GroupApis(groups, control, self._addresses, transactions.coordinator)
+        assert connections.gate is not None
+        rules = connections.gate.rules
+        self._access = AccessStore(zk, rules, self._log, connections.apply_rules)
+        security_apis = SecurityApis(self._access, rules, self._log)
         families = (data_apis, topic_apis, config_apis, admin_apis, group_apis, transactions)
         connections.serve(
             Apis(
-                [each.handlers for each in families],
+                [each.handlers for each in (*families, security_apis)],
                 version=self._version,
-                max_frame_bytes=min(config.socket_request_max_bytes, MAX_FRAME_BYTES),
+                max_frame_bytes=min(config.socket_request_max_bytes, MAX_RESPONSE_BYTES),
             ),
             self.control.topic_name,
             self.replicas.fetch_problem,

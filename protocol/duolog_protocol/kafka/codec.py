@@ -72,6 +72,10 @@ Header = tuple[Plan, int, Any, RequestTopics | None]
 conversion to a native message, and topic ids."""
 
 
+Amend = Callable[[Any, RequestTopics | None], Any]
+"""Changes a response after its conversion to Kafka's form; also gets the request's topic ids."""
+
+
 class KafkaCall(NamedTuple):
     """A decoded request for a handler."""
 
@@ -121,6 +125,11 @@ class KafkaCodec:
         """Return whether a request can start before earlier ones are answered; true for Produce."""
         buffer, start, _ = frame
         return buffer[start : start + 2] == _PRODUCE_KEY
+
+    def key_of(self, frame: KafkaFrame) -> int:
+        """Return Kafka's API key of a request, without decoding it."""
+        buffer, start, _ = frame
+        return int.from_bytes(buffer[start : start + 2], "big")
 
     def read(self, frame: KafkaFrame) -> KafkaCall | list[Piece]:
         """Decode a request. Returns the response instead if no handler is needed.
@@ -176,14 +185,21 @@ class KafkaCodec:
         header = (_TOKEN_PLAN, 0, message, None)
         return KafkaCall(_TOKEN_PLAN.key, _TOKEN_PLAN.name, message, "", header)
 
-    def response(self, call: KafkaCall, message: Any, throttle_time_ms: int = 0) -> list[Piece]:
+    def response(
+        self, call: KafkaCall, message: Any, throttle_time_ms: int = 0, amend: Amend | None = None
+    ) -> list[Piece]:
         """Encode a response. Raises LocalProtocolError if the message cannot be encoded."""
         if call.key == API_VERSIONS.key:
             message = KafkaApiVersionsResponse(self.api_ranges)
-        return _write(call.header, message, 0, throttle_time_ms)
+        return _write(call.header, message, 0, throttle_time_ms, amend)
 
     def error(
-        self, call: KafkaCall, code: int, text: str, throttle_time_ms: int = 0
+        self,
+        call: KafkaCall,
+        code: int,
+        text: str,
+        throttle_time_ms: int = 0,
+        amend: Amend | None = None,
     ) -> list[Piece]:
         """Encode an error response for a whole request.
 
@@ -197,7 +213,7 @@ class KafkaCodec:
             message: Any = KafkaApiVersionsResponse(())
         else:
             message = refusal(call.key, call.message, code, text)
-        return _write(call.header, message, code, throttle_time_ms)
+        return _write(call.header, message, code, throttle_time_ms, amend)
 
     def _plan(self, code: int) -> Plan | None:
         """Return the plan for an API and version; None for an unknown version of ApiVersions."""
@@ -276,12 +292,16 @@ def _with_fetch_check(plan: Plan, problem: Callable[[str, int, int], int]) -> Pl
     return plan._replace(conversion=plan.conversion._replace(write=write))
 
 
-def _write(header: Header, message: Any, error_code: int, throttle_time_ms: int) -> list[Piece]:
+def _write(
+    header: Header, message: Any, error_code: int, throttle_time_ms: int, amend: Amend | None = None
+) -> list[Piece]:
     plan, correlation_id, request, topics = header
     convert = plan.conversion.write
     try:
         if convert is not None:
             message = convert(request, message, plan.version, topics)
+        if amend is not None:
+            message = amend(message, topics)
         return plan.write(correlation_id, message, error_code, throttle_time_ms, topics)
     except (struct.error, AttributeError, TypeError, ValueError, KeyError) as error:
         raise LocalProtocolError(

@@ -435,6 +435,8 @@ class KafkaCreateTopicResponse(NamedTuple):
     num_partitions: int
     replication_factor: int
     configs: tuple[admin.DescribedConfig, ...]
+    config_error_code: int = 0
+    """Reason why the settings are omitted."""
 
 
 class KafkaCreateTopicsResponse(NamedTuple):

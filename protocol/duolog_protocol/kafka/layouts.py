@@ -116,7 +116,8 @@ LAYOUTS: Final = """
     configs [name s, value s?]], timeout_ms i, validate_only z@1+=False
   throttle_time_ms i@2+, topics [name s, topic_id u@7+, error_code h, error_message s?@1+,
     num_partitions i@5+, replication_factor h@5+,
-    configs [name s, value s?, is_read_only z, source b, is_sensitive z]?@5+]
+    configs [name s, value s?, is_read_only z, source b, is_sensitive z]?@5+,
+    config_error_code h@5+#0]
 
 20 DeleteTopics 0-6 flexible 4
   topics [name s?, topic_id u]@6+, topics [s]@0-5, timeout_ms i

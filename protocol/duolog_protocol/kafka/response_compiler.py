@@ -295,7 +295,12 @@ class ResponseCompiler:
         """Write tagged structures. Omits those that are None or have a negative first field."""
         present, arguments = [], []
         for field in fields:
-            assert field.kind == STRUCTURE, field
+            if field.kind != STRUCTURE:  # a number, which is omitted if it is 0
+                value = values[field.name]
+                pack = self._constant("pack", Struct(f">{_FIXED[field.kind]}").pack)
+                present.append(value)
+                arguments.append(f"({field.tag}, {pack}({value}) if {value} else None)")
+                continue
             letters = "".join(_FIXED[each.kind] for each in field.fields)
             pack = self._constant("pack", Struct(f">{letters}B").pack)
             if field.name:

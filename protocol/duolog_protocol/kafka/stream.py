@@ -18,11 +18,7 @@ KafkaFrame = tuple[bytes | bytearray, int, int]
 """(buffer, start, end): the content of a frame. A large frame has a separate buffer."""
 
 MAX_FIRST_FRAME_BYTES: Final = 2 * 1024 * 1024
-"""Maximum size of a frame before the client has sent a valid request.
-
-A client that does not send ApiVersions can start with a Produce request. Producers limit its size
-to 1 MiB by default (`max.request.size`).
-"""
+"""Maximum size of a frame for `new_kafka_decoder`, until its owner raises the limit."""
 
 _ZOOKEEPER_CONNECT_BYTES: Final = (44, 45)
 _PASSWORD_LENGTH: Final = slice(24, 28)
@@ -110,7 +106,7 @@ def zookeeper_problem(first: KafkaFrame) -> str | None:
     Produce request without an answer.
     """
     buffer, start, end = first
-    content = buffer[start:end]
+    content = buffer[start : min(end, start + max(_ZOOKEEPER_CONNECT_BYTES) + 1)]
     if len(content) not in _ZOOKEEPER_CONNECT_BYTES or any(content[:4]):
         return None
     if int.from_bytes(content[_PASSWORD_LENGTH], "big") != _PASSWORD_BYTES:

@@ -59,6 +59,7 @@ def counter(name: str, text: str, value: float) -> Row:
 def collect(broker: BrokerView) -> Iterator[Row]:
     """Yield the current values of all metrics. The broker may change between two rows."""
     yield from _broker(broker)
+    yield from _access(broker)
     yield from _process(broker)
     yield from _requests(broker)
     yield from _disk(broker)
@@ -96,6 +97,23 @@ def _broker(broker: BrokerView) -> Iterator[Row]:
     yield counter("requests_total", "Requests received", connections.requests_count)
     text = "Connections refused because of a connection limit"
     yield counter("connections_refused_total", text, connections.refused_count)
+
+
+def _access(broker: BrokerView) -> Iterator[Row]:
+    assert broker.connections is not None and broker.connections.gate is not None
+    gate = broker.connections.gate
+    counts, acls, prefix = gate.counts, gate.rules.acls, "kafka_server_socket_server_metrics"
+    for outcome in ("successful", "failed"):
+        for kind in ("authentication", "reauthentication"):
+            name = f"{outcome}_{kind}"
+            yield counter(f"{prefix}_{name}_total", f"{outcome.title()} {kind}s", counts[name])
+    text = "Connections closed because their SASL session had expired"
+    yield counter("sessions_expired_total", text, counts["expired"])
+    yield gauge("unauthenticated_connections", "Unfinished logins", gate.unfinished_count)
+    yield gauge("acl_count", "ACLs in force", 0 if acls is None else acls.count)
+    yield counter("access_denied_total", "Denied operations", counts["denied"])
+    yield counter("throttled_total", "Pauses of connections by quotas", counts["throttled"])
+    yield counter("throttle_seconds_total", "Time of these pauses", counts["throttle_ms"] / 1000)
 
 
 def _process(broker: BrokerView) -> Iterator[Row]:

@@ -40,7 +40,19 @@ class Call(Protocol):
         ...
 
 
-class ClientCodec(Protocol):
+class Encoder(Protocol):
+    """Encodes responses."""
+
+    def response(self, call: Any, message: Any) -> list[Piece]:
+        """Encode the response to a request. Raises LocalProtocolError if that is impossible."""
+        ...
+
+    def error(self, call: Any, code: int, text: str) -> list[Piece]:
+        """Encode an error response for a whole request."""
+        ...
+
+
+class ClientCodec(Encoder, Protocol):
     """Decodes the requests of a connection and encodes the responses."""
 
     @property
@@ -60,17 +72,6 @@ class ClientCodec(Protocol):
 
         Raises DecodeError if the connection must be closed.
         """
-        ...
-
-    def response(self, call: Any, message: Any) -> list[Piece]:
-        """Encode the response to a request that this codec has decoded.
-
-        Raises LocalProtocolError if the message cannot be encoded.
-        """
-        ...
-
-    def error(self, call: Any, code: int, text: str) -> list[Piece]:
-        """Encode an error response for a whole request."""
         ...
 
 
@@ -126,10 +127,10 @@ class NativeCodec:
             *(self._client_id, header.correlation_id, header.api_version),
         )
 
-    def response(self, call: NativeCall, message: Any) -> list[Piece]:
+    def response(self, call: NativeCall, message: Any, throttle_time_ms: int = 0) -> list[Piece]:
         """See `ClientCodec`."""
         api = self._apis[call.key]
-        return api.encode_response(call.correlation_id, 0, message, call.version)
+        return api.encode_response(call.correlation_id, throttle_time_ms, message, call.version)
 
     def error(self, call: NativeCall, code: int, text: str) -> list[Piece]:
         """See `ClientCodec`."""

@@ -13,7 +13,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import LocalProtocolError, RemoteProtocolError
 from duolog_runtime.connection import ServerLink
 
-from .client_codecs import Call, ClientCodec
+from .client_codecs import Call, ClientCodec, Encoder
 from .requests import Address
 
 if TYPE_CHECKING:
@@ -62,10 +62,11 @@ class Request:
         "_link",
         "_open",
         "_place",
+        "_principal",
         "_received_ns",
         "_replies",
         "call",
-        "codec",
+        "encoder",
     )
 
     def __init__(
@@ -84,7 +85,7 @@ class Request:
         self._open = True
         self._received_ns = connections.received_ns
         self._counters = connections.counters[call.key]
-        self.codec = codec
+        self.encoder: Encoder = codec
         self.call = call
 
     @property
@@ -96,6 +97,15 @@ class Request:
     def client_id(self) -> str:
         """Client id that the client has sent; empty if it has sent none."""
         return self.call.client_id
+
+    @property
+    def principal(self) -> str:
+        """Identity of the client, such as User:alice, for logs."""
+        return getattr(self, "_principal", "User:ANONYMOUS")  # only a guard spends time to set it
+
+    @principal.setter
+    def principal(self, value: str) -> None:
+        self._principal = value
 
     @property
     def local_address(self) -> Address | None:
@@ -110,7 +120,7 @@ class Request:
         Never raises, because the caller may be answering other requests in the same loop.
         """
         try:
-            pieces = self.codec.response(self.call, message)
+            pieces = self.encoder.response(self.call, message)
         except LocalProtocolError as error:
             self._connections.failed(self.call.name, error)
             self.refuse(KafkaErrorCode.UNKNOWN_SERVER_ERROR, str(error))
@@ -123,7 +133,7 @@ class Request:
         """Send an error response for the whole request, unless it is already answered."""
         if self._open:
             self._counters.errors[code] += 1
-            self._send(self.codec.error(self.call, code, message))
+            self._send(self.encoder.error(self.call, code, message))
 
     def finish(self) -> None:
         """End a request without a response. Idempotent."""

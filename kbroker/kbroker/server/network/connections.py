@@ -1,10 +1,11 @@
 """Client connections: accepts them, enforces limits, and dispatches requests to handlers.
 
-`client_codecs` decodes requests and encodes responses; `client_requests` sends the responses.
+`client_codecs` decodes requests and encodes responses; `client_requests` sends the responses. With
+security settings or quotas, a `guard` stands between each connection and the handlers.
 
-Limits: number of connections, in total and per address; size of a frame, which is 16 KiB before the
-first request in the native protocol; requests in flight on one connection, above which the
-connection is not read; unsent response bytes; time until the first request; time without a request.
+Limits: number of connections, in total and per address; size of a frame, which is small before the
+login and before the first request in the native protocol; requests in flight on one connection,
+above which the connection is not read; unsent response bytes; time without a request.
 All connections together have limits for the memory of large requests that are incomplete or wait
 for earlier ones, and for large responses that the clients have not read (`response_memory`).
 
@@ -17,10 +18,10 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from time import perf_counter_ns
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.broker.broker_messages import FETCH, METADATA, PRODUCE
@@ -33,7 +34,7 @@ from duolog_protocol.errors import (
     StorageError,
 )
 from duolog_protocol.kafka.codec import KafkaCodec
-from duolog_protocol.kafka.stream import MAX_FIRST_FRAME_BYTES, KafkaDecoder, zookeeper_problem
+from duolog_protocol.kafka.stream import KafkaDecoder, zookeeper_problem
 from duolog_protocol.preamble import Caller
 from duolog_runtime.connection import ServerLink, new_scratch
 from duolog_runtime.logs import Logger
@@ -43,11 +44,14 @@ from ..counters import ApiCounters
 from .api_table import Apis
 from .client_codecs import ClientCodec, NativeCodec
 from .client_requests import Replies, Request
+from .gate import Gate
 from .limited_log import LimitedLog, one_line
 from .requests import Handler
 from .response_memory import UNLIMITED, ResponseMemory
 
-HELLO_SECONDS: Final = 10.0
+if TYPE_CHECKING:
+    from .guard import Guard
+
 HELD_LIMITS: Final = 5
 """Maximum memory for large unprocessed requests of all connections, as a multiple of the maximum
 size of a request."""
@@ -60,6 +64,7 @@ class Limits:
     """Limits of the connections. The broker's settings with similar names describe the fields."""
 
     __slots__ = (
+        "by_address",
         "max_connections",
         "max_connections_per_ip",
         "max_frame_bytes",
@@ -77,7 +82,9 @@ class Limits:
         max_in_flight: int,
         max_unsent_bytes: int,
         max_idle_ms: int = 600_000,
+        by_address: Mapping[str, int] | None = None,
     ) -> None:
+        self.by_address = by_address or {}
         self.max_connections = max_connections
         self.max_connections_per_ip = max_connections_per_ip
         self.max_frame_bytes = max_frame_bytes
@@ -94,6 +101,7 @@ class Client:
         "backlog",
         "backlog_bytes",
         "codec",
+        "guard",
         "has_sent_request",
         "heard_s",
         "in_flight",
@@ -111,6 +119,7 @@ class Client:
         """None until the first bytes identify the protocol of the client."""
         self.replies: Replies | None = None
         """Keeps the order of responses; None if the protocol does not require an order."""
+        self.guard: Guard | None = None
         self.in_flight = 0
         self.is_overlapping = True
         """Whether a further request may start before the last one is answered."""
@@ -122,7 +131,7 @@ class Client:
         self.heard_s = 0.0
         """Time of the last received frame, on the clock of the event loop."""
         self.timer: asyncio.TimerHandle | None = None
-        """Closes the connection if the first request is late, later if the client is idle."""
+        """Closes the connection if the client is idle."""
         self.unread: list[Request] = []
         """Requests with a large response that the client has not read. They count as in flight."""
         self.unread_bytes = 0
@@ -139,7 +148,10 @@ class Connections:
         tasks: asyncio.TaskGroup,
         limits: Limits,
         log: Logger,
+        gate: Gate | None = None,
     ) -> None:
+        """Without a `gate`, every client may do everything."""
+        self.gate = gate
         self._loop = loop
         self._tasks = tasks
         self.handlers: dict[int, Handler] = {}
@@ -150,7 +162,7 @@ class Connections:
         """None until `serve` is called."""
         self._limits = limits
         self._log = log
-        self._limited_log = LimitedLog(loop, log)
+        self._limited_log = LimitedLog(loop, log) if gate is None else gate.log
         self._links: dict[ServerLink, Client] = {}
         self._per_address: Counter[str] = Counter()
         self._scratch = new_scratch()
@@ -198,22 +210,51 @@ class Connections:
         for link in self._links:
             self._loop.call_soon(self._take_backlog, link)
 
-    def new_link(self) -> ServerLink:
+    def apply_rules(self) -> None:
+        """Apply new ACLs and quotas to the open connections."""
+        assert self.gate is not None
+        self.gate.is_loaded = True
+        for link, client in self._links.items():
+            if client.guard is None:
+                self._add_guard(link, client)
+            elif client.guard.rights is not None:
+                client.guard.rights.forget()
+            if client.backlog:
+                self._resume(link)
+
+    def new_link(self, listener_name: str = "") -> asyncio.BaseProtocol:
         """Create the protocol of a new connection, for `create_server`."""
-        return ServerLink(
+        gate = self.gate
+        listener = None if gate is None else gate.listeners[listener_name]
+        limit = self._limits.max_frame_bytes
+        if gate is not None and listener is not None and listener.mechanisms:
+            limit = gate.config.sasl_server_max_receive_size
+        link = ServerLink(
             self._loop,
             on_connected=self._on_made,
-            on_received=self._on_frames,
+            on_received=self._on_frames
+            if listener is None or not listener.mechanisms
+            else self._on_early,
             on_foreign_protocol=self._on_foreign,
             on_closed=self._on_closed,
             max_unsent_bytes=self._limits.max_unsent_bytes,
             scratch=self._scratch,
-            new_length_prefixed_decoder=self._new_kafka_decoder,
+            new_length_prefixed_decoder=partial(KafkaDecoder, limit, on_growth=self._hold),
         )
+        link.context = listener
+        if gate is not None and listener is not None and listener.has_tls:
+            return gate.tls[listener].wrap(link, self._on_secured)
+        return link
 
-    def _new_kafka_decoder(self, view: memoryview) -> KafkaDecoder:
-        limit = min(MAX_FIRST_FRAME_BYTES, self._limits.max_frame_bytes)
-        return KafkaDecoder(limit, view, self._hold)
+    def _add_guard(self, link: ServerLink, client: Client) -> None:
+        if self.gate is not None and self.gate.guards(link.context) and not link.closed:
+            from .guard import Guard
+
+            resume = partial(self._resume, link)
+            client.guard = Guard(self.gate, link.context, link, client.address, resume)
+
+    def _resume(self, link: ServerLink) -> None:
+        self._loop.call_soon(self._take_backlog, link)
 
     @property
     def count(self) -> int:
@@ -371,7 +412,8 @@ class Connections:
             self._stopping
             or not self.handlers  # another listener is still being opened
             or len(self._links) > limits.max_connections
-            or self._per_address[address] > limits.max_connections_per_ip
+            or self._per_address[address]
+            > limits.by_address.get(address, limits.max_connections_per_ip)
         ):
             self.refused_count += 1
             self._limited_log.write(
@@ -380,10 +422,16 @@ class Connections:
             link.abort(RemoteProtocolError("too many connections"))
             return
         self.accepted_count += 1
-        client.timer = self._loop.call_later(HELLO_SECONDS, self._on_silent, link)
+        client.heard_s = self._loop.time()
+        self._on_maybe_idle(link, client)
+        self._add_guard(link, client)
+        if client.guard is not None:
+            client.guard.on_connected()
 
-    def _on_silent(self, link: ServerLink) -> None:
-        link.abort(RemoteProtocolError(f"no request in {HELLO_SECONDS} s"))
+    def _on_secured(self, link: ServerLink) -> None:
+        guard = self._links[link].guard
+        assert guard is not None
+        guard.on_secured()
 
     def _on_maybe_idle(self, link: ServerLink, client: Client) -> None:
         """Close the connection if it is idle, else set the timer again.
@@ -414,12 +462,20 @@ class Connections:
             del self._per_address[client.address]
         if client.timer is not None:
             client.timer.cancel()
+        if client.guard is not None:
+            client.guard.on_closed(reason)
         for forget in client.waiting.values():
             forget()
         if isinstance(reason, RemoteProtocolError):
             self._limited_log.write(
                 "info", "connection_dropped", peer=link.peer, reason=one_line(reason)
             )
+
+    def _on_early(self, link: ServerLink, frames: list[Any]) -> None:
+        """Receive frames on a listener with SASL, where they may precede the login."""
+        guard = self._links[link].guard
+        if guard is not None and guard.accepts(len(frames)):
+            self._on_frames(link, frames)
 
     def _on_frames(self, link: ServerLink, frames: list[Any]) -> None:
         client = self._links.get(link)
@@ -439,13 +495,16 @@ class Connections:
         if self._holds_kafka_clients and codec.is_ordered:
             self._postpone(link, client, frames)
             return
-        limit = self._limits.max_in_flight
+        limit, guard = self._limits.max_in_flight, client.guard
         for index, frame in enumerate(frames):
             if link.closed:
                 return
-            if client.in_flight and (
-                client.in_flight >= limit
-                or not (client.is_overlapping and codec.may_overlap(frame))
+            if (guard is not None and guard.is_held) or (
+                client.in_flight
+                and (
+                    client.in_flight >= limit
+                    or not (client.is_overlapping and codec.may_overlap(frame))
+                )
             ):
                 self._postpone(link, client, frames[index:])
                 return
@@ -470,13 +529,16 @@ class Connections:
         return codec
 
     def _on_request(self, link: ServerLink, client: Client, codec: ClientCodec, frame: Any) -> None:
-        call = codec.read(frame)
+        guard = client.guard
+        call = codec.read(frame) if guard is None else guard.read(codec, frame)
         self.requests_count += 1
         if isinstance(call, list):
             self._answer_at_once(link, client, call)
             return
         if not client.has_sent_request:
-            self._on_first_request(link, client)
+            client.has_sent_request = True
+            if guard is None:
+                link.endpoint.raise_limit(self._limits.max_frame_bytes)
         if client.replies is not None:
             client.is_overlapping = codec.may_overlap(frame)
             if call.key == METADATA.key and self.is_outdated():
@@ -486,7 +548,8 @@ class Connections:
         request = Request(self, link, codec, client.replies, call)
         message = call.message
         try:
-            waiting = self.handlers[call.key](request, message)
+            handler = self.handlers[call.key]
+            waiting = handler(request, message) if guard is None else guard.run(handler, request)
         except Exception as error:
             self._fail(request, error)
             return
@@ -506,13 +569,6 @@ class Connections:
             link.write(pieces)
         else:
             client.replies.send(client.replies.expect(), pieces)
-
-    def _on_first_request(self, link: ServerLink, client: Client) -> None:
-        client.has_sent_request = True
-        link.endpoint.raise_limit(self._limits.max_frame_bytes)
-        if client.timer is not None:
-            client.timer.cancel()
-        self._on_maybe_idle(link, client)
 
     async def _finish(self, request: Request, waiting: Awaitable[None]) -> None:
         """Wait for a handler that is a coroutine.

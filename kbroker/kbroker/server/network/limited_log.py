@@ -14,7 +14,7 @@ MAX_LINES: Final = 10
 _MAX_CHARS: Final = 300
 
 
-def one_line(error: BaseException) -> str:
+def one_line(error: BaseException | str) -> str:
     """Return a short text of one line. The message can contain names that a client has sent."""
     return "".join([each if each.isprintable() else "?" for each in str(error)[:_MAX_CHARS]])
 
@@ -37,6 +37,12 @@ class LimitedLog:
         self._counts[event] += 1
         if self._counts[event] <= MAX_LINES:
             getattr(self._log, level)(event, **values)
+
+    def omits(self, event: str) -> bool:
+        """Count an event and return true if `write` would omit it, so that it needs no values."""
+        is_omitted = self._counts[event] >= MAX_LINES
+        self._counts[event] += is_omitted
+        return is_omitted
 
     def end_period(self) -> None:
         """Write the numbers of omitted events. The next event starts a new period."""

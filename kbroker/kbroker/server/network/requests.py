@@ -27,6 +27,11 @@ class RequestContext(Protocol):
         ...
 
     @property
+    def principal(self) -> str:
+        """Identity of the client, such as User:alice, for logs."""
+        ...
+
+    @property
     def local_address(self) -> Address | None:
         """Address of this broker to which the client is connected; None if it is unknown."""
         ...

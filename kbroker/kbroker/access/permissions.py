@@ -1,0 +1,390 @@
+"""The permissions that each API requires. A broker does not start with an API that is not listed.
+
+A `DeclaredApi` has its permissions in its declaration. The functions here are for the APIs whose
+rule is more than a list of `Needs`.
+
+Source: Kafka `KafkaApis`, `ControllerApis`, `AuthHelper`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Any, Final
+
+from duolog_protocol.apis import API_VERSIONS
+from duolog_protocol.batches.records import CorruptBatchError, read_header
+from duolog_protocol.broker import admin_messages as admin
+from duolog_protocol.broker import broker_messages as broker
+from duolog_protocol.broker import group_messages as group
+from duolog_protocol.broker import transaction_messages as txn
+from duolog_protocol.broker.acl_types import CLUSTER_NAME, AclResourceType, Needs
+from duolog_protocol.broker.acl_types import AclOperation as Op
+from duolog_protocol.broker.catalog import DECLARED_APIS
+from duolog_protocol.broker.sasl_messages import SASL_APIS
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.kafka.conversions import NO_OPERATIONS
+from duolog_protocol.kafka.wire import UNKNOWN_ID_MARK, RequestTopics, topic_id_text
+
+from .check import DENIED, NATIVE, Check, Problem, merged, name_of
+
+TOPIC: Final = AclResourceType.TOPIC
+GROUP: Final = AclResourceType.GROUP
+CLUSTER: Final = AclResourceType.CLUSTER
+TRANSACTION: Final = AclResourceType.TRANSACTIONAL_ID
+
+_TOPIC_DENIED: Final = DENIED[TOPIC][0]
+_UNKNOWN: Final = int(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
+_FIRST_ADD_PARTITIONS_OF_BROKERS: Final = 4
+_GROUP_SETTINGS: Final = 32
+_READ_GROUP: Final = Needs(Op.READ, GROUP, "group_id")
+_WRITE_TRANSACTION: Final = Needs(Op.WRITE, TRANSACTION, "transactional_id")
+_READ_TOPICS: Final = Needs(Op.READ, TOPIC, each="partitions")
+_DESCRIBE_TOPICS: Final = Needs(Op.DESCRIBE, TOPIC, each="partitions")
+
+Step = Needs | Callable[[Check], None]
+
+
+def authorize(check: Check) -> None:
+    """Apply the permissions of an API. Raises BrokerError to refuse the whole request."""
+    if check.rights.acls is None and check.key not in _APIS_OF_BROKERS:
+        return
+    for step in PERMISSIONS[check.key]:
+        if isinstance(step, Needs):
+            check.apply(step)
+        else:
+            step(check)
+
+
+# ---- records -----------------------------------------------------------------------------------
+
+
+def _transactional_batches(check: Check) -> None:
+    if check.request.transactional_id is None:
+        return  # the handler then refuses transactional batches
+    for each in check.request.partitions:
+        try:
+            if read_header(each.records).is_transactional:
+                check.apply(_WRITE_TRANSACTION)
+                return
+        except CorruptBatchError:
+            continue
+
+
+def _fetch(check: Check) -> None:
+    if check.request.replica_id < 0:
+        check.apply(_READ_TOPICS)
+    elif check.version == NATIVE:
+        check.require(Op.CLUSTER_ACTION)
+    elif not check.rights.check(Op.CLUSTER_ACTION):
+        check.remove("partitions", lambda _each: DENIED[TOPIC])
+        check.response = broker.FetchResponse(0, ())  # also for a request without partitions
+
+
+def _epoch_ends(check: Check) -> None:
+    if not check.rights.has(Op.CLUSTER_ACTION):
+        check.apply(_DESCRIBE_TOPICS)
+
+
+def _init_producer(check: Check) -> None:
+    if check.request.transactional_id is not None:
+        check.apply(_WRITE_TRANSACTION)
+    elif not check.rights.has_some(Op.WRITE, TOPIC):
+        check.require(Op.IDEMPOTENT_WRITE)
+
+
+# ---- topics and settings -----------------------------------------------------------------------
+
+
+def _metadata(check: Check) -> None:
+    request, rights, exists = check.request, check.rights, check.topics.partition_count
+    creates = request.allow_auto_topic_creation and check.topics.are_created_on_first_use
+
+    def is_allowed(name: str) -> bool:
+        if name.startswith(UNKNOWN_ID_MARK):
+            return True
+        return rights.check(Op.DESCRIBE, TOPIC, name) and (
+            not creates or exists(name) > 0 or _may_create(check, name)
+        )
+
+    allowed = {name: is_allowed(name) for name in dict.fromkeys(request.topics or ())}
+    denied = [broker.TopicMetadata(_TOPIC_DENIED, x, "", False) for x in allowed if not allowed[x]]
+
+    def visible(response: broker.MetadataResponse) -> broker.MetadataResponse:
+        topics = response.topics
+        kept = [at for at, each in enumerate(topics) if rights.has(Op.DESCRIBE, TOPIC, each.name)]
+        if len(kept) == len(topics):
+            return response
+        moved = {old: new for new, old in enumerate(kept)}
+        partitions = [
+            broker.PartitionMetadata(moved[each[0]], *each[1:])
+            for each in response.partitions
+            if each[0] in moved
+        ]
+        return response._replace(topics=[topics[at] for at in kept], partitions=partitions)
+
+    def amend_topic(topic: Any, ids: RequestTopics | None) -> Any:
+        if topic.error_code != _TOPIC_DENIED:
+            operations = rights.among(topic.authorized_operations, TOPIC, topic.name or "")
+            return topic._replace(authorized_operations=operations)
+        if ids and topic.name in ids:  # the client must not learn the name
+            name = None if check.version >= 12 else ""
+            topic = topic._replace(name=name, topic_id=topic_id_text(ids[topic.name]))
+        return topic._replace(authorized_operations=NO_OPERATIONS)
+
+    check.amend = lambda response, ids: response._replace(
+        topics=[amend_topic(each, ids) for each in response.topics],
+        cluster_authorized_operations=_on_cluster(check, response.cluster_authorized_operations),
+    )
+    if request.topics is None:
+        check.edits.append(visible)
+        return
+    names = tuple([name for name in allowed if allowed[name]])
+    check.request = request._replace(
+        topics=names, allow_auto_topic_creation=creates and not all(map(exists, names))
+    )
+    check.edit("topics", lambda topics: [*topics, *denied])
+
+
+def _may_create(check: Check, name: str) -> bool:
+    return check.rights.has(Op.CREATE) or check.rights.check(Op.CREATE, TOPIC, name)
+
+
+def _on_cluster(check: Check, operations: int) -> int:
+    if operations < 0 or check.rights.has(Op.DESCRIBE):
+        return check.rights.among(operations, CLUSTER, CLUSTER_NAME)
+    return 0
+
+
+def _describe_cluster(check: Check) -> None:
+    check.amend = lambda response, _ids: response._replace(
+        authorized_operations=_on_cluster(check, response.authorized_operations)
+    )
+
+
+def _remove_topics(check: Check, field: str, problem_of: Callable[[str], Problem | None]) -> None:
+    """Remove topics from a request for the controller, which reports repeated names first."""
+    counts = Counter(map(name_of, getattr(check.request, field)))
+    repeated = int(KafkaErrorCode.INVALID_REQUEST), "Duplicate topic name."
+    problems = {name: problem_of(name) for name in counts}
+    if twice := {name for name, count in counts.items() if count > 1 and problems[name]}:
+        problems |= dict.fromkeys(twice, repeated)
+        check.edit("topics", lambda topics: list(dict.fromkeys(topics)))
+    check.remove(field, lambda each: problems[name_of(each)], "topics")
+
+
+def _create_topics(check: Check) -> None:
+    def hide_settings(topic: Any) -> Any:
+        if topic.error_code or check.rights.has(Op.DESCRIBE_CONFIGS, TOPIC, topic.name):
+            return topic
+        return topic._replace(
+            num_partitions=-1, replication_factor=-1, configs=(), config_error_code=_TOPIC_DENIED
+        )
+
+    denied = _TOPIC_DENIED, "Authorization failed."
+    _remove_topics(check, "topics", lambda name: None if _may_create(check, name) else denied)
+    check.amend = lambda response, _ids: ([hide_settings(each) for each in response.topics],)
+
+
+def _create_partitions(check: Check) -> None:
+    allows = check.rights.check
+    _remove_topics(check, "topics", lambda x: None if allows(Op.ALTER, TOPIC, x) else DENIED[TOPIC])
+
+
+def _delete_topics(check: Check) -> None:
+    rights = check.rights
+
+    def problem_of(name: str) -> Problem | None:
+        if name.startswith(UNKNOWN_ID_MARK):
+            return None
+        if not rights.check(Op.DESCRIBE, TOPIC, name):
+            return DENIED[TOPIC]
+        if not check.topics.partition_count(name) and not rights.has(Op.DELETE, TOPIC, name):
+            return _UNKNOWN, f"topic {name[:249]!r} does not exist"
+        return None if rights.check(Op.DELETE, TOPIC, name) else DENIED[TOPIC]
+
+    def by_id(topic: Any, ids: RequestTopics | None) -> Any:
+        name = topic[0]
+        if not ids or name not in ids:
+            return topic
+        shown = name if rights.has(Op.DESCRIBE, TOPIC, name) else None
+        return shown, topic_id_text(ids[name]), *topic[2:]
+
+    if not rights.has(Op.DELETE):
+        _remove_topics(check, "names", problem_of)
+        check.amend = lambda response, ids: ([by_id(each, ids) for each in response[0]],)
+
+
+def _settings(operation: Op) -> Step:
+    kinds = {admin.ResourceType.TOPIC: TOPIC, _GROUP_SETTINGS: GROUP}
+
+    def step(check: Check) -> None:
+        def problem_of(resource: Any) -> Problem | None:
+            kind = kinds.get(resource.resource_type, CLUSTER)
+            name = CLUSTER_NAME if kind is CLUSTER else resource.name
+            return None if check.rights.check(operation, kind, name) else DENIED[kind]
+
+        check.remove("resources", problem_of)
+
+    return step
+
+
+# ---- groups ------------------------------------------------------------------------------------
+
+
+def _find_coordinator(check: Check) -> None:
+    kind = {group.GROUP_KEY_TYPE: GROUP, group.TRANSACTION_KEY_TYPE: TRANSACTION}.get(
+        check.request.key_type
+    )
+    if kind is not None:  # the handler refuses other types
+        check.apply(Needs(Op.DESCRIBE, kind, each="keys", results="coordinators"))
+
+
+def _committed_offsets(check: Check) -> None:
+    """Report an error for hidden topics that the request names, and omit other hidden topics."""
+    rights = check.rights
+    refused = {
+        wanted.group_id: [
+            (
+                at,
+                group.CommittedOffset(
+                    each[0], each[1], group.UNKNOWN_OFFSET, -1, "", _TOPIC_DENIED
+                ),
+            )
+            for at, each in enumerate(wanted.partitions or ())
+            if not rights.check(Op.DESCRIBE, TOPIC, each.topic)
+        ]
+        for wanted in check.request.groups
+    }
+
+    def edit(found: Any) -> Any:
+        errors = () if found.error_code else refused.get(found.group_id, ())
+        return found._replace(partitions=tuple(merged(_visible(check, found.partitions), errors)))
+
+    check.edit("groups", lambda groups: [edit(each) for each in groups])
+
+
+def _visible(check: Check, elements: Any, kind: int = TOPIC) -> tuple[Any, ...]:
+    return tuple([each for each in elements if check.rights.has(Op.DESCRIBE, kind, each[0])])
+
+
+def _delete_offsets(check: Check) -> None:
+    check.edits.append(lambda found: found._replace(partitions=()) if found.error_code else found)
+    check.apply(_READ_TOPICS)
+    check.response = None  # the coordinator reports an unknown group even without partitions
+
+
+def _group_operations(check: Check) -> None:
+    def amend(found: Any) -> Any:
+        operations = NO_OPERATIONS if found.error_code else found.authorized_operations
+        allowed = check.rights.among(operations, GROUP, found.group_id)
+        return found._replace(authorized_operations=allowed)
+
+    check.amend = lambda response, _ids: ([amend(each) for each in response.groups],)
+
+
+def _list_groups(check: Check) -> None:
+    if not check.rights.has(Op.DESCRIBE):
+        check.edit("groups", lambda groups: _visible(check, groups, GROUP))
+
+
+# ---- transactions ------------------------------------------------------------------------------
+
+
+def _add_partitions(check: Check) -> None:
+    """A producer adds all partitions of one transaction, or none. Other forms are for brokers."""
+    transactions = check.request.transactions
+    if (
+        check.version >= _FIRST_ADD_PARTITIONS_OF_BROKERS
+        or len(transactions) != 1
+        or transactions[0].verify_only
+    ):
+        check.require(Op.CLUSTER_ACTION)
+        return
+    (wanted,) = transactions
+    check.require(Op.WRITE, TRANSACTION, wanted.transactional_id)
+    topics = {each.topic for each in wanted.partitions}
+    denied = {name for name in topics if not check.rights.check(Op.WRITE, TOPIC, name)}
+
+    def code_of(topic: str, partition: int) -> int:
+        if topic in denied:
+            return _TOPIC_DENIED
+        exists = 0 <= partition < check.topics.partition_count(topic)
+        return int(KafkaErrorCode.OPERATION_NOT_ATTEMPTED) if exists else _UNKNOWN
+
+    if denied:
+        results = [group.PartitionResult(t, n, code_of(t, n)) for t, n in wanted.partitions]
+        answer = txn.TransactionPartitionResults(wanted.transactional_id, tuple(results))
+        check.response = txn.AddPartitionsToTxnResponse(0, (answer,))
+
+
+def _write_markers(check: Check) -> None:
+    """An ACL for ALTER lets an administrator abort a hanging transaction (KIP-1037)."""
+    if check.rights.acls is None or not check.rights.has(Op.ALTER):
+        check.require(Op.CLUSTER_ACTION)
+
+
+def _transaction_topics(check: Check) -> None:
+    check.edit(
+        "transactions",
+        lambda found: [x._replace(partitions=_visible(check, x.partitions)) for x in found],
+    )
+
+
+def _list_transactions(check: Check) -> None:
+    check.edit("transactions", lambda found: _visible(check, found, TRANSACTION))
+
+
+_APIS_OF_BROKERS: Final = {
+    each.key for each in (broker.FETCH, txn.ADD_PARTITIONS_TO_TXN, txn.WRITE_TXN_MARKERS)
+}
+"""APIs with forms that need a broker's identity even without an authorizer."""
+LOGIN_APIS: Final = frozenset([API_VERSIONS.key, *SASL_APIS])
+"""APIs that need neither a login nor a permission."""
+
+PERMISSIONS: Final[dict[int, tuple[Step, ...]]] = {
+    **{key: api.needs for key, api in DECLARED_APIS.items()},
+    broker.PRODUCE.key: (_transactional_batches, Needs(Op.WRITE, TOPIC, each="partitions")),
+    broker.FETCH.key: (_fetch,),
+    broker.LIST_OFFSETS.key: (_DESCRIBE_TOPICS,),
+    broker.METADATA.key: (_metadata,),
+    broker.CREATE_TOPICS.key: (_create_topics,),
+    broker.DELETE_TOPICS.key: (_delete_topics,),
+    broker.INIT_PRODUCER_ID.key: (_init_producer,),
+    broker.DESCRIBE_CONFIGS.key: (
+        Needs(Op.DESCRIBE_CONFIGS, TOPIC, each="topics", results="results"),
+    ),
+    admin.DELETE_RECORDS.key: (Needs(Op.DELETE, TOPIC, each="partitions"),),
+    admin.OFFSET_FOR_LEADER_EPOCH.key: (_epoch_ends,),
+    admin.DESCRIBE_RESOURCES.key: (_settings(Op.DESCRIBE_CONFIGS),),
+    admin.ALTER_CONFIGS.key: (_settings(Op.ALTER_CONFIGS),),
+    admin.DESCRIBE_LOG_DIRS.key: (Needs(Op.DESCRIBE),),
+    admin.CREATE_PARTITIONS.key: (_create_partitions,),
+    admin.ELECT_LEADERS.key: (Needs(Op.ALTER),),
+    admin.ALTER_REASSIGNMENTS.key: (Needs(Op.ALTER),),
+    admin.LIST_REASSIGNMENTS.key: (Needs(Op.DESCRIBE),),
+    admin.DESCRIBE_CLUSTER.key: (_describe_cluster,),
+    group.FIND_COORDINATOR.key: (_find_coordinator,),
+    group.JOIN_GROUP.key: (_READ_GROUP,),
+    group.SYNC_GROUP.key: (_READ_GROUP,),
+    group.HEARTBEAT.key: (_READ_GROUP,),
+    group.LEAVE_GROUP.key: (_READ_GROUP,),
+    group.OFFSET_COMMIT.key: (_READ_GROUP, _READ_TOPICS),
+    group.OFFSET_FETCH.key: (Needs(Op.DESCRIBE, GROUP, each="groups"), _committed_offsets),
+    group.OFFSET_DELETE.key: (Needs(Op.DELETE, GROUP, "group_id"), _delete_offsets),
+    group.DESCRIBE_GROUPS.key: (Needs(Op.DESCRIBE, GROUP, each="groups"), _group_operations),
+    group.LIST_GROUPS.key: (_list_groups,),
+    group.DELETE_GROUPS.key: (Needs(Op.DELETE, GROUP, each="groups"),),
+    txn.ADD_PARTITIONS_TO_TXN.key: (_add_partitions,),
+    txn.ADD_OFFSETS_TO_TXN.key: (_WRITE_TRANSACTION, _READ_GROUP),
+    txn.END_TXN.key: (_WRITE_TRANSACTION,),
+    txn.WRITE_TXN_MARKERS.key: (_write_markers,),
+    txn.TXN_OFFSET_COMMIT.key: (_WRITE_TRANSACTION, _READ_GROUP, _READ_TOPICS),
+    txn.DESCRIBE_PRODUCERS.key: (_READ_TOPICS,),
+    txn.DESCRIBE_TRANSACTIONS.key: (
+        Needs(Op.DESCRIBE, TRANSACTION, each="transactional_ids", results="transactions"),
+        _transaction_topics,
+    ),
+    txn.LIST_TRANSACTIONS.key: (_list_transactions,),
+}
+"""The steps of each API, in their order, by native API key."""

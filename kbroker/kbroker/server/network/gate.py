@@ -1,0 +1,115 @@
+"""The access control that all connections share: listeners, rules, unfinished logins, counters.
+
+`guard` has the part of each connection. A broker without security settings and quotas has no
+guards, and does not import their modules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import Counter, defaultdict
+from typing import TYPE_CHECKING
+
+from duolog_protocol.errors import ConfigError, RemoteProtocolError
+from duolog_runtime.clocks import Clock
+from duolog_runtime.connection import ServerLink
+from duolog_runtime.logs import Logger
+
+from ...access.acls import Acls
+from ...access.check import Topics
+from ...access.quotas import Quotas
+from ...access.rules import Rules
+from ...access.users import Users
+from ...config import BrokerConfig
+from ...security_config import ListenerSecurity, listener_security, split
+from .limited_log import LimitedLog
+
+if TYPE_CHECKING:
+    from ...access.sasl import Mechanisms
+    from .tls_listener import TlsListener
+
+
+class Gate:
+    """The access control of one broker."""
+
+    def __init__(self, config: BrokerConfig, topics: Topics, clock: Clock, log: Logger) -> None:
+        """Read the files of the security settings. Raises ConfigError."""
+        self.config = config
+        self.topics = topics
+        self.clock = clock
+        self.loop = asyncio.get_running_loop()
+        self.log = LimitedLog(self.loop, log)
+        self.listeners = listener_security(config)
+        broker_user = config.sasl_inter_broker_user
+        acls = Acls(allows_if_none=config.allow_everyone_if_no_acl_found)
+        self.rules = Rules(
+            acls if config.authorizer_class_name else None,
+            [*split(config.super_users, ";"), *([f"User:{broker_user}"] if broker_user else [])],
+            Users(broker_user),
+            Quotas(config.quota_window_size_seconds, config.controller_quota_window_num),
+        )
+        self.is_loaded = False
+        """Whether the rules are read from zkserver. Until then, guarded connections wait."""
+        self.tls: dict[ListenerSecurity, TlsListener] = {}
+        for listener in self.listeners.values():
+            if listener.has_tls:
+                from .tls_listener import TlsListener
+
+                mapping = config.ssl_principal_mapping_rules
+                self.tls[listener] = TlsListener(listener, mapping, clock, log)
+        enabled = {name for each in self.listeners.values() for name in each.mechanisms}
+        self.mechanisms = self._new_mechanisms(enabled, log) if enabled else None
+        self.slow_steps: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        """Limits the logins of each mechanism to one thread."""
+        self.counts: Counter[str] = Counter()
+        """Logins, denials and throttled requests, for the metrics."""
+        self.unfinished_count = 0
+        self._unfinished: dict[str, dict[ServerLink, asyncio.TimerHandle]] = {}
+        """Connections that are not logged in, by address, oldest first, with their timeouts."""
+
+    def _new_mechanisms(self, enabled: set[str], log: Logger) -> Mechanisms:
+        from ...access.sasl import Mechanisms
+        from ...security_files import UsersFile
+
+        verify = None
+        if "OAUTHBEARER" in enabled:
+            try:
+                from ...oauth import TokenVerifier
+            except ImportError:
+                rule = 'needs a library: pip install "duolog[oauth]"'
+                raise ConfigError("sasl_enabled_mechanisms", "OAUTHBEARER", rule) from None
+            verify = TokenVerifier(self.config, self.clock).verify
+        file = UsersFile(self.config.sasl_users_file, self.rules.users, log)
+        return Mechanisms(file.current, os.urandom, verify)
+
+    def guards(self, listener: ListenerSecurity) -> bool:
+        """Return whether the connections of a listener need a guard."""
+        rules = self.rules
+        return listener.protocol != "PLAINTEXT" or bool(rules.acls or rules.quotas.by_entity)
+
+    def begin_login(self, address: str, link: ServerLink) -> None:
+        """Limit the time until `end_login`, and the number of connections that wait for it."""
+        limit = self.config.max_unauthenticated_connections
+        if self.unfinished_count >= limit:
+            busiest = max(self._unfinished, key=lambda each: len(self._unfinished[each]))
+            reason = f"more than max_unauthenticated_connections={limit} logins are unfinished"
+            self._drop(busiest, next(iter(self._unfinished[busiest])), reason)
+        timeout_ms = self.config.authentication_timeout_ms
+        reason = f"no login within authentication_timeout_ms={timeout_ms}"
+        timer = self.loop.call_later(timeout_ms / 1000, self._drop, address, link, reason)
+        self._unfinished.setdefault(address, {})[link] = timer
+        self.unfinished_count += 1
+
+    def end_login(self, address: str, link: ServerLink) -> None:
+        """Remove a connection that has logged in or has ended. Idempotent."""
+        links = self._unfinished.get(address, {})
+        if link in links:
+            links.pop(link).cancel()
+            self.unfinished_count -= 1
+            if not links:
+                del self._unfinished[address]
+
+    def _drop(self, address: str, link: ServerLink, reason: str) -> None:
+        self.end_login(address, link)
+        link.abort(RemoteProtocolError(reason))

@@ -1,0 +1,118 @@
+"""The SASL requests of one connection.
+
+    no mechanism --SaslHandshake--> exchange --SaslAuthenticate ...--> logged in
+    logged in --SaslHandshake--> exchange, for the same user and mechanism (KIP-368)
+
+Each failure closes the connection after its response. After version 0 of Kafka's SaslHandshake,
+tokens have no request header, and a failure has no response.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from duolog_protocol.broker.sasl_messages import (
+    SASL_HANDSHAKE,
+    SaslAuthenticateResponse,
+    SaslHandshakeResponse,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_runtime.connection import ServerLink
+
+from ...access.sasl import Exchange, LoggedIn, LoginError
+from .client_requests import Request
+from .gate import Gate
+from .limited_log import one_line
+
+
+class Login:
+    """Answers SaslHandshake and SaslAuthenticate, one request at a time."""
+
+    def __init__(self, gate: Gate, link: ServerLink, mechanisms: tuple[str, ...]) -> None:
+        self._gate = gate
+        self._link = link
+        self._enabled = mechanisms
+        self._mechanism = ""
+        self._is_exchanging = False
+        self._exchange: Exchange | None = None
+        self.expects_bare_token = False
+        self.user: str | None = None
+        self.expiry_ms: int | None = None
+        """End of the session, in monotonic ms; None means never."""
+
+    async def answer(self, request: Request, version: int) -> None:
+        """Answer a request. `user` is set when the login has succeeded."""
+        is_handshake = request.call.key == SASL_HANDSHAKE.key
+        gate, message = self._gate, request.call.message
+        # The delay counts from now, so that it hides the work for a known user.
+        failure_s = gate.loop.time() + gate.config.connection_failed_authentication_delay_ms / 1000
+        code = KafkaErrorCode.ILLEGAL_SASL_STATE
+        try:
+            if is_handshake == self._is_exchanging:
+                raise LoginError(f"{request.call.name} is not expected now")
+            if is_handshake:
+                code = KafkaErrorCode.UNSUPPORTED_SASL_MECHANISM
+                self._choose(message.mechanism)
+                self.expects_bare_token = version == 0
+                request.answer(SaslHandshakeResponse(0, self._enabled))
+            else:
+                code = KafkaErrorCode.SASL_AUTHENTICATION_FAILED
+                request.answer(await self._step(message.token))
+        except LoginError as error:
+            self._record("failed", user=one_line(error.user), reason=one_line(error))
+            await asyncio.sleep(failure_s - gate.loop.time())
+            request.answer(
+                SaslHandshakeResponse(int(code), self._enabled)
+                if is_handshake
+                else SaslAuthenticateResponse(int(code), one_line(error.answer), b"", 0)
+            )
+            self._link.close()
+
+    def _choose(self, mechanism: str) -> None:
+        allowed = (self._mechanism,) if self._mechanism else self._enabled
+        if mechanism not in allowed:
+            raise LoginError(f"mechanism is {mechanism[:20]!r}, must be {' or '.join(allowed)}")
+        self._mechanism, self._is_exchanging = mechanism, True
+
+    async def _step(self, token: bytes) -> SaslAuthenticateResponse:
+        if len(token) > self._gate.config.sasl_server_max_receive_size:
+            raise LoginError("the message is larger than sasl_server_max_receive_size")
+        try:
+            if self._exchange is None:
+                assert self._gate.mechanisms is not None
+                self._exchange = self._gate.mechanisms.begin(self._mechanism, token)
+                step = next(self._exchange)
+            else:
+                step = self._exchange.send(token)
+            while not isinstance(step, bytes):
+                step = self._exchange.send(await self._in_thread(step))
+        except StopIteration as end:
+            return self._finish(end.value)
+        return SaslAuthenticateResponse(0, "", step, 0)
+
+    async def _in_thread(self, work: Callable[[], Any]) -> Any:
+        async with self._gate.slow_steps[self._mechanism]:
+            if self._link.closed:
+                raise LoginError("the connection has ended")
+            return await asyncio.to_thread(work)
+
+    def _finish(self, result: LoggedIn) -> SaslAuthenticateResponse:
+        if self.user not in (None, result.user):
+            raise LoginError("a connection cannot change its user", result.user)
+        self._record("successful", user=one_line(result.user))
+        self.user, self._exchange = result.user, None
+        self._is_exchanging = self.expects_bare_token = False
+        limits = result.lifetime_ms, self._gate.config.connections_max_reauth_ms
+        lifetime_ms = min(filter(None, limits), default=0)
+        self.expiry_ms = self._gate.clock.now_ms() + lifetime_ms if lifetime_ms else None
+        return SaslAuthenticateResponse(0, "", result.token, lifetime_ms)
+
+    def _record(self, outcome: str, **values: str) -> None:
+        self._gate.counts[f"{outcome}_{'' if self.user is None else 're'}authentication"] += 1
+        values |= {"peer": self._link.peer, "mechanism": self._mechanism}
+        if outcome == "failed":
+            self._gate.log.write("warning", "authentication_failed", **values)
+        elif self.user is None:
+            self._gate.log.write("info", "client_authenticated", **values)

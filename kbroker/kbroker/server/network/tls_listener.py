@@ -1,0 +1,107 @@
+"""TLS of one listener: its certificates, the users of client certificates, paced handshakes.
+
+A handshake takes about a millisecond of CPU time. Each turn of the event loop runs one step of one
+handshake, so that a thousand new connections do not delay the requests of the open ones.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from duolog_protocol.distinguished_name import subject_name
+from duolog_protocol.errors import DecodeError, RemoteProtocolError
+from duolog_runtime.clocks import Clock
+from duolog_runtime.connection import ServerLink
+from duolog_runtime.logs import Logger
+from duolog_runtime.tls import TlsLayer, TlsState
+from duolog_runtime.tls_context import FollowedFiles
+
+from ...access.principal_mapping import PrincipalMapping
+from ...access.rules import ANONYMOUS
+from ...security_config import ListenerSecurity
+from ...security_files import listener_context, tls_files
+
+_HANDSHAKE_READ_BYTES: Final = 8 * 1024
+
+
+class TlsListener:
+    """Creates the TLS layers of new connections."""
+
+    def __init__(self, listener: ListenerSecurity, mapping: str, clock: Clock, log: Logger) -> None:
+        """Raises ConfigError."""
+        self._files = FollowedFiles(tls_files(listener), clock, log, listener_context)
+        self._mapping = None if listener.mechanisms else PrincipalMapping(mapping)
+        self._clock = clock
+        self._loop = asyncio.get_running_loop()
+        self.waiting: dict[_PacedLayer, bytes] = {}
+        """Received parts of handshakes, oldest first."""
+        self._is_scheduled = False
+
+    def wrap(self, link: ServerLink, on_secured: Callable[[ServerLink], None]) -> TlsLayer:
+        """Return the protocol of a new connection."""
+        layer = _PacedLayer(link, self._files.current(), on_secured, self._files.scratch)
+        layer.listener = self
+        return layer
+
+    def user_of(self, link: ServerLink) -> str:
+        """Return the user of a connection after its handshake. Raises RemoteProtocolError."""
+        layer = link.transport
+        assert isinstance(layer, TlsLayer), layer
+        if layer.resumed_past_expiry(self._clock.wall_ms()):
+            raise RemoteProtocolError("TLS: the certificate has expired")
+        certificate = layer.peer_certificate()
+        if certificate is None or self._mapping is None:
+            return ANONYMOUS
+        try:
+            subject = subject_name(certificate)
+        except (DecodeError, ValueError) as error:
+            raise RemoteProtocolError(f"TLS: the subject is invalid: {error}") from None
+        user = self._mapping.user_of(subject)
+        if not user:
+            raise RemoteProtocolError(f"TLS: ssl_principal_mapping_rules has no rule for {subject}")
+        return user
+
+    def schedule(self) -> None:
+        """Continue the oldest waiting handshake in the next turn of the event loop."""
+        if self.waiting and not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._step)
+
+    def _step(self) -> None:
+        self._is_scheduled = False
+        if self.waiting:
+            layer = next(iter(self.waiting))
+            data = self.waiting.pop(layer)
+            self.schedule()
+            layer.proceed(data)
+
+
+class _PacedLayer(TlsLayer):
+    """A layer whose handshake waits for its turn after each read."""
+
+    __slots__ = ("listener",)
+    listener: TlsListener
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        buffer = super().get_buffer(sizehint)
+        return buffer[:_HANDSHAKE_READ_BYTES] if self.state is TlsState.HANDSHAKE else buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        if self.state is not TlsState.HANDSHAKE:
+            super().buffer_updated(nbytes)
+            return
+        self.pause_reading()
+        self.listener.waiting[self] = bytes(self.get_buffer(0)[:nbytes])
+        self.listener.schedule()
+
+    def proceed(self, data: bytes) -> None:
+        if not self.is_closing():
+            self.resume_reading()
+            self.get_buffer(0)[: len(data)] = data
+            super().buffer_updated(len(data))
+
+    def connection_lost(self, exc: BaseException | None) -> None:
+        self.listener.waiting.pop(self, None)
+        super().connection_lost(exc)
