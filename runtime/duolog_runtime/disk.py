@@ -1,6 +1,6 @@
 """The disk executor: runs blocking file operations outside of the event loop.
 
-Owns one thread per log directory. Jobs run one at a time in the order of their submission, and
+An executor owns one thread. Jobs run one at a time in the order of their submission, and
 their `done` callbacks are called in that order in the owner's event loop. The executor knows
 nothing about files; a job is a function. The owner is responsible for group commit: while one
 append and sync runs it collects records, and its next job writes all of them.
@@ -179,6 +179,24 @@ class DiskThread:
             # after an exception of `done`, which the event loop reports
             if completions and not self._loop.is_closed():
                 self._loop.call_soon(self._deliver)
+
+
+class DiskThreads:
+    """Creates executors with a thread each, and closes them together."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, owner: str) -> None:
+        self._loop = loop
+        self._owner = owner
+        self._threads: list[DiskThread] = []
+
+    def new(self, name: str) -> DiskThread:
+        self._threads.append(DiskThread(self._loop, f"{name} {self._owner}"))
+        return self._threads[-1]
+
+    def close(self) -> None:
+        """Close all executors, the newest first."""
+        while self._threads:
+            self._threads.pop().close()
 
 
 class InlineDisk:

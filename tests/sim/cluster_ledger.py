@@ -29,6 +29,7 @@ from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.batches.records import BatchHeader, iter_headers
 from duolog_protocol.broker.broker_messages import LATEST_TIMESTAMP, ListOffsetsPartition
 from duolog_protocol.types import TopicPartition
+from duolog_runtime.steps import run_now
 from kbroker.server.replication.replica import Replica
 from kbroker.storage.log import Log
 
@@ -182,7 +183,7 @@ class Ledger:
             raise self.violation("OneLeaderPerEpoch", f"broker {broker_id} leads {epoch} again")
         if epoch < self.state.leader_epoch or replica.state.high_watermark >= len(self.values):
             return
-        listed = replica.list_offset(ListOffsetsPartition(*self.key, -1, LATEST_TIMESTAMP))
+        listed = run_now(replica.list_offset(ListOffsetsPartition(*self.key, -1, LATEST_TIMESTAMP)))
         end_offset = replica.log.log_end_offset if listed.error_code else listed.offset
         if end_offset < len(self.values):
             raise self.violation("LeaderComplete", f"broker {broker_id} ends at {end_offset}")

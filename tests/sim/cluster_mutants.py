@@ -149,7 +149,7 @@ _mutant(
     "end_offset_goes_back",
     "A new leader reports its old high watermark as the end offset (KAFKA-2334).",
     scenarios.new_leader_lags,
-    Edit(Replica, "list_offset", "not state.knows_high_watermark", "False"),
+    Edit(Replica, "list_offset", "not is_end_known", "False"),
 )
 _mutant(
     "commits_below_min_isr",

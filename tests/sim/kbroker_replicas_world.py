@@ -569,7 +569,7 @@ class ReplicasWorld:
         known: dict[int, bytes] = {}
         for machine in self.machines.values():
             replica = machine.replica
-            if replica is None or replica.log.offline is not None:
+            if replica is None or replica.log.offline is not None or replica.log.is_truncating:
                 continue
             high_watermark = replica.state.high_watermark
             if high_watermark > replica.log.log_end_offset:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from duolog_protocol.broker.broker_messages import FetchPartition, ProducePartition
@@ -157,7 +158,7 @@ class BrokerWorld(BrokerLives):
                 continue
             ledger.pending.clear()
             lowest = max(ledger.compacted_end, log.log_start_offset)
-            if self.rng.random() < 0.7 and lowest <= log.log_end_offset:
+            if self.rng.random() < 0.7 and not log.is_busy and lowest <= log.log_end_offset:
                 acknowledged_end = ledger.acknowledged_end
                 ledger.acknowledged_end = min(acknowledged_end, lowest)  # it may be interrupted
                 try:
@@ -275,15 +276,13 @@ class BrokerWorld(BrokerLives):
         self.logs.checkpoint(self.replicas.high_watermarks())
 
     def _tidy(self) -> None:
-        try:
-            if self.logs.apply_retention(self.replicas.high_watermarks()):
-                self.mark("segments deleted")
-        finally:
-            for key, ledger in self.ledgers.items():
-                log = self.logs.logs.get(key)
-                if log is not None and "retention.bytes" in self.settings:
-                    ledger.deleted_end = max(ledger.deleted_end, log.log_start_offset)
+        self.logs.apply_retention(self.replicas.high_watermarks())
         self.logs.unlink_deleted()
+
+    def _note_retention(self, ledger: Ledger, log: Log) -> None:
+        if "retention.bytes" in self.settings and log.is_busy:
+            ledger.deleted_end = max(ledger.deleted_end, log.log_start_offset)
+            self.mark("segments deleted")
 
     def _clean(self) -> None:
         for log in self.logs.logs.values():
@@ -300,9 +299,11 @@ class BrokerWorld(BrokerLives):
     def before_slice(self) -> None:
         """Note up to where compactions may remove records, before they do."""
         for key, log in self.logs.logs.items():
-            if log._compaction is not None and key in self.ledgers:
+            if log.compactor.running is not None and key in self.ledgers:
                 ledger = self.ledgers[key]
-                ledger.compacted_end = max(ledger.compacted_end, log._compaction.plan.end_offset)
+                ledger.compacted_end = max(
+                    ledger.compacted_end, log.compactor.running.plan.end_offset
+                )
         count = self.log.events.count("log_compacted")
         if count > self.compactions_count:
             self.mark("compacted")
@@ -328,6 +329,7 @@ class BrokerWorld(BrokerLives):
             elif log not in self.checked:
                 self._check_log(ledger, log)
                 self.checked.add(log)
+                log.on_start_moved = partial(self._note_retention, ledger, log)
 
     def _check_log(self, ledger: Ledger, log: Log) -> None:
         configs = self.topics[ledger.key.topic].configs
@@ -337,4 +339,4 @@ class BrokerWorld(BrokerLives):
             wall_ms=self.clock.wall_ms(),
         ):
             self.mark("suffix lost")
-        ledger.check_unique(read_all(log), log._checkpoints.cleaned_offset)
+        ledger.check_unique(read_all(log), log.checkpoints.cleaned_offset)

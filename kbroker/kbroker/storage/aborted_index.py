@@ -11,13 +11,15 @@ Source: Kafka `TransactionIndex`, KIP-98.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Callable
+from contextlib import closing
 from struct import Struct
 from typing import Final
 
 from duolog_protocol.broker.broker_messages import AbortedTransaction
 from duolog_protocol.checksums import crc32c
 from duolog_runtime.files import Files
-from kbroker.storage.checkpoints import write_atomically
+from kbroker.storage.checkpoints import StateFile
 
 FILE_NAME: Final = "aborted-transactions"
 _KAFKA_SUFFIX: Final = ".txnindex"
@@ -31,7 +33,7 @@ _BLOCK_BYTES: Final = 256 * _ENTRY.size
 class AbortedIndex:
     """The aborted transactions of a log. The entries are in the order of their markers."""
 
-    __slots__ = ("_directory", "_entries", "_files", "_is_saved", "_lowest")
+    __slots__ = ("_directory", "_entries", "_file", "_files", "_lowest")
 
     def __init__(self, files: Files, directory: str) -> None:
         self._files = files
@@ -39,14 +41,14 @@ class AbortedIndex:
         self._entries = bytearray()
         self._lowest: dict[int, int] = {}
         """Cache of the lowest first offset in each complete block of entries, by its position."""
-        self._is_saved = True
+        self._file = StateFile(files, f"{directory}/{FILE_NAME}")
 
     def add(
         self, producer_id: int, first_offset: int, marker_offset: int, stable_offset: int
     ) -> None:
         """Add a transaction. All that end later begin at `stable_offset` or after it."""
         self._entries += _ENTRY.pack(producer_id, first_offset, marker_offset, stable_offset)
-        self._is_saved = False
+        self._file.on_changed()
 
     def overlapping(self, start_offset: int, end_offset: int) -> tuple[AbortedTransaction, ...]:
         """Return the transactions that overlap [start_offset, end_offset)."""
@@ -84,7 +86,7 @@ class AbortedIndex:
         if position < len(self._entries):
             del self._entries[position:]
             self._lowest.clear()
-            self._is_saved = False
+            self._file.on_changed()
 
     def truncate_from_start(self, offset: int, *, durably: bool = False) -> None:
         """Remove the transactions whose marker is below `offset`.
@@ -94,10 +96,11 @@ class AbortedIndex:
         position = self._position(offset)
         if position:
             if durably:
-                self._write(self._entries[position:])
+                self._writing(self._entries[position:])()
+            else:
+                self._file.on_changed()
             del self._entries[:position]
             self._lowest.clear()
-            self._is_saved = durably
 
     def _position(self, offset: int) -> int:
         """Return the position of the first entry whose marker is at `offset` or after it."""
@@ -108,13 +111,15 @@ class AbortedIndex:
 
     def save(self) -> None:
         """Make the index durable if it has changed. Raises OSError."""
-        if not self._is_saved:
-            self._write(self._entries)
-            self._is_saved = True
+        if (save := self.saving()) is not None:
+            save()
 
-    def _write(self, entries: bytearray) -> None:
-        data = _PREFIX.pack(_VERSION, crc32c(entries)) + entries
-        write_atomically(self._files, f"{self._directory}/{FILE_NAME}", data)
+    def saving(self) -> Callable[[], None] | None:
+        """Return a call with which another thread saves the index; None if it has not changed."""
+        return None if self._file.is_current else self._writing(self._entries)
+
+    def _writing(self, entries: bytearray) -> Callable[[], None]:
+        return self._file.writing(_PREFIX.pack(_VERSION, crc32c(entries)) + entries)
 
     def load(self) -> bool:
         """Read the file. Raises OSError.
@@ -122,16 +127,14 @@ class AbortedIndex:
         Returns false if the index must be rebuilt: the file is damaged, or Kafka wrote the log.
         """
         names = self._files.list(self._directory)
-        if FILE_NAME not in names:
-            self._is_saved = not any(name.endswith(_KAFKA_SUFFIX) for name in names)
-            return self._is_saved
-        file = self._files.open(f"{self._directory}/{FILE_NAME}")
-        try:
-            data = file.pread(file.size(), 0)
-        finally:
-            file.close()
-        entries = data[_PREFIX.size :]
-        self._is_saved = data[: _PREFIX.size] == _PREFIX.pack(_VERSION, crc32c(entries))
-        if self._is_saved:
-            self._entries = bytearray(entries)
-        return self._is_saved
+        if FILE_NAME in names:
+            with closing(self._files.open(self._file.path)) as file:
+                data = file.pread(file.size(), 0)
+            entries = data[_PREFIX.size :]
+            if data[: _PREFIX.size] == _PREFIX.pack(_VERSION, crc32c(entries)):
+                self._entries = bytearray(entries)
+                return True
+        elif not any(name.endswith(_KAFKA_SUFFIX) for name in names):
+            return True
+        self._file.on_changed()
+        return False

@@ -15,7 +15,7 @@ import base64
 import binascii
 import json
 import threading
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -69,6 +69,38 @@ def write_atomically(files: Files, path: str, data: bytes, *, durably: bool = Tr
         files.sync_dir(_parent(path))
 
 
+class StateFile:
+    """The file of some state in memory, which any thread can replace atomically."""
+
+    __slots__ = ("_files", "_lock", "_version", "_written_version", "path")
+
+    def __init__(self, files: Files, path: str) -> None:
+        self._files = files
+        self.path = path
+        self._lock = threading.Lock()
+        self._version = self._written_version = 0
+
+    @property
+    def is_current(self) -> bool:
+        return self._written_version == self._version
+
+    def on_changed(self) -> None:
+        """Record that the state in memory differs from the file."""
+        self._version += 1
+
+    def writing(self, data: bytes, *, durably: bool = True) -> Callable[[], None]:
+        """Return a blocking call that stores `data`, unless newer data was stored before."""
+        self._version = version = self._version + 1
+
+        def write() -> None:
+            with self._lock:
+                if version > self._written_version:
+                    write_atomically(self._files, self.path, data, durably=durably)
+                    self._written_version = version
+
+        return write
+
+
 def read_text(files: Files, path: str) -> str:
     """Return the content of a file as text. Raises FileNotFoundError, CheckpointFormatError."""
     file = files.open(path)
@@ -82,12 +114,15 @@ def read_text(files: Files, path: str) -> str:
         raise CheckpointFormatError(path, 1, "text is not UTF-8") from error
 
 
-def write_table(
-    files: Files, path: str, rows: Sequence[Sequence[object]], *, durably: bool = True
-) -> None:
-    """Write a file in Kafka's checkpoint format: `0`, the number of rows, then one row per line."""
+def encode_table(rows: Sequence[Sequence[object]]) -> bytes:
+    """Return Kafka's checkpoint format: `0`, the number of rows, then one row per line."""
     lines = [_TABLE_VERSION, str(len(rows)), *(" ".join(map(str, row)) for row in rows), ""]
-    write_atomically(files, path, "\n".join(lines).encode(), durably=durably)
+    return "\n".join(lines).encode()
+
+
+def write_table(files: Files, path: str, rows: Sequence[Sequence[object]]) -> None:
+    """Replace a checkpoint file, durably."""
+    write_atomically(files, path, encode_table(rows))
 
 
 def read_table(files: Files, path: str, *, columns: int) -> list[list[str]]:
@@ -109,8 +144,8 @@ def read_table(files: Files, path: str, *, columns: int) -> list[list[str]]:
 class OffsetCheckpoint:
     """A checkpoint file with one offset for each partition.
 
-    `stage` changes the offsets in memory; only the event loop calls it. `write` stores them, in any
-    thread; it includes the changes that were staged before it started.
+    `stage` changes the offsets in memory; one thread at a time calls it for a partition. `write`
+    stores them, in any thread; it includes the changes that were staged before it started.
     """
 
     __slots__ = ("_files", "_lock", "_path", "_staged", "written")
@@ -140,6 +175,10 @@ class OffsetCheckpoint:
         else:
             assert offset >= 0, (key, offset)
             self._staged[key] = offset
+
+    def has_offset(self, key: TopicPartition) -> bool:
+        """Return whether an offset above 0 is stored or staged."""
+        return bool(self._staged.get(key) or self.written.get(key))
 
     def lower(self, key: TopicPartition, offset: int) -> None:
         """Reduce the stored offset to `offset` if it is higher, durably.
@@ -259,8 +298,13 @@ class PartitionCheckpoints:
         self._all.log_start_offsets.stage(self._key, offset)
         self._all.log_start_offsets.write()
 
+    def write_staged_log_start_offset(self) -> None:
+        self._all.log_start_offsets.write()
+
     def forget(self) -> None:
-        self._all.forget([self._key])
+        """Remove the offsets that a deleted partition of this name has left, durably."""
+        if any(each.has_offset(self._key) for each in self._all._in_order()):
+            self._all.forget([self._key])
 
 
 @dataclass(frozen=True, slots=True)

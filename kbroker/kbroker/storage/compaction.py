@@ -61,7 +61,7 @@ class Slice(NamedTuple):
     read_bytes: int = 0
     written_bytes: int = 0
     swap: SegmentSwap | None = None
-    """A replacement that the log must install, or one that is complete. See `CompactedLog`."""
+    """A replacement that the log must install, or one that is complete. See `LogCompactor`."""
 
 
 class Compaction:
@@ -88,6 +88,8 @@ class Compaction:
         """End offset (exclusive) of the compacted part. It is below `plan.end_offset` if the keys
         do not fit into memory."""
         self.is_done = False
+        self.is_stopped = False
+        """Set by the log when `abort` will follow, so that no further slice starts."""
         self.invalid_offset: int | None = None
         """Base offset of the first batch with invalid records, when the compaction is done."""
         self._read_bytes = self._written_bytes = 0
@@ -113,7 +115,7 @@ class Compaction:
         Raises OSError, CorruptRecordError; the log is then unchanged.
         """
         with self._lock:
-            return next(self._work, None)
+            return None if self.is_stopped else next(self._work, None)
 
     def abort(self) -> SegmentSwap | None:
         """Stop the compaction. Waits for the current slice; then no other thread changes files.

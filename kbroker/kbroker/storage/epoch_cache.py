@@ -1,7 +1,7 @@
 """The leader epochs of one log, with their start offsets, in memory and in a file.
 
 The file `leader-epoch-checkpoint` has Kafka's format: the version `0`, the number of epochs, then
-one line `epoch start_offset` for each epoch. A new epoch is written only when a segment is sealed
+one line `epoch start_offset` for each epoch. A new epoch must be written before a segment is sealed
 or the log is closed: recovery reads the epochs of the active segment from its batches. So an
 election needs no sync. A truncation of the log also removes the epochs after its new end.
 
@@ -11,11 +11,11 @@ Source: KIP-101, KIP-279, Kafka `LeaderEpochFileCache`; KAFKA-7415, KAFKA-10706.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import pairwise
 
 from duolog_runtime.files import Files
-from kbroker.storage.checkpoints import CheckpointFormatError, read_table, write_table
+from kbroker.storage.checkpoints import CheckpointFormatError, StateFile, encode_table, read_table
 
 FILE_NAME = "leader-epoch-checkpoint"
 UNDEFINED_EPOCH = -1
@@ -40,23 +40,21 @@ def read_entries(files: Files, path: str) -> list[Entry] | None:
 class EpochCache:
     """Entries (epoch, start_offset), both increasing."""
 
-    __slots__ = ("_epochs", "_files", "_is_written", "_path", "_starts")
+    __slots__ = ("_epochs", "_file", "_starts", "latest_epoch")
 
     def __init__(self, files: Files, path: str, entries: Sequence[Entry] = ()) -> None:
-        self._files = files
-        self._path = path
-        self._is_written = True
+        self._file = StateFile(files, path)
+        self._set(entries)
+
+    def _set(self, entries: Sequence[Entry]) -> None:
         self._epochs = [epoch for epoch, _ in entries]
         self._starts = [start for _, start in entries]
+        self.latest_epoch = entries[-1][0] if entries else UNDEFINED_EPOCH
+        """The newest known epoch, -1 if there is none."""
 
     @property
     def entries(self) -> list[Entry]:
         return list(zip(self._epochs, self._starts, strict=True))
-
-    @property
-    def latest_epoch(self) -> int:
-        """The newest known epoch, -1 if there is none."""
-        return self._epochs[-1] if self._epochs else UNDEFINED_EPOCH
 
     @property
     def latest_start_offset(self) -> int:
@@ -77,7 +75,8 @@ class EpochCache:
         keep = min(bisect_left(self._epochs, epoch), bisect_left(self._starts, start_offset))
         self._epochs[keep:] = [epoch]
         self._starts[keep:] = [start_offset]
-        self._is_written = False
+        self.latest_epoch = epoch
+        self._file.on_changed()
         return True
 
     def end_offset_for(self, epoch: int, log_end_offset: int) -> Entry:
@@ -108,7 +107,7 @@ class EpochCache:
             self._replace(self.entries[:keep])
 
     def truncate_from_start(self, offset: int) -> None:
-        """Remove the epochs that end at `offset` or earlier, durably.
+        """Remove the epochs that end at `offset` or earlier, in memory: recovery repeats this.
 
         `offset` becomes the start offset of the epoch that contains it.
         """
@@ -117,7 +116,8 @@ class EpochCache:
             return
         entries = self.entries[first:]
         entries[0] = (entries[0][0], offset)
-        self._replace(entries)
+        self._set(entries)
+        self._file.on_changed()
 
     def clear(self) -> None:
         """Remove all epochs, durably."""
@@ -130,14 +130,16 @@ class EpochCache:
 
     def write_new(self, *, durably: bool = True) -> list[str]:
         """Write the file if there are new epochs. Returns its path if it still needs a sync."""
-        if self._is_written:
+        if self._file.is_current:
             return []
         self._replace(self.entries, durably=durably)
-        return [] if durably else [self._path]
+        return [] if durably else [self._file.path]
+
+    def saving(self) -> Callable[[], None] | None:
+        """Return a call with which another thread writes the new epochs; None if there are none."""
+        return None if self._file.is_current else self._file.writing(encode_table(self.entries))
 
     def _replace(self, entries: list[Entry], *, durably: bool = True) -> None:
         # The file first: if the write fails, the entries in memory stay as they were.
-        write_table(self._files, self._path, entries, durably=durably)
-        self._is_written = True
-        self._epochs = [epoch for epoch, _ in entries]
-        self._starts = [start for _, start in entries]
+        self._file.writing(encode_table(entries), durably=durably)()
+        self._set(entries)

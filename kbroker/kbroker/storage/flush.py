@@ -1,76 +1,233 @@
-"""The files of a log that one round of syncs makes durable.
+"""The parts of a log that are not durable yet, and the two ways to make them durable.
 
-The log creates a `FlushTarget` in its own thread, the disk thread calls `sync`, and the log then
+The log creates a `FlushTarget` in its own thread, another thread calls `sync`, and the log then
 takes the target back and updates `durable_end_offset`. A target covers only what was appended
-before it was created.
+before it was created. Small appends to a segment with a ticket can go to the journal instead.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import errno
+import threading
+from collections.abc import Iterable, Sequence
+from contextlib import closing, suppress
+from typing import Final
 
-from duolog_runtime.files import File, Files
+from duolog_runtime.files import Buffer, File, Files
+from kbroker.storage.checkpoints import PARTITION_METADATA_FILE
+from kbroker.storage.journal import ENTRY, Ticket
+from kbroker.storage.log_types import NO_ROOM
 from kbroker.storage.segment import Segment
+
+MAX_ENTRY_BYTES: Final = 64 * 1024
+"""Maximum size of an entry of the journal. For more, a second copy costs as much as a sync."""
+
+
+class Unsynced:
+    """Tracks what the next sync of one log must cover."""
+
+    __slots__ = (
+        "_entry",
+        "_entry_position",
+        "directory",
+        "files",
+        "generation",
+        "is_closed",
+        "is_new",
+        "lock",
+        "paths",
+        "ticket",
+    )
+
+    def __init__(self, files: Files, directory: str) -> None:
+        self.files = files
+        self.directory = directory
+        self.generation = 0
+        """Number of truncations. A sync that started before one does not cover later appends."""
+        self.is_new = False
+        """The directory and its files may be in the page cache only."""
+        self.paths: dict[str, object] = {}
+        """Written files other than segments. The value identifies the last write."""
+        self.ticket: Ticket | None = None
+        """The ticket that is durable in the directory."""
+        self.lock = threading.Lock()
+        """Held during a sync, so that no thread uses the directory after `close`."""
+        self.is_closed = False
+        self._entry: bytearray | None = None
+        """The bytes appended since the last sync began; None if the journal cannot take them."""
+        self._entry_position = 0
+
+    def add_paths(self, paths: Iterable[str]) -> None:
+        """Have the next sync cover files that were written."""
+        self.paths.update(dict.fromkeys(paths, object()))
+
+    def on_appended(self, data: Buffer) -> None:
+        """Keep a copy of appended batches for the journal."""
+        entry = self._entry
+        if entry is not None and len(entry) + len(data) <= MAX_ENTRY_BYTES:
+            entry += data
+        else:
+            self._entry = None
+
+    def take_entry(self, active: Segment, entries: list[Buffer]) -> Ticket | None:
+        """Add the new bytes to `entries`. Returns None if the log needs a `target` instead.
+
+        The previous entry or target must have succeeded.
+        """
+        ticket, entry = self.ticket, self._entry
+        if not entry or ticket is None or ticket.segment is not active or self.paths:
+            return None
+        position = self._entry_position
+        assert position + len(entry) == active.size_bytes, (position, len(entry), active.path)
+        entries += (ENTRY.pack(ticket.token, position, len(entry)), entry)
+        self._entry, self._entry_position = bytearray(), active.size_bytes
+        return ticket
+
+    def target(
+        self, segments: Sequence[Segment], durable_end_offset: int, token: int | None
+    ) -> FlushTarget | None:
+        """Return the files to sync, or None. With a `token`, the log may get a ticket."""
+        active = segments[-1]
+        if self.is_new and active.end_offset == segments[0].base_offset:
+            return None  # if a power failure destroys an empty log, the next start creates it again
+        dirty: list[Segment] = []
+        for segment in reversed(segments):
+            if not segment.name_synced or segment.synced_bytes != segment.size_bytes:
+                dirty.append(segment)
+            elif segment.end_offset <= durable_end_offset:
+                break
+        if not dirty and active.end_offset <= durable_end_offset:
+            return None
+        target = FlushTarget(self, active.end_offset, dirty)
+        is_small = active.size_bytes - active.synced_bytes <= MAX_ENTRY_BYTES
+        if self.ticket is not None and self.ticket.segment is active:
+            target.ticket = self.ticket
+        elif token is not None and is_small and not target.has_new_names:
+            target.ticket = Ticket(self.directory, active, token)
+        self._entry = None if target.ticket is None else bytearray()
+        self._entry_position = active.size_bytes
+        return target
+
+    def on_synced(self, target: FlushTarget) -> None:
+        """Record the sync of a target of this generation."""
+        for segment, _, size_bytes in target.segments:
+            segment.name_synced = True
+            segment.synced_bytes = max(segment.synced_bytes, size_bytes)
+        for path, write in target.paths.items():
+            if self.paths.get(path) is write:
+                del self.paths[path]
+        self.is_new = False
+        self.ticket = target.ticket
+
+    def write_back(self, ticket: Ticket) -> None:
+        """Sync a segment, so that the journal may overwrite its entries. Raises OSError."""
+        with self.lock:
+            # A log gives up a ticket only after it has synced the segment.
+            if ticket is self.ticket and not self.is_closed:
+                _sync_segment(ticket.segment, None)
+
+    def leave_journal(self) -> None:
+        """Make the entries of this log unnecessary, then invalid; blocking. Raises OSError."""
+        ticket = self.ticket
+        if ticket is not None:
+            self.write_back(ticket)
+            with suppress(FileNotFoundError):
+                self.files.unlink(ticket.path)
+            self.files.sync_dir(self.directory)
+        self.ticket = self._entry = None
+
+    def close(self) -> None:
+        """Wait for a running sync, and skip all later ones."""
+        with self.lock:
+            self.is_closed = True
 
 
 class FlushTarget:
     """Files to sync so that everything below `end_offset` is durable."""
 
     __slots__ = (
-        "_files",
-        "directories",
+        "_is_new",
+        "_old_ticket",
+        "_unsynced",
         "end_offset",
         "generation",
+        "has_new_names",
         "is_synced",
-        "log_files",
-        "other_paths",
+        "paths",
         "segments",
-        "sizes",
+        "ticket",
     )
 
-    def __init__(
-        self,
-        files: Files,
-        *,
-        end_offset: int,
-        generation: int,
-        segments: Sequence[Segment],
-        other_paths: Sequence[str],
-        directories: Sequence[str],
-    ) -> None:
-        self._files = files
+    def __init__(self, unsynced: Unsynced, end_offset: int, segments: Sequence[Segment]) -> None:
+        self._unsynced = unsynced
+        self._is_new = unsynced.is_new
+        self._old_ticket = unsynced.ticket
         self.end_offset = end_offset
-        self.generation = generation
-        """Number of truncations of the log when the target was created."""
-        self.segments = segments
-        self.sizes = [segment.size_bytes for segment in segments]
-        self.log_files: list[File] = [segment.file for segment in segments]
-        self.other_paths = other_paths
-        """Index and snapshot files of segments sealed since the last round; checkpoints of a new
-        log."""
-        self.directories = directories
-        """Directories with file names that are not durable yet."""
+        self.generation = unsynced.generation
+        self.segments = [(each, each.file, each.size_bytes) for each in segments]
+        self.paths = dict(unsynced.paths)
+        if self._is_new:
+            self.paths[f"{unsynced.directory}/{PARTITION_METADATA_FILE}"] = object()
+        self.has_new_names = bool(self.paths) or not all(each.name_synced for each in segments)
+        self.ticket: Ticket | None = None
+        """The ticket of the log after the sync."""
         self.is_synced = False
 
-    def sync(self, synced_directories: set[str] | None = None) -> None:
-        """Sync all files; appends may continue. After an OSError, the log must go offline.
+    def sync(self, synced_parents: set[str] | None = None) -> None:
+        """Sync all files, unless the log is closed. Appends may continue. Raises OSError.
 
-        Targets that were created together can share `synced_directories`, to sync each one once.
+        Targets that were created together can share `synced_parents`, to sync each one once.
         """
-        synced = set() if synced_directories is None else synced_directories
-        for file in self.log_files:
-            file.sync()
-        for path in self.other_paths:
-            try:
-                file = self._files.open(path)
-            except FileNotFoundError:
-                continue  # deleted by retention or truncation meanwhile
-            try:
-                file.sync()
-            finally:
-                file.close()
-        for directory in self.directories:
-            if directory not in synced:
-                self._files.sync_dir(directory)
-                synced.add(directory)
+        unsynced = self._unsynced
+        files, synced = unsynced.files, set() if synced_parents is None else synced_parents
+        with unsynced.lock:
+            if unsynced.is_closed:
+                return
+            for segment, file, _ in self.segments:
+                _sync_segment(segment, file)
+            for path in self.paths:
+                sync_if_present(files, path)
+            parent = unsynced.directory.rpartition("/")[0] or "."
+            if self._is_new and parent not in synced:
+                files.sync_dir(parent)
+                synced.add(parent)
+            if self._replace_ticket(files) or self.has_new_names:
+                files.sync_dir(unsynced.directory)
         self.is_synced = True
+
+    def _replace_ticket(self, files: Files) -> bool:
+        """Delete the ticket of a sealed segment, and create the new one. False if it stays."""
+        if self.ticket is self._old_ticket:
+            return False
+        if self._old_ticket is not None:
+            with suppress(FileNotFoundError):
+                files.unlink(self._old_ticket.path)
+        if self.ticket is not None:
+            try:
+                files.open(self.ticket.path, create=True).close()
+            except OSError as error:
+                if error.errno not in NO_ROOM:
+                    raise
+                self.ticket = None
+        return True
+
+
+_GONE: Final = (errno.ENOENT, errno.EBADF)
+
+
+def sync_if_present(files: Files, path: str) -> None:
+    """Sync a file that retention or truncation may delete at any time. Raises OSError."""
+    try:
+        with closing(files.open(path)) as file:
+            file.sync()
+    except OSError as error:
+        if error.errno not in _GONE:
+            raise
+
+
+def _sync_segment(segment: Segment, file: File | None) -> None:
+    try:
+        (file or segment.file).sync()
+    except OSError as error:
+        if not (segment.is_deleted and error.errno in _GONE):
+            raise

@@ -15,6 +15,7 @@ from __future__ import annotations
 import sys
 from array import array
 from bisect import bisect_left, bisect_right
+from operator import lt
 
 OFFSET_ENTRY_BYTES = 8
 TIME_ENTRY_BYTES = 12
@@ -30,8 +31,7 @@ class CorruptIndexError(Exception):
 
 
 def _is_increasing(values: array[int]) -> bool:
-    ordered = sorted(values)
-    return ordered == values.tolist() and len(set(ordered)) == len(ordered)
+    return all(map(lt, values, values[1:]))
 
 
 class OffsetIndex:

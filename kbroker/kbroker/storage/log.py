@@ -1,22 +1,27 @@
-"""The log of one partition: appends, reads, truncation and deletion.
+"""The log of one partition: appends and reads, and the parts that do the rest.
 
 A log consists of segments in the order of their offsets. Only the last segment, the active one, is
 appended to. After a crash, the log is a prefix of what it was.
 
 The caller assigns offsets and leader epochs, checks the sequence numbers of producers, and computes
-the high watermark. All methods belong to one thread, except `FlushTarget.sync`, which runs in the
-disk thread.
+the high watermark. All methods belong to one thread. A record counts as durable only after a sync
+that began after its append. `truncation` and `expiry` delete records.
 
 Source: Kafka `UnifiedLog` and `LocalLog`, KIP-101, KAFKA-10778 (offline after the first I/O error).
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Sequence
-from contextlib import closing, suppress
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import NoReturn
 
-from duolog_protocol.batches.records import CONTROL_BIT, NO_TIMESTAMP, BatchHeader
+from duolog_protocol.batches.records import (
+    CONTROL_BIT,
+    LOG_OVERHEAD_BYTES,
+    NO_TIMESTAMP,
+    BatchHeader,
+)
 from duolog_protocol.broker.broker_messages import (
     EARLIEST_TIMESTAMP,
     LATEST_TIMESTAMP,
@@ -24,17 +29,24 @@ from duolog_protocol.broker.broker_messages import (
 )
 from duolog_protocol.errors import (
     CorruptRecordError,
+    DiskFullError,
     LogOfflineError,
     OffsetOutOfRangeError,
     StorageError,
 )
+from duolog_runtime.file_pool import NO_DESCRIPTOR
 from duolog_runtime.files import Buffer, Files
-from kbroker.storage import producer_snapshot
+from duolog_runtime.steps import Steps, guarded, run_now
+from kbroker.storage import expiry, producer_snapshot, truncation
 from kbroker.storage.aborted_index import AbortedIndex
 from kbroker.storage.checkpoints import PartitionCheckpoints
-from kbroker.storage.compacted_log import CompactedLog
+from kbroker.storage.compaction import Compaction, Slice
+from kbroker.storage.compaction_plan import CompactionPlan
 from kbroker.storage.epoch_cache import EpochCache
+from kbroker.storage.flush import FlushTarget, Unsynced
+from kbroker.storage.log_compactor import LogCompactor
 from kbroker.storage.log_types import (
+    NO_ROOM,
     AppendInfo,
     DeletedSegment,
     LogConfig,
@@ -43,22 +55,22 @@ from kbroker.storage.log_types import (
     ProducerStates,
     split_batches,
 )
-from kbroker.storage.memory_tail import TailBudget
-from kbroker.storage.producer_restore import replay_control_batch, restore_producers
-from kbroker.storage.retention import SegmentInfo, StartOffsetReason, decide_retention
+from kbroker.storage.memory_tail import MemoryTail, TailBudget
+from kbroker.storage.producer_restore import replay_control_batch
+from kbroker.storage.retention import SegmentInfo
 from kbroker.storage.segment import Segment
+from kbroker.storage.segment_list import SegmentList
 from kbroker.storage.timestamps import (
     EARLIEST_LOCAL_TIMESTAMP,
     LATEST_TIERED_TIMESTAMP,
     TimestampAndOffset,
-    first_at_or_after,
-    first_with_largest,
+    search,
 )
 
 __all__ = ["AppendInfo", "DeletedSegment", "Log", "LogConfig", "LogSlice", "OutOfOrderAppendError"]
 
 
-class Log(CompactedLog):
+class Log:
     """The log of one partition. `recovery.create_log` and `recovery.open_log` return one."""
 
     def __init__(
@@ -74,21 +86,73 @@ class Log(CompactedLog):
         segments: list[Segment],
         log_start_offset: int,
         tail_budget: TailBudget | None = None,
+        create_files: Callable[[], None] | None = None,
     ) -> None:
-        super().__init__(
+        assert 0 <= log_start_offset <= segments[-1].end_offset, (directory, log_start_offset)
+        self.files = files
+        self.directory = directory
+        self.log_start_offset = log_start_offset
+        """Inclusive; log_start_offset <= durable_end_offset <= log_end_offset."""
+        self.log_end_offset = segments[-1].end_offset
+        """Exclusive: the next offset to write."""
+        self.durable_end_offset = self.log_end_offset
+        """Exclusive: all records below it are on disk. It is checkpointed as recovery point."""
+        self.offline: StorageError | None = None
+        """The error that took the log offline permanently; None if it is online."""
+        self.on_start_moved: Callable[[], object] = lambda: None
+        """Called after `advance_log_start_offset` has hidden records."""
+        self.is_truncating = False
+        self.is_busy = False
+        """Set by the owner while steps of `truncation` or `expiry` run: no compaction starts."""
+        self.checkpoints = checkpoints
+        self.producers = producers
+        self.aborted = aborted
+        self.epochs = epochs
+        self.segments = SegmentList(files, segments)
+        self.tail = MemoryTail(config.memory_tail_bytes, tail_budget or TailBudget(2**40))
+        self.unsynced = Unsynced(files, directory)
+        self.compactor = LogCompactor(
             files,
             directory,
-            config=config,
+            segments=self.segments,
+            tail=self.tail,
             checkpoints=checkpoints,
             producers=producers,
             aborted=aborted,
-            segments=segments,
-            log_start_offset=log_start_offset,
-            tail_budget=tail_budget,
         )
-        self.epochs = epochs
+        self._config = config
+        self._create_files = create_files
 
     # ---- properties ----------------------------------------------------------------------------
+
+    @property
+    def config(self) -> LogConfig:
+        return self._config
+
+    @config.setter
+    def config(self, config: LogConfig) -> None:
+        """Apply changed topic settings from the next append on."""
+        self._config = config
+        self.tail.limit_bytes = config.memory_tail_bytes
+        for segment in self.segments:
+            segment.limits = config.segment_limits
+
+    @property
+    def size_bytes(self) -> int:
+        return self.segments.size_bytes
+
+    @property
+    def segment_count(self) -> int:
+        return len(self.segments)
+
+    @property
+    def active_base_offset(self) -> int:
+        """The base offset of the active segment. All records below it are in sealed segments."""
+        return self.segments.active.base_offset
+
+    @property
+    def has_files(self) -> bool:
+        return self._create_files is None
 
     @property
     def latest_epoch(self) -> int:
@@ -107,13 +171,19 @@ class Log(CompactedLog):
         return epoch
 
     def segment_infos(self) -> list[SegmentInfo]:
-        return self._segments.infos()
+        return self.segments.infos()
 
     # ---- append --------------------------------------------------------------------------------
 
+    def create_files(self) -> None:
+        """Create the directory of a new log, unless it exists. Raises OSError."""
+        if self._create_files is not None:
+            self._create_files()
+            self._create_files = None
+
     def assign_epoch(self, epoch: int) -> None:
         """Record that leader epoch `epoch` starts at the log end (KAFKA-7415)."""
-        self._check_online()
+        self.check_online()
         self.epochs.assign(epoch, self.log_end_offset)
 
     def append(
@@ -129,34 +199,58 @@ class Log(CompactedLog):
         Raises OutOfOrderAppendError and DiskFullError, after which the log is as before, and
         LogOfflineError.
         """
-        self._check_online()
-        base_offset, end_offset, max_timestamp, size_bytes = self._check_order(headers)
-        assert size_bytes == sum(map(len, batches)), (size_bytes, list(map(len, batches)))
-        before = self._segments.active
-        start_offset = self.log_end_offset
+        if self.offline is not None:
+            raise self.offline
+        assert not self.is_truncating, self.directory
+        if self._create_files is not None:
+            try:
+                self.create_files()
+            except OSError as error:
+                self.refuse(error)
+        start_offset = end_offset = self.log_end_offset
+        latest_epoch, has_new_epoch = self.epochs.latest_epoch, False
+        max_timestamp, size_bytes = NO_TIMESTAMP, 0
+        for header in headers:
+            if header.base_offset < end_offset:
+                raise OutOfOrderAppendError(
+                    f"{self.directory}: batch at {header.base_offset}, the log ends at {end_offset}"
+                )
+            end_offset = header.base_offset + header.last_offset_delta + 1
+            size_bytes += header.batch_length + LOG_OVERHEAD_BYTES
+            if header.leader_epoch != latest_epoch:
+                has_new_epoch = True
+            if header.max_timestamp > max_timestamp:  # noqa: PLR1730  # faster than max()
+                max_timestamp = header.max_timestamp
+        data = batches[0] if len(batches) == 1 else b"".join(batches)
+        assert size_bytes == len(data), (size_bytes, len(data))
+        before = self.segments.active
         try:
+            if has_new_epoch:
+                self._assign_epochs(headers)
             if size_bytes > self._config.segment_bytes or before.should_roll(
                 size_bytes, end_offset - 1, max_timestamp, wall_ms
             ):
                 self._append_over_segments(batches, headers, wall_ms)
             else:
-                self._assign_epochs(headers)
-                self._write(batches, headers, wall_ms)
+                self._write((data,), headers, wall_ms)
         except OSError as error:
-            self._undo_append(start_offset)
-            self._refuse(error)
-        self._remember(batches, headers)
-        return AppendInfo(base_offset, end_offset, size_bytes, self._segments.active is not before)
+            self._undo_append(start_offset, error)
+            self.refuse(error)
+        base_offset = headers[0].base_offset
+        self.tail.append(data, base_offset, end_offset)
+        self.unsynced.on_appended(data)
+        rolled = self.segments.active is not before
+        return tuple.__new__(AppendInfo, (base_offset, end_offset, size_bytes, rolled))
 
     def roll(self, wall_ms: int) -> None:
         """Seal the active segment and start an empty one. Raises DiskFullError, LogOfflineError."""
-        self._check_online()
-        if self._segments.active.size_bytes == 0:
+        self.check_online()
+        if self.segments.active.size_bytes == 0:
             return
         try:
             self._roll(self.log_end_offset, wall_ms)
         except OSError as error:
-            self._refuse(error)
+            self.refuse(error)
 
     # ---- read ----------------------------------------------------------------------------------
 
@@ -178,27 +272,26 @@ class Log(CompactedLog):
         Raises OffsetOutOfRangeError outside [log_start_offset, log_end_offset], CorruptRecordError,
         LogOfflineError.
         """
-        self._check_online()
+        self.check_online()
         if not self.log_start_offset <= start_offset <= self.log_end_offset:
             raise OffsetOutOfRangeError(
                 f"{start_offset} is outside [{self.log_start_offset}, {self.log_end_offset}]"
             )
         end_offset = min(end_offset, self.log_end_offset)
-        if start_offset >= end_offset:
+        if start_offset >= end_offset or self.is_truncating:
             return LogSlice(start_offset, start_offset, 0, (), ())
-        if self._tail.holds(start_offset):
-            run = self._tail.read(start_offset, max_bytes, end_offset, min_one_batch=min_one_batch)
-            return LogSlice(start_offset, *run, ())
-        return self._segments.reader.read(
-            self._segments.items, start_offset, max_bytes, end_offset, min_one_batch=min_one_batch
+        if self.tail.holds(start_offset):
+            return self.tail.read(start_offset, max_bytes, end_offset, min_one_batch=min_one_batch)
+        return self.segments.reader.read(
+            self.segments.items, start_offset, max_bytes, end_offset, min_one_batch=min_one_batch
         )
 
-    def list_offset(self, timestamp_ms: int, end_offset: int) -> TimestampAndOffset | None:
+    def list_offset(self, timestamp_ms: int, end_offset: int) -> Steps[TimestampAndOffset | None]:
         """Return the result of ListOffsets for a timestamp or a special value from -1 to -5.
 
         Returns None if there is no such record below `end_offset`, which the client cannot read.
 
-        Raises CorruptRecordError, LogOfflineError, ValueError for other negative values.
+        Raises CorruptRecordError, LogOfflineError, OSError, ValueError for other negative values.
         """
         if timestamp_ms == LATEST_TIMESTAMP:
             return TimestampAndOffset(NO_TIMESTAMP, end_offset, self.latest_epoch)
@@ -208,35 +301,17 @@ class Log(CompactedLog):
             return TimestampAndOffset(NO_TIMESTAMP, start_offset, epoch)
         if timestamp_ms == LATEST_TIERED_TIMESTAMP:
             return None
-        if timestamp_ms == MAX_TIMESTAMP:
-            found = self.offset_of_max_timestamp()
-        elif timestamp_ms >= 0:
-            found = self.offset_for_timestamp(timestamp_ms)
-        else:
+        if timestamp_ms < 0 and timestamp_ms != MAX_TIMESTAMP:
             raise ValueError(f"{timestamp_ms} is neither a timestamp nor one of -1 ... -5")
-        return found if found is not None and found.offset < end_offset else None
+        self.check_online()
+        generation = self.unsynced.generation
 
-    def offset_for_timestamp(self, timestamp_ms: int) -> TimestampAndOffset | None:
-        """Return the first visible record with `timestamp_ms` or later, or None.
+        def is_valid() -> bool:
+            return not (self.offline or self.is_truncating or self.unsynced.generation > generation)
 
-        Raises CorruptRecordError, LogOfflineError.
-        """
-        self._check_online()
-        segments = self._segments
-        return self._with_epoch(
-            first_at_or_after(segments.items, segments.reader, timestamp_ms, self.log_start_offset)
-        )
-
-    def offset_of_max_timestamp(self) -> TimestampAndOffset | None:
-        """Return the first record with the largest timestamp; None if no record has a timestamp."""
-        self._check_online()
-        segments = self._segments
-        return self._with_epoch(
-            first_with_largest(segments.items, segments.reader, self.log_start_offset)
-        )
-
-    def _with_epoch(self, found: TimestampAndOffset | None) -> TimestampAndOffset | None:
-        if found is None:
+        steps = search(self.segments, timestamp_ms, self.log_start_offset)
+        found = yield from guarded(steps, is_valid)
+        if found is None or found.offset >= end_offset:
             return None
         return found._replace(leader_epoch=self.epochs.epoch_for_offset(found.offset))
 
@@ -245,139 +320,137 @@ class Log(CompactedLog):
         found, end_offset = self.epochs.end_offset_for(epoch, self.log_end_offset)
         return found, end_offset if end_offset < 0 else max(end_offset, self.log_start_offset)
 
-    # ---- truncation ----------------------------------------------------------------------------
+    # ---- durability ----------------------------------------------------------------------------
 
-    def truncate_to(self, offset: int) -> list[DeletedSegment]:
-        """Delete all batches that end after `offset`, durably.
+    @property
+    def is_unsynced(self) -> bool:
+        """The directory and its files may be in the page cache only: see `mark_unsynced`."""
+        return self.unsynced.is_new
 
-        Truncates indexes, leader epochs, producer state and memory tail too, even if there are no
-        records to delete (KAFKA-10706). Returns the deleted segments. Raises LogOfflineError.
+    def mark_unsynced(self) -> None:
+        """Have the next flush sync the directory and all files; an empty log needs no flush."""
+        self.unsynced.is_new = True
+        self.segments.active.name_synced = False
+
+    def flush_target(self, token: int | None = None) -> FlushTarget | None:
+        """Return the files to sync so that the log is durable up to its current end, or None.
+
+        Any thread may run `sync()`. Pass the target to `on_flushed` afterwards; after an OSError,
+        the log must go offline. A random `token` lets later appends use the journal.
         """
-        self._check_online()
-        if offset < self.log_start_offset:
-            return self.truncate_fully_and_start_at(offset)
-        deleted = list(self.stop_compaction())
-        try:
-            if offset < self.log_end_offset:
-                deleted += self._truncate_data(offset)
-            self.epochs.truncate_from_end(offset)
-        except (OSError, CorruptRecordError) as error:
-            raise self._go_offline(f"truncation failed: {error}") from error
-        return deleted
+        self.check_online()
+        return self.unsynced.target(self.segments.items, self.durable_end_offset, token)
 
-    def truncate_fully_and_start_at(self, offset: int) -> list[DeletedSegment]:
-        """Delete all records, durably; the empty log begins at `offset`. Raises LogOfflineError."""
-        self._check_online()
-        assert offset >= 0, offset
-        replaced = self.stop_compaction()
-        try:
-            self._checkpoints.lower_recovery_point(min(offset, self.log_start_offset))
-            self._checkpoints.write_log_start_offset(offset)
-            self._forget_positions()
-            old = self._segments.items
-            deleted = self._segments.delete(old, StartOffsetReason.TRUNCATION)
-            active = Segment.create(
-                self._files,
-                self.directory,
-                offset,
-                self._config.segment_limits,
-                created_ms=old[-1].created_ms,
+    def on_flushed(self, target: FlushTarget) -> int:
+        """Record the sync of a target; return the new `durable_end_offset`."""
+        assert target.is_synced, target.end_offset
+        if target.generation == self.unsynced.generation:
+            self.unsynced.on_synced(target)
+        return self.on_durable(target.end_offset, target.generation)
+
+    def on_durable(self, end_offset: int, generation: int) -> int:
+        """Raise and return `durable_end_offset`, unless the log was truncated during the sync."""
+        is_current = self.offline is None and generation == self.unsynced.generation
+        if is_current and end_offset > self.durable_end_offset:
+            assert end_offset <= self.log_end_offset, (end_offset, self.log_end_offset)
+            self.durable_end_offset = end_offset
+        return self.durable_end_offset
+
+    def flush(self) -> int:
+        """Sync the log in this thread, when it opens or closes. Raises LogOfflineError."""
+        target = self.flush_target()
+        if target is not None:
+            try:
+                target.sync()
+            except OSError as error:
+                raise self.go_offline(f"sync failed: {error}") from error
+            self.on_flushed(target)
+        return self.durable_end_offset
+
+    def stage_checkpoints(self) -> None:
+        """Set the recovery point and log start offset that the next checkpoint stores."""
+        if self.offline is None and not self.is_truncating:
+            # A recovery point promises that the directory and its files were synced.
+            self.checkpoints.stage(
+                recovery_point=0 if self.is_unsynced else self.durable_end_offset,
+                log_start_offset=self.log_start_offset,
             )
-            self._files.sync_dir(self.directory)
-            active.name_synced = True
-            self._set_segments([active])
-            self.log_start_offset = self.durable_end_offset = offset
-            self.epochs.clear()
-            self._rerestore_producers()
-        except OSError as error:
-            raise self._go_offline(f"truncation failed: {error}") from error
-        return [*replaced, *deleted]
 
-    # ---- log start, retention, deletion --------------------------------------------------------
+    # ---- compaction ----------------------------------------------------------------------------
+
+    @property
+    def is_being_compacted(self) -> bool:
+        """Whether a compaction is running. Segments are not deleted during that time."""
+        return self.compactor.running is not None
+
+    def plan_compaction(self, *, high_watermark: int, wall_ms: int) -> CompactionPlan:
+        """Return the part of the log that can be compacted. Raises OSError, CorruptRecordError."""
+        end_offset = 0 if self.is_busy else min(high_watermark, self.durable_end_offset)
+        return self.compactor.plan(
+            self._config,
+            log_start_offset=self.log_start_offset,
+            end_offset=end_offset,
+            wall_ms=wall_ms,
+        )
+
+    def start_compaction(
+        self, plan: CompactionPlan, *, memory_bytes: int, wall_ms: int
+    ) -> Compaction:
+        """See `LogCompactor.start`. Raises LogOfflineError."""
+        self.check_online()
+        ticket = self.unsynced.ticket
+        try:
+            if ticket is not None and ticket.segment.base_offset < plan.end_offset:
+                self.unsynced.leave_journal()  # rare: the first sync after a roll does this too
+            return self.compactor.start(
+                self._config, plan, memory_bytes=memory_bytes, wall_ms=wall_ms
+            )
+        except OSError as error:
+            raise self.go_offline(f"compaction could not start: {error}") from error
+
+    def take_slice(self, compaction: Compaction, done: Slice | None) -> Sequence[DeletedSegment]:
+        """See `LogCompactor.take_slice`."""
+        return self.compactor.take_slice(compaction, done)
+
+    def stop_compaction(self) -> Sequence[DeletedSegment]:
+        """End a running compaction; blocking. Raises LogOfflineError."""
+        try:
+            return run_now(self.compactor.stop())
+        except OSError as error:
+            raise self.go_offline(f"compaction could not be stopped: {error}") from error
+
+    # ---- deletion ------------------------------------------------------------------------------
+
+    def truncate_to(self, offset: int, *, fully: bool = False) -> list[DeletedSegment]:
+        """Run all steps of `truncation.truncate`; blocking."""
+        return run_now(truncation.truncate(self, offset, fully=fully))
 
     def advance_log_start_offset(self, offset: int) -> bool:
         """Make the records below `offset` invisible. Returns False if they already were.
 
-        This changes the log in memory only. The next checkpoint or `delete_hidden_segments` makes
+        This changes the log in memory only. The next checkpoint or `expiry.delete_hidden` makes
         it durable. `offset` must not exceed the high watermark. Raises OffsetOutOfRangeError.
         """
-        self._check_online()
+        self.check_online()
         if offset > self.log_end_offset:
             raise OffsetOutOfRangeError(f"{offset} is beyond the end {self.log_end_offset}")
         if offset <= self.log_start_offset:
             return False
         self.log_start_offset = offset
         self.durable_end_offset = max(self.durable_end_offset, offset)
+        self.on_start_moved()
         return True
 
     def apply_retention(self, *, high_watermark: int, wall_ms: int) -> list[DeletedSegment]:
-        """Delete the segments that exceed the topic's retention, but none above the high watermark.
-
-        Raises DiskFullError, LogOfflineError.
-        """
-        self._check_online()
-        if self.is_being_compacted:
-            return []
-        decision = decide_retention(
-            self.segment_infos(),
-            log_start_offset=self.log_start_offset,
-            high_watermark=high_watermark,
-            retention_ms=self._config.retention_ms,
-            retention_bytes=self._config.retention_bytes,
-            wall_ms=wall_ms,
-        )
-        if not decision.delete_count:
-            return []
-        if decision.delete_count == len(self._segments):
-            self.roll(wall_ms)
-        self.advance_log_start_offset(decision.log_start_offset)
-        return self.delete_hidden_segments(decision.reason or StartOffsetReason.DELETE_RECORDS)
-
-    def delete_hidden_segments(self, reason: StartOffsetReason) -> list[DeletedSegment]:
-        """Rename the segments below the log start offset to `.deleted`.
-
-        The log start offset becomes durable first. Otherwise a restart would take the missing first
-        segment for damage. Raises DiskFullError, LogOfflineError.
-        """
-        self._check_online()
-        segments = self._segments
-        count = segments.count_below(self.log_start_offset)
-        if not count or self.is_being_compacted:
-            return []
-        try:
-            self._sync_snapshot(segments.base_offsets[count])
-            if (self._checkpoints.log_start_offset or 0) < self.log_start_offset:
-                self._checkpoints.write_log_start_offset(self.log_start_offset)
-            # After the log start offset, or a crash could restore records without their epochs.
-            self.epochs.truncate_from_start(self.log_start_offset)
-        except OSError as error:
-            self._refuse(error)
-        try:
-            deleted = segments.delete(segments.items[:count], reason)
-            segments.set(segments.items[count:])
-            self.aborted.truncate_from_start(segments.base_offsets[0])
-            segments.reader.forget_positions()
-            producer_snapshot.delete_outside(
-                self._files,
-                self.directory,
-                first=segments.base_offsets[0],
-                last=self.log_end_offset,
-            )
-        except OSError as error:
-            raise self._go_offline(f"deletion failed: {error}") from error
-        return deleted
-
-    def _sync_snapshot(self, offset: int) -> None:
-        """Make the producer state below `offset` durable, before its batches are deleted."""
-        path = producer_snapshot.snapshot_path(self.directory, offset)
-        if self._files.exists(path):
-            with closing(self._files.open(path)) as file:
-                file.sync()
-            self._files.sync_dir(self.directory)
+        """Run all steps of `expiry`; blocking."""
+        reason = run_now(expiry.hide_expired(self, high_watermark=high_watermark, wall_ms=wall_ms))
+        return [] if reason is None else run_now(expiry.delete_hidden(self, reason))
 
     def unlink_deleted(self, deleted: Sequence[DeletedSegment]) -> None:
         """Unlink the files of deleted segments, after `file.delete.delay.ms`. Raises OSError."""
-        self._segments.unlink(deleted)
+        self.segments.unlink(deleted)
+
+    # ---- closing and failure -------------------------------------------------------------------
 
     def close(self) -> None:
         """Make everything durable, indexes and producer state too, and close the files.
@@ -386,16 +459,17 @@ class Log(CompactedLog):
         DiskFullError.
         """
         self.unlink_deleted(self.stop_compaction())
-        if self.offline is None:
+        if self.offline is None and (self.log_end_offset or not self.is_unsynced):
             try:
-                active = self._segments.active
+                self.unsynced.leave_journal()
+                active = self.segments.active
                 active.write_indexes()
-                self._unsynced_paths += active.index_paths()
-                self._unsynced_paths += self.epochs.write_new(durably=False)
+                self.unsynced.add_paths(active.index_paths())
+                self.unsynced.add_paths(self.epochs.write_new(durably=False))
                 active.name_synced = False
                 self.save_producers()
             except OSError as error:
-                self._refuse(error)
+                self.refuse(error)
             self.flush()
             self.stage_checkpoints()
         self.abandon()
@@ -406,46 +480,46 @@ class Log(CompactedLog):
         Raises OSError.
         """
         self.aborted.save()
-        self._unsynced_paths.append(
-            producer_snapshot.write(
-                self._files, self.directory, self.log_end_offset, self.producers.snapshot()
-            )
-        )
+        entries = self.producers.snapshot()
+        path = producer_snapshot.write(self.files, self.directory, self.log_end_offset, entries)
+        self.unsynced.add_paths([path])
 
     def abandon(self) -> None:
         """Close the files without a sync. The next start recovers the log."""
         with suppress(StorageError, OSError):
             self.unlink_deleted(self.stop_compaction())
-        self._tail.clear()
-        self._segments.release()
+        self.unsynced.close()
+        self.tail.clear()
+        self.segments.release()
         self.offline = self.offline or LogOfflineError(f"{self.directory} is closed")
+
+    def check_online(self) -> None:
+        if self.offline is not None:
+            raise self.offline
+
+    def refuse(self, error: OSError) -> NoReturn:
+        """Raise DiskFullError, which is retriable, or take the log offline for other errors."""
+        if error.errno in NO_ROOM:
+            raise DiskFullError(f"{self.directory}: {error}") from error
+        raise self.go_offline(f"write failed: {error}") from error
+
+    def go_offline(self, why: str) -> StorageError:
+        """Refuse all further use of the log. Returns the error to raise."""
+        if self.offline is None:
+            self.offline = LogOfflineError(f"{self.directory}: {why}")
+        return self.offline
 
     # ---- steps of an append --------------------------------------------------------------------
 
-    def _check_order(self, headers: Sequence[BatchHeader]) -> tuple[int, int, int, int]:
-        """Check the order of new batches; return base offset, end, largest timestamp, size."""
-        end_offset = self.log_end_offset
+    def _assign_epochs(self, headers: Sequence[BatchHeader]) -> None:
+        """Record the leader epochs of new batches. Raises OutOfOrderAppendError, OSError."""
         epoch = self.last_record_epoch
-        max_timestamp = NO_TIMESTAMP
-        size_bytes = 0
         for header in headers:
-            if header.base_offset < end_offset:
-                raise OutOfOrderAppendError(
-                    f"{self.directory}: batch at {header.base_offset}, the log ends at {end_offset}"
-                )
-            if header.leader_epoch < epoch and header.leader_epoch >= 0:
+            if 0 <= header.leader_epoch < epoch:
                 raise OutOfOrderAppendError(
                     f"{self.directory}: batch of epoch {header.leader_epoch} after epoch {epoch}"
                 )
             epoch = max(epoch, header.leader_epoch)
-            end_offset = header.next_offset
-            max_timestamp = max(max_timestamp, header.max_timestamp)
-            size_bytes += header.size_bytes
-        assert headers, self.directory
-        return headers[0].base_offset, end_offset, max_timestamp, size_bytes
-
-    def _assign_epochs(self, headers: Sequence[BatchHeader]) -> None:
-        """Record the leader epochs of new batches."""
         latest = self.epochs.latest_epoch
         for header in headers:
             epoch = header.leader_epoch
@@ -459,13 +533,12 @@ class Log(CompactedLog):
         self, batches: Sequence[Buffer], headers: Sequence[BatchHeader], wall_ms: int
     ) -> None:
         """Append batches to more than one segment."""
-        self._assign_epochs(headers)
         buffers = split_batches(batches, headers)
         group: list[Buffer] = []
         group_headers: list[BatchHeader] = []
         group_bytes = 0
         for buffer, header in zip(buffers, headers, strict=True):
-            if self._segments.active.should_roll(
+            if self.segments.active.should_roll(
                 group_bytes + header.size_bytes, header.last_offset, header.max_timestamp, wall_ms
             ) or (group and group_bytes + header.size_bytes > self._config.segment_bytes):
                 if group:
@@ -482,7 +555,7 @@ class Log(CompactedLog):
         self, buffers: Sequence[Buffer], headers: Sequence[BatchHeader], wall_ms: int
     ) -> None:
         """Write to the active segment, then update log end and producer state."""
-        active = self._segments.active
+        active = self.segments.active
         active.append(buffers, headers)
         active.modified_ms = wall_ms
         self.log_end_offset = active.end_offset
@@ -497,7 +570,7 @@ class Log(CompactedLog):
 
     def _roll(self, base_offset: int, wall_ms: int) -> None:
         """Seal the active segment and start a new one. After an OSError, nothing has changed."""
-        old = self._segments.active
+        old = self.segments.active
         assert base_offset > old.base_offset, (base_offset, old.base_offset)
         path = producer_snapshot.snapshot_path(self.directory, base_offset)
         try:
@@ -505,10 +578,10 @@ class Log(CompactedLog):
             old.seal()
             self.aborted.save()
             producer_snapshot.write(
-                self._files, self.directory, base_offset, self.producers.snapshot()
+                self.files, self.directory, base_offset, self.producers.snapshot()
             )
             new = Segment.create(
-                self._files,
+                self.files,
                 self.directory,
                 base_offset,
                 self._config.segment_limits,
@@ -518,79 +591,25 @@ class Log(CompactedLog):
             old.sealed = False
             for leftover in (path, *old.index_paths()):
                 with suppress(OSError):
-                    self._files.unlink(leftover)
+                    self.files.unlink(leftover)
             raise
-        self._unsynced_paths += [path, *old.index_paths()]
-        self._set_segments([*self._segments, new])
-        self._segments.reader.note_index_use(old)
+        self.unsynced.add_paths([path, *old.index_paths()])
+        self.set_segments([*self.segments, new])
+        self.segments.reader.note_index_use(old)
 
-    def _undo_append(self, start_offset: int) -> None:
+    def _undo_append(self, start_offset: int, cause: OSError) -> None:
         """Remove an incomplete append after an error, or take the log offline."""
         try:
-            active = self._segments.active
-            active.drop_unfinished_write()
+            active = self.segments.active
+            if cause.errno not in NO_DESCRIPTOR:  # else the write has not begun
+                active.drop_unfinished_write()
             if active.base_offset > start_offset or self.log_end_offset > start_offset:
                 self.log_end_offset = active.end_offset
-                self.unlink_deleted(self._truncate_data(start_offset))
+                self.unlink_deleted(run_now(truncation.delete_batches(self, start_offset)))
         except (OSError, CorruptRecordError) as error:
-            raise self._go_offline(f"could not undo a failed append: {error}") from error
+            raise self.go_offline(f"could not undo a failed append: {error}") from error
 
-    def _remember(self, batches: Sequence[Buffer], headers: Sequence[BatchHeader]) -> None:
-        """Add the written buffers to the memory tail, each with its headers."""
-        if len(batches) == 1:
-            self._tail.append(batches[0], headers)
-            return
-        first = 0
-        for buffer in batches:
-            last, room = first, len(buffer)
-            while room > 0:
-                room -= headers[last].size_bytes
-                last += 1
-            assert room == 0, (len(buffer), first, last)
-            self._tail.append(buffer, headers[first:last])
-            first = last
-
-    # ---- steps of a truncation -----------------------------------------------------------------
-
-    def _truncate_data(self, offset: int) -> list[DeletedSegment]:
-        """Delete the batches that end after `offset`. After an error, the log must go offline."""
-        keep = max(1, bisect_right(self._segments.base_offsets, offset - 1))
-        kept, dropped = self._segments.items[:keep], self._segments.items[keep:]
-        located = kept[-1].locate(offset)
-        # The new end can be below `offset`: the batch that contains `offset` is deleted completely,
-        # and compaction may have removed the batches before it.
-        end_offset = kept[-1].end_offset if located is None else kept[-1].end_before(located[0])
-        if end_offset < self.log_start_offset:
-            return self.truncate_fully_and_start_at(self.log_start_offset)
-        self._checkpoints.lower_recovery_point(min(offset, end_offset))
-        self._forget_positions()
-        deleted = self._segments.delete(dropped, StartOffsetReason.TRUNCATION)
-        kept[-1].truncate_to(offset)
-        self._files.sync_dir(self.directory)
-        kept[-1].name_synced = True
-        self._set_segments(kept)
-        self.durable_end_offset = min(self.durable_end_offset, self.log_end_offset)
-        self._rerestore_producers()
-        return deleted
-
-    def _forget_positions(self) -> None:
-        self._generation += 1
-        self._segments.reader.forget_positions()
-        self._tail.clear()
-
-    def _set_segments(self, segments: list[Segment]) -> None:
-        self._segments.set(segments)
-        self.log_end_offset = self._segments.active.end_offset
-
-    def _rerestore_producers(self) -> None:
-        """Restore the producer state at the log end."""
-        end_offset = self.log_end_offset
-        producer_snapshot.delete_outside(self._files, self.directory, first=0, last=end_offset)
-        restore_producers(
-            self._files,
-            self.directory,
-            self.producers,
-            self._segments.items,
-            aborted=self.aborted,
-            end_offset=end_offset,
-        )
+    def set_segments(self, segments: list[Segment]) -> None:
+        """Replace the segments, after a roll or a truncation."""
+        self.segments.set(segments)
+        self.log_end_offset = self.segments.active.end_offset

@@ -6,22 +6,16 @@ is reached, batches of the least recently appended log are removed.
 
 from __future__ import annotations
 
-from bisect import bisect_right
-from collections.abc import Sequence
-from typing import NamedTuple
+from array import array
+from bisect import bisect_left, bisect_right
 
-from duolog_protocol.batches.records import BatchHeader
+from duolog_protocol.batches.records import iter_headers
 from duolog_runtime.files import Buffer
+from kbroker.storage.log_types import LogSlice
 
-_COMPACT_AT = 256
-
-
-class TailRun(NamedTuple):
-    """Complete batches up to `end_offset` (exclusive)."""
-
-    end_offset: int
-    size_bytes: int
-    buffers: list[Buffer]
+BUFFER_OVERHEAD_BYTES = 96
+"""Memory that a buffer takes beside its data. It counts for the shared limit."""
+_DROP_SHARE = 16
 
 
 class TailBudget:
@@ -52,118 +46,91 @@ class TailBudget:
             self._order.pop(tail, None)
 
 
-class _Entry(NamedTuple):
-    base_offset: int
-    end_offset: int
-    buffer: Buffer
-    headers: Sequence[BatchHeader]
-
-
 class MemoryTail:
     """Appended buffers in the order of their offsets, each with one or more batches."""
 
-    __slots__ = ("_budget", "_end_offsets", "_entries", "_head", "limit_bytes", "size_bytes")
+    __slots__ = ("_budget", "_buffers", "_offsets", "limit_bytes", "size_bytes")
 
     def __init__(self, limit_bytes: int, budget: TailBudget) -> None:
         self.limit_bytes = limit_bytes
         self._budget = budget
-        self._entries: list[_Entry | None] = []
-        self._end_offsets: list[int] = []
-        self._head = 0
-        """Index of the first entry that was not removed."""
+        self._buffers: list[Buffer] = []
+        self._offsets = array("q")
+        """Buffer i has the offsets from element i up to element i + 1."""
         self.size_bytes = 0
 
     def holds(self, offset: int) -> bool:
         """Return whether all batches from `offset` to the log end are in memory."""
-        if self._head == len(self._entries):
-            return False
-        first = self._entries[self._head]
-        assert first is not None, self._head
-        return first.base_offset <= offset
+        return self.size_bytes > 0 and self._offsets[0] <= offset
 
-    def append(self, buffer: Buffer, headers: Sequence[BatchHeader]) -> None:
+    def append(self, buffer: Buffer, base_offset: int, end_offset: int) -> None:
         """Add an appended buffer, which must not change any more. A memoryview is copied."""
         size_bytes = len(buffer)
         if size_bytes > self.limit_bytes:
             self.clear()
             return
-        if isinstance(buffer, memoryview):
-            buffer = bytes(buffer)
-        end_offset = headers[-1].next_offset
-        self._entries.append(_Entry(headers[0].base_offset, end_offset, buffer, headers))
-        self._end_offsets.append(end_offset)
+        if not self._buffers:
+            self._offsets = array("q", (base_offset,))
+        self._buffers.append(bytes(buffer) if type(buffer) is memoryview else buffer)
+        self._offsets.append(end_offset)
         self.size_bytes += size_bytes
-        self._budget.grow(self, size_bytes)
+        self._budget.grow(self, size_bytes + BUFFER_OVERHEAD_BYTES)
         while self.size_bytes > self.limit_bytes:
             self.drop_oldest()
 
     def drop_oldest(self) -> None:
-        """Remove the oldest buffer."""
-        entry = self._entries[self._head]
-        assert entry is not None, self._head
-        self._entries[self._head] = None
-        self._head += 1
-        if self._head >= _COMPACT_AT and self._head * 2 >= len(self._entries):
-            del self._entries[: self._head]
-            del self._end_offsets[: self._head]
-            self._head = 0
-        self.size_bytes -= len(entry.buffer)
-        self._budget.shrink(self, len(entry.buffer))
+        """Remove the oldest buffer; several at once if there are many, which costs less."""
+        self._drop(1 + len(self._buffers) // _DROP_SHARE)
 
     def drop_below(self, offset: int) -> None:
         """Remove the buffers that begin below `offset`."""
-        while self._head < len(self._entries):
-            entry = self._entries[self._head]
-            if entry is None or entry.base_offset >= offset:
-                return
-            self.drop_oldest()
+        self._drop(bisect_left(self._offsets, offset, 0, len(self._buffers)))
 
     def clear(self) -> None:
         """Remove all buffers."""
-        size_bytes = self.size_bytes
-        self._entries.clear()
-        self._end_offsets.clear()
-        self._head = 0
-        self.size_bytes = 0
-        self._budget.shrink(self, size_bytes)
+        self._drop(len(self._buffers))
+
+    def _drop(self, count: int) -> None:
+        if not count:
+            return
+        size_bytes = sum(map(len, self._buffers[:count]))
+        del self._buffers[:count], self._offsets[:count]
+        self.size_bytes -= size_bytes
+        self._budget.shrink(self, size_bytes + count * BUFFER_OVERHEAD_BYTES)
 
     def read(
         self, start_offset: int, max_bytes: int, end_offset: int, *, min_one_batch: bool
-    ) -> TailRun:
+    ) -> LogSlice:
         """Return complete batches in [start_offset, end_offset); see `Log.read`."""
-        at = bisect_right(self._end_offsets, start_offset, self._head)
-        buffers: list[Buffer] = []
-        size_bytes = 0
-        next_offset = start_offset
-        for index in range(at, len(self._entries)):
-            entry = self._entries[index]
-            assert entry is not None, index
-            fits = entry.end_offset <= end_offset and size_bytes + len(entry.buffer) <= max_bytes
-            if fits and (entry.base_offset >= start_offset or len(entry.headers) == 1):
-                buffers.append(entry.buffer)
-                size_bytes += len(entry.buffer)
-                next_offset = entry.end_offset
+        offsets, buffers = self._offsets, self._buffers
+        found: list[Buffer] = []
+        size_bytes, next_offset = 0, start_offset
+        for index in range(bisect_right(offsets, start_offset) - 1, len(buffers)):
+            buffer, buffer_end = buffers[index], offsets[index + 1]
+            is_wanted = offsets[index] >= start_offset and buffer_end <= end_offset
+            if is_wanted and size_bytes + len(buffer) <= max_bytes:
+                found.append(buffer)
+                size_bytes += len(buffer)
+                next_offset = buffer_end
                 continue
-            begin = position = -1
-            end = 0
-            for header in entry.headers:
-                position, end = end, end + header.size_bytes
+            if next_offset >= end_offset:
+                break
+            start = end = 0
+            for position, header in iter_headers(buffer):
                 if header.next_offset <= start_offset:
+                    start = end = position + header.size_bytes
                     continue
-                if header.next_offset > end_offset:
-                    end = position
+                fits = size_bytes + header.size_bytes <= max_bytes
+                if header.next_offset > end_offset or not (
+                    fits or (min_one_batch and not size_bytes)
+                ):
                     break
-                must = min_one_batch and not size_bytes
-                if size_bytes + header.size_bytes > max_bytes and not must:
-                    end = position
-                    break
-                if begin < 0:
-                    begin = position
+                end += header.size_bytes
                 size_bytes += header.size_bytes
                 next_offset = header.next_offset
-            if begin >= 0:
-                whole = begin == 0 and end == len(entry.buffer)
-                buffers.append(entry.buffer if whole else memoryview(entry.buffer)[begin:end])
-            if next_offset < entry.end_offset:
+            if end > start:
+                is_whole = end - start == len(buffer)
+                found.append(buffer if is_whole else memoryview(buffer)[start:end])
+            if next_offset < buffer_end:
                 break
-        return TailRun(next_offset, size_bytes, buffers)
+        return LogSlice(start_offset, next_offset, size_bytes, found, ())

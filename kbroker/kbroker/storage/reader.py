@@ -91,9 +91,9 @@ class SegmentReader:
         """Clear the cached positions after a truncation, deletion or compaction."""
         self._hints.clear()
 
-    def forget_index(self, segment: Segment) -> None:
-        """Stop managing the indexes of a segment that was removed or is active again."""
-        self._loaded.pop(segment, None)
+    def keep_indexes_of(self, sealed: Sequence[Segment]) -> None:
+        """Stop managing the indexes of the segments that were removed or are active again."""
+        self._loaded = {each: None for each in self._loaded if each in sealed}
 
     def note_index_use(self, segment: Segment) -> None:
         """Record the use of a sealed segment's indexes; drop the least recently used ones."""

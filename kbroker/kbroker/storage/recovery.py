@@ -19,9 +19,14 @@ from dataclasses import dataclass
 
 from duolog_protocol.errors import CorruptRecordError
 from duolog_runtime.files import Files
+from duolog_runtime.steps import run_now
 from kbroker.storage import epoch_cache, producer_snapshot
 from kbroker.storage.aborted_index import AbortedIndex
-from kbroker.storage.checkpoints import TEMPORARY_SUFFIX, PartitionCheckpoints
+from kbroker.storage.checkpoints import (
+    TEMPORARY_SUFFIX,
+    PartitionCheckpoints,
+    write_partition_metadata,
+)
 from kbroker.storage.epoch_cache import EpochCache
 from kbroker.storage.index import MAX_RELATIVE_OFFSET
 from kbroker.storage.log import Log
@@ -64,18 +69,21 @@ def create_log(
     wall_ms: int,
     tail_budget: TailBudget | None = None,
     start_offset: int = 0,
+    topic_id: str | None = None,
 ) -> Log:
-    """Create an empty log and its directory. Raises OSError.
+    """Return an empty log. Its first append, or `Log.create_files`, creates its directory.
 
-    Both become durable with the first records: see `DurableLog.mark_unsynced`.
-    Checkpoint lines that a deleted partition of the same name left are removed first.
+    Checkpoint lines that a deleted partition of the same name left are removed. Raises OSError.
     """
     checkpoints.forget()
-    files.mkdir(directory)
-    assert not any(name.endswith(LOG_SUFFIX) for name in files.list(directory)), directory
-    segment = Segment.create(
-        files, directory, start_offset, config.segment_limits, created_ms=wall_ms
-    )
+    segment = Segment(files, directory, start_offset, config.segment_limits, created_ms=wall_ms)
+
+    def create_files() -> None:
+        files.mkdir(directory)
+        segment.create_file()
+        if topic_id is not None:
+            write_partition_metadata(files, directory, topic_id)
+
     producers.load([])
     log = Log(
         files,
@@ -88,6 +96,7 @@ def create_log(
         segments=[segment],
         log_start_offset=start_offset,
         tail_budget=tail_budget,
+        create_files=create_files,
     )
     log.mark_unsynced()
     return log
@@ -192,16 +201,20 @@ class _Recovery:
             )
         if not self.aborted.load():
             # Only the index needs the whole log: a snapshot also has producers without batches.
+            run_now(
+                restore_producers(
+                    *(self.files, self.directory, producers, self.segments),
+                    aborted=self.aborted,
+                    end_offset=end_offset,
+                    from_start=True,
+                )
+            )
+        run_now(
             restore_producers(
                 *(self.files, self.directory, producers, self.segments),
                 aborted=self.aborted,
                 end_offset=end_offset,
-                from_start=True,
             )
-        restore_producers(
-            *(self.files, self.directory, producers, self.segments),
-            aborted=self.aborted,
-            end_offset=end_offset,
         )
         return epochs
 

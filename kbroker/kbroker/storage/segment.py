@@ -9,11 +9,13 @@ Source: Kafka `LogSegment`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from duolog_protocol.batches.records import (
     HEADER_BYTES,
+    LOG_OVERHEAD_BYTES,
     BatchHeader,
     CorruptBatchError,
     read_header,
@@ -21,6 +23,7 @@ from duolog_protocol.batches.records import (
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import CorruptRecordError
 from duolog_runtime.files import Buffer, File, Files
+from duolog_runtime.steps import Steps, blocking
 from kbroker.storage.index import (
     MAX_RELATIVE_OFFSET,
     OFFSET_ENTRY_BYTES,
@@ -73,6 +76,7 @@ class Segment:
         "base_offset",
         "created_ms",
         "end_offset",
+        "is_deleted",
         "is_moving",
         "limits",
         "max_timestamp",
@@ -109,6 +113,7 @@ class Segment:
         self._jitter = crc32c(self.path.encode()) / (1 << 32)
         """Fraction of `segment.jitter.ms` that applies; it is the same after a restart."""
         self.sealed = False
+        self.is_deleted = False
         self.is_moving = False
         """True while another thread renames the files. Log file and indexes must stay loaded."""
         self.name_synced = False
@@ -139,13 +144,15 @@ class Segment:
     ) -> Segment:
         """Create an empty segment. Its name is not durable yet. Raises OSError."""
         segment = cls(files, directory, base_offset, limits, created_ms=created_ms, suffix=suffix)
-        segment._offset_index = OffsetIndex(base_offset)
-        segment._time_index = TimeIndex(base_offset)
-        file = files.open(segment.path, create=True)
-        if file.size():  # from a failed attempt to create this segment
-            file.truncate(0)
-        segment._file = file
+        segment.create_file()
         return segment
+
+    def create_file(self) -> None:
+        """Create the file of an empty segment. Raises OSError."""
+        self.release()
+        self._file = self._files.open(self.path, create=True)
+        if self.start_recovery():  # from a failed attempt to create this segment
+            self._file.truncate(0)
 
     # ---- opening -------------------------------------------------------------------------------
 
@@ -179,7 +186,8 @@ class Segment:
         """Open the last segment after a clean shutdown. Raises CorruptRecordError."""
         size_bytes = self.file.size()
         try:
-            self._load_indexes(size_bytes)
+            self._offset_index = self._read_offset_index(size_bytes)
+            self._time_index = self._read_time_index()
             plausible = self._settle(size_bytes)
         except (CorruptIndexError, FileNotFoundError):
             plausible = False
@@ -227,12 +235,13 @@ class Segment:
             return True
         if self.size_bytes == 0:
             return False
-        limits = self.limits
-        return (
-            self.size_bytes > limits.segment_bytes - size_bytes
-            or self._is_due(max_timestamp, wall_ms)
-            or len(self.offset_index) >= limits.index_bytes // OFFSET_ENTRY_BYTES
-            or len(self.time_index) >= limits.index_bytes // TIME_ENTRY_BYTES - 1
+        size_limit, _, _, index_bytes, _ = self.limits
+        if self.size_bytes > size_limit - size_bytes or self._is_due(max_timestamp, wall_ms):
+            return True
+        entries_count = len(self.offset_index.positions)
+        time_limit = index_bytes // TIME_ENTRY_BYTES - 1
+        return 2 * entries_count + 2 >= time_limit and (  # else both indexes are far from full
+            entries_count >= index_bytes // OFFSET_ENTRY_BYTES or len(self.time_index) >= time_limit
         )
 
     def append(self, buffers: Sequence[Buffer], headers: Sequence[BatchHeader]) -> None:
@@ -242,7 +251,7 @@ class Segment:
         removes them.
         """
         if len(buffers) == 1:
-            self.file.pwrite(buffers[0], self.size_bytes)
+            (self._file or self.file).pwrite(buffers[0], self.size_bytes)
         else:
             self.file.pwritev(buffers, self.size_bytes)
         for header in headers:
@@ -259,8 +268,8 @@ class Segment:
 
     def note_batch(self, header: BatchHeader) -> None:
         """Update sizes, offsets and indexes for the next batch in the file."""
-        size_bytes = header.size_bytes
-        last_offset = header.last_offset
+        size_bytes = header.batch_length + LOG_OVERHEAD_BYTES
+        last_offset = header.base_offset + header.last_offset_delta
         max_timestamp = header.max_timestamp
         if max_timestamp > self.max_timestamp and header.records_count:
             self.max_timestamp = max_timestamp
@@ -301,6 +310,7 @@ class Segment:
         Raises OSError, CorruptRecordError.
         """
         self.sealed = False
+        self._load_or_rebuild(with_times=self._time_index is None)
         located = self.locate(offset)
         if located is not None:
             position, _ = located
@@ -370,25 +380,18 @@ class Segment:
                 return end_position, next_offset
         raise CorruptRecordError(self.path, start, "no valid batch")
 
-    def batches_reaching(
-        self, timestamp_ms: int, start_offset: int
-    ) -> Iterator[tuple[int, BatchHeader]]:
-        """Yield the batches from `start_offset` on with `timestamp_ms` or later in their header."""
+    def position_before(self, timestamp_ms: int) -> int:
+        """Return a position before which no batch has `timestamp_ms` or later in its header."""
         for _ in range(2):
             entry_timestamp, entry_offset = self.time_index.at_or_before(timestamp_ms)
             located = self.locate(entry_offset)
             if located is None:
-                return
+                return self.size_bytes
             position, header = located
             if entry_timestamp < 0 or header.max_timestamp == entry_timestamp:
                 break
             self.rebuild_indexes(self.size_bytes)
-        for found, header in scan_headers(
-            self.file, position, self.size_bytes, chunk_bytes=WALK_CHUNK_BYTES
-        ):
-            is_candidate = header.max_timestamp >= timestamp_ms and header.records_count
-            if is_candidate and header.last_offset >= start_offset:
-                yield found, header
+        return position
 
     # ---- files ---------------------------------------------------------------------------------
 
@@ -409,9 +412,19 @@ class Segment:
     @property
     def time_index(self) -> TimeIndex:
         if self._time_index is None:
-            self._load_or_rebuild()
+            self._load_or_rebuild(with_times=True)
         assert self._time_index is not None
         return self._time_index
+
+    def load_indexes(self) -> Steps[None]:
+        """Read the indexes of a sealed segment in another thread, if their files are valid."""
+        if self._time_index is None:
+            with suppress(CorruptIndexError, FileNotFoundError):
+                offsets, times = yield from blocking(
+                    lambda: (self._read_offset_index(self.size_bytes), self._read_time_index())
+                )
+                if self._time_index is None and self.sealed:
+                    self._offset_index, self._time_index = offsets, times
 
     @property
     def indexes_loaded(self) -> bool:
@@ -444,6 +457,7 @@ class Segment:
 
     def mark_deleted(self) -> list[str]:
         """Rename the files to end with `.deleted`; return their paths. Open files stay usable."""
+        self.is_deleted = True
         renamed = []
         for path in (self.path, *self.index_paths()):
             if self._files.exists(path):
@@ -488,22 +502,23 @@ class Segment:
         except CorruptBatchError as error:
             raise CorruptRecordError(self.path, 0, "no valid batch header") from error
 
-    def _load_or_rebuild(self) -> None:
+    def _load_or_rebuild(self, *, with_times: bool = False) -> None:
         try:
-            self._load_indexes(self.size_bytes)
+            if self._offset_index is None:
+                self._offset_index = self._read_offset_index(self.size_bytes)
+            if with_times:
+                self._time_index = self._read_time_index()
         except (CorruptIndexError, FileNotFoundError):
             self.rebuild_indexes(self.size_bytes)
 
-    def _load_indexes(self, size_bytes: int) -> None:
-        offset_path, time_path = self.index_paths()
-        self._offset_index = OffsetIndex.from_bytes(
-            _read_all(self._files, offset_path), self.base_offset, size_bytes
-        )
-        self._time_index = TimeIndex.from_bytes(
-            _read_all(self._files, time_path),
-            self.base_offset,
-            self.base_offset + MAX_RELATIVE_OFFSET + 1,
-        )
+    def _read_offset_index(self, size_bytes: int) -> OffsetIndex:
+        data = _read_all(self._files, self.index_paths()[0])
+        return OffsetIndex.from_bytes(data, self.base_offset, size_bytes)
+
+    def _read_time_index(self) -> TimeIndex:
+        data = _read_all(self._files, self.index_paths()[1])
+        end_offset = self.base_offset + MAX_RELATIVE_OFFSET + 1
+        return TimeIndex.from_bytes(data, self.base_offset, end_offset)
 
     def _settle(self, size_bytes: int) -> bool:
         """Compute offsets and size from the loaded indexes and the batches after their last entry.

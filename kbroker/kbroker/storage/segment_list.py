@@ -39,7 +39,7 @@ class SegmentList:
         self.items = segments
         self.base_offsets = [segment.base_offset for segment in segments]
         self.active = segments[-1]
-        self.reader.forget_index(self.active)
+        self.reader.keep_indexes_of(segments[:-1])
 
     @property
     def size_bytes(self) -> int:
@@ -67,15 +67,14 @@ class SegmentList:
     def delete(
         self, segments: Sequence[Segment], reason: StartOffsetReason
     ) -> list[DeletedSegment]:
-        """Rename the files of segments that the caller removes from the list. Raises OSError.
+        """Rename the files of segments that the caller removes from the list; blocking.
 
         For a truncation the newest segment is renamed first, so that a crash leaves a prefix of the
-        log.
+        log. Raises OSError.
         """
         backwards = reason is StartOffsetReason.TRUNCATION
         deleted = []
         for segment in reversed(segments) if backwards else segments:
-            self.reader.forget_index(segment)
             paths = segment.mark_deleted()
             deleted.append(
                 DeletedSegment(

@@ -1,24 +1,28 @@
 """Find a record by its timestamp, for ListOffsets.
 
-The header of a batch has only the largest timestamp, so the records of the batch are decoded. A
-producer can send a wrong header: after `MAX_BATCHES_DECODED` batches without a match, and for
-records that cannot be decoded, the search trusts the header. The result can then be before the
-record, but never after it.
+The header of a batch has only the largest timestamp, so another thread reads its records. Batches
+that were stored without validation can have a wrong header: after `MAX_BATCHES_DECODED` batches
+without a match, and for records that cannot be decoded, the search trusts the header. The result
+can then be before the record, but never after it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
-from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import BatchHeader, CorruptBatchError
+from duolog_protocol.batches.batch_walks import find_time
+from duolog_protocol.batches.records import BatchHeader, CorruptBatchError, read_header
+from duolog_protocol.broker.broker_messages import MAX_TIMESTAMP
 from duolog_protocol.checksums import Buffer
-from kbroker.storage.reader import SegmentReader
-from kbroker.storage.segment import NO_TIMESTAMP, Segment
+from duolog_runtime.files import File
+from duolog_runtime.steps import Steps, blocking
+from kbroker.storage.scan import WALK_CHUNK_BYTES, scan_headers
+from kbroker.storage.segment import Segment
+from kbroker.storage.segment_list import SegmentList
 
 MAX_BATCHES_DECODED: Final = 8
-"""Maximum number of batches that a search decodes."""
+"""Maximum number of batches that a search decodes in one segment."""
 EARLIEST_LOCAL_TIMESTAMP: Final = -4
 """Requests the first offset on the broker's disk: without tiered storage, the log start offset."""
 LATEST_TIERED_TIMESTAMP: Final = -5
@@ -33,52 +37,66 @@ class TimestampAndOffset(NamedTuple):
     leader_epoch: int = -1
 
 
-def first_at_or_after(
-    segments: Sequence[Segment], reader: SegmentReader, timestamp_ms: int, start_offset: int
-) -> TimestampAndOffset | None:
+def search(
+    segments: SegmentList, timestamp_ms: int, start_offset: int
+) -> Steps[TimestampAndOffset | None]:
     """Return the first record from `start_offset` on with `timestamp_ms` or later, or None.
 
-    Raises CorruptRecordError, OSError.
+    MAX_TIMESTAMP stands for the largest timestamp. Raises CorruptRecordError, OSError.
     """
-    decoded = 0
-    for segment in segments:
-        if segment.max_timestamp < timestamp_ms or segment.end_offset <= start_offset:
+    if timestamp_ms == MAX_TIMESTAMP:
+        visible = [each.max_timestamp for each in segments if each.end_offset > start_offset]
+        timestamp_ms = max([0, *visible])
+    # The list can change between two steps.
+    while segment := _next_candidate(segments, timestamp_ms, start_offset):
+        yield from segment.load_indexes()
+        if segment not in segments.items:
             continue
-        reader.note_index_use(segment)
-        for position, header in segment.batches_reaching(timestamp_ms, start_offset):
-            if decoded < MAX_BATCHES_DECODED:
-                decoded += 1
-                data = segment.file.pread(header.size_bytes, position)
-                try:
-                    record = find_in_batch(data, timestamp_ms, start_offset)
-                except CorruptBatchError:  # a producer sent invalid records with a valid checksum
-                    record = at_header(header, start_offset)
-            else:
-                record = at_header(header, start_offset)
-            if record is not None:
-                return record
+        segments.reader.note_index_use(segment)
+        end_offset = segment.end_offset
+        position = segment.position_before(timestamp_ms)
+        found = yield from blocking(
+            partial(_scan, segment.file, position, segment.size_bytes, timestamp_ms, start_offset)
+        )
+        if found is not None or segment is segments.active:
+            return found
+        start_offset = end_offset
     return None
 
 
-def first_with_largest(
-    segments: Sequence[Segment], reader: SegmentReader, start_offset: int
+def _next_candidate(segments: SegmentList, timestamp_ms: int, start_offset: int) -> Segment | None:
+    for segment in segments:
+        if segment.max_timestamp >= timestamp_ms and segment.end_offset > start_offset:
+            return segment
+    return None
+
+
+def _scan(
+    file: File, start: int, end: int, timestamp_ms: int, start_offset: int
 ) -> TimestampAndOffset | None:
-    """Return the first record with the largest timestamp; None if no record has a timestamp."""
-    newest = max(
-        (segment.max_timestamp for segment in segments if segment.end_offset > start_offset),
-        default=NO_TIMESTAMP,
-    )
-    if newest == NO_TIMESTAMP:
-        return None
-    return first_at_or_after(segments, reader, newest, start_offset)
+    """Search the batches between two positions of a file; blocking."""
+    decoded = 0
+    for position, header in scan_headers(file, start, end, chunk_bytes=WALK_CHUNK_BYTES):
+        is_candidate = header.max_timestamp >= timestamp_ms and header.records_count
+        if not is_candidate or header.last_offset < start_offset:
+            continue
+        decoded += 1
+        if decoded > MAX_BATCHES_DECODED:
+            return at_header(header, start_offset)
+        try:
+            batch = file.pread(header.size_bytes, position)
+            record = find_in_batch(batch, timestamp_ms, start_offset)
+        except CorruptBatchError:  # a producer sent invalid records with a valid checksum
+            return at_header(header, start_offset)
+        if record is not None:
+            return record
+    return None
 
 
 def find_in_batch(batch: Buffer, timestamp_ms: int, start_offset: int) -> TimestampAndOffset | None:
     """Return the first record of a batch from `start_offset` on with `timestamp_ms` or later."""
-    for record in decode_records(batch):
-        if record.timestamp >= timestamp_ms and record.offset >= start_offset:
-            return TimestampAndOffset(record.timestamp, record.offset)
-    return None
+    found = find_time(batch, 0, read_header(batch), timestamp_ms, start_offset)
+    return None if found is None else TimestampAndOffset(*found)
 
 
 def at_header(header: BatchHeader, start_offset: int) -> TimestampAndOffset:

@@ -15,12 +15,15 @@ from dataclasses import dataclass, field
 from duolog_protocol.batches.records import BatchHeader, read_header
 from duolog_protocol.checksums import Buffer, crc32c
 from duolog_protocol.types import TopicPartition
+from duolog_runtime.steps import run_now
 from kbroker.partitions.producer_state import ProducerStates
+from kbroker.storage import expiry
 from kbroker.storage.checkpoints import LogDirCheckpoints
 from kbroker.storage.log import Log
 from kbroker.storage.log_types import LogConfig
 from kbroker.storage.memory_tail import TailBudget
 from kbroker.storage.recovery import RecoveryReport, create_log, open_log
+from kbroker.storage.retention import StartOffsetReason
 
 PARTITION = TopicPartition("t", 0)
 DIRECTORY = "data/t-0"
@@ -74,6 +77,14 @@ def header_of(data: Buffer) -> BatchHeader:
 
 def append(log: Log, *batches: bytes, wall_ms: int = 0) -> None:
     log.append(list(batches), [header_of(data) for data in batches], wall_ms=wall_ms)
+
+
+def find(log: Log, timestamp_ms: int):
+    return run_now(log.list_offset(timestamp_ms, log.log_end_offset))
+
+
+def delete_hidden(log: Log):
+    return run_now(expiry.delete_hidden(log, StartOffsetReason.DELETE_RECORDS))
 
 
 def content(log: Log, *, max_bytes: int = 1 << 20, end_offset: int | None = None) -> bytes:
@@ -312,7 +323,7 @@ class Store:
         self.budget = TailBudget(1 << 20)
 
     def create(self) -> Log:
-        return create_log(
+        log = create_log(
             self.files,
             DIRECTORY,
             config=self.config,
@@ -321,6 +332,8 @@ class Store:
             wall_ms=0,
             tail_budget=self.budget,
         )
+        log.create_files()
+        return log
 
     def open(self, *, clean: bool = False) -> Log:
         return open_log(

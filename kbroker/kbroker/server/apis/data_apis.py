@@ -14,6 +14,7 @@ from duolog_protocol.broker.broker_messages import (
     FETCH,
     INIT_PRODUCER_ID,
     LIST_OFFSETS,
+    MAX_TIMESTAMP,
     PRODUCE,
     FetchRequest,
     InitProducerIdRequest,
@@ -27,6 +28,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, InvalidRequestError, InvalidRequiredAcksError
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskExecutor
+from duolog_runtime.steps import Steps, run_now, run_steps
 
 from ...partitions.purgatory import Purgatory
 from ..control_plane import ControlPlane
@@ -158,16 +160,26 @@ class DataApis:
         self._arm_timer()
         return True
 
-    def on_list_offsets(self, context: RequestContext, request: ListOffsetsRequest) -> None:
+    def on_list_offsets(
+        self, context: RequestContext, request: ListOffsetsRequest
+    ) -> Awaitable[None] | None:
         """Look up offsets. Repeated partitions get the error INVALID_REQUEST."""
-        partitions = request.partitions
-        counts = Counter([(each.topic, each.partition) for each in partitions])
-        found = [
-            self._replicas.list_offset(each, only_stable=request.isolation_level == READ_COMMITTED)
-            if counts[each.topic, each.partition] == 1
-            else ListOffsetsPartitionResponse(each.topic, each.partition, _REPEATED, -1, -1, -1)
-            for each in partitions
-        ]
+        steps = self._list_offsets(context, request)
+        times = {each.timestamp_ms for each in request.partitions}
+        if MAX_TIMESTAMP in times or max(times, default=-1) >= 0:  # only these read files
+            return run_steps(steps, self._replicas.search_worker)
+        run_now(steps)
+        return None
+
+    def _list_offsets(self, context: RequestContext, request: ListOffsetsRequest) -> Steps[None]:
+        counts = Counter([each[:2] for each in request.partitions])
+        only_stable = request.isolation_level == READ_COMMITTED
+        found: list[ListOffsetsPartitionResponse] = []
+        for each in request.partitions:
+            if counts[each[:2]] == 1:
+                found.append((yield from self._replicas.list_offset(each, only_stable=only_stable)))
+            else:
+                found.append(ListOffsetsPartitionResponse(*each[:2], _REPEATED, -1, -1, -1))
         context.answer(ListOffsetsResponse(tuple(found)))
 
     async def on_init_producer_id(

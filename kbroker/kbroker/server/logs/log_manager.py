@@ -1,57 +1,57 @@
-"""The log directory: lock, `meta.properties`, logs, syncs, checkpoints, retention.
+"""The log directory: its lock and owner, the directories of the logs, and their checkpoints.
 
-Appends are synced in rounds (group commit). While one round runs in the disk thread, all further
-appends wait for the next round, which covers them together. A failed sync stops the broker: a retry
-could succeed although the kernel has already dropped the unwritten pages.
+Its parts do the rest: `group_commit` syncs the logs, `deletions` applies retention and truncations,
+and `failures` handles errors of the disk.
 
-Source: Kafka `LogManager`; Rebello et al., "Can Applications Recover from fsync Failures?" (USENIX
-ATC 2020).
+Source: Kafka `LogManager`.
 """
 
 from __future__ import annotations
 
-import errno
 import random
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
-from time import perf_counter_ns
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from types import MappingProxyType
 from typing import Final
 
 from duolog_protocol.errors import (
     DataDirectoryError,
-    DiskFullError,
-    LogOfflineError,
     StorageError,
 )
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
-from duolog_runtime.disk import DiskExecutor
+from duolog_runtime.disk import DiskExecutor, run_on_disk
+from duolog_runtime.file_pool import FilePool, default_pool_size
 from duolog_runtime.files import DirectoryLockedError, File, Files, make_directory
 from duolog_runtime.logs import Logger
 
+from ...controller.topic_names import INTERNAL_TOPICS
 from ...partitions.producer_state import ProducerStates
 from ...partitions.topic_config import TopicConfig
 from ...storage import checkpoints as marks
+from ...storage import journal
 from ...storage.compaction_plan import CompactionConfig
 from ...storage.continuity import Continuity
-from ...storage.flush import FlushTarget
-from ...storage.log import DeletedSegment, Log, LogConfig
+from ...storage.log import Log, LogConfig
 from ...storage.log_types import NO_ROOM
 from ...storage.memory_tail import TailBudget
 from ...storage.recovery import RecoveryReport, create_log, open_log
 from ...storage.retention import UNLIMITED
-from ...storage.segment import LOG_SUFFIX
-from ..counters import Durations
+from ...storage.segment import LOG_SUFFIX, file_name
+from .deletions import Deletions
+from .failures import FAILED_SYNC_FILE, LOCK_FILE, Failures
+from .group_commit import GroupCommit
+from .workers import Workers
 
 DELETED_DIR_SUFFIX: Final = "-delete"
 STRAY_DIR_SUFFIX: Final = "-stray"
-FAILED_SYNC_FILE: Final = "sync-failed"
 MAX_NAME_BYTES: Final = 255
 """Maximum length of a file name. A topic name has at most 249 characters, all ASCII."""
 MIN_INDEX_BYTES: Final = 64
 """Minimum size of an index. Kafka allows 4 bytes, which are too few for one entry."""
-_LOCK_FILE: Final = ".lock"
+MAX_LOGS_WITHOUT_FILES: Final = 128
+"""Maximum number of empty logs, beside those of internal topics, whose first append creates their
+files. It does so in the event loop, and one request can append to all of them."""
 
 
 def log_config(topic: TopicConfig, memory_tail_bytes: int) -> LogConfig:
@@ -84,7 +84,7 @@ def log_config(topic: TopicConfig, memory_tail_bytes: int) -> LogConfig:
 class LogManager:
     """All logs of the log directory.
 
-    Methods that are described as blocking run in the disk thread, the others in the event loop.
+    Methods that are described as blocking run in `workers.upkeep`, the others in the event loop.
     """
 
     def __init__(
@@ -101,31 +101,49 @@ class LogManager:
         memory_tails_bytes: int,
         max_producer_ids: int,
         halt: Callable[[StorageError], None],
+        new_worker: Callable[[str], DiskExecutor] | None = None,
+        retry_later: Callable[[Callable[[], None]], object] | None = None,
+        journal_bytes: int = 0,
+        max_open_files: int = 0,
     ) -> None:
+        """Without `new_worker`, `disk` does all blocking work.
+
+        `defer` calls a function at the end of this turn of the event loop, `retry_later` after a
+        short delay.
+        """
         self.directory = directory
         self.logs: dict[TopicPartition, Log] = {}
-        self.sync_durations = Durations()
-        """Duration of the rounds of syncs."""
-        self._files = files
-        self._disk = disk
-        self._defer = defer
+        self.files = FilePool(files, max_open_files or default_pool_size())
+        self.workers = Workers.separate(new_worker) if new_worker else Workers.shared(disk)
+        self._failures = failures = Failures(self.files, directory, log, halt)
+        self.halt = failures.halt
+        self.halt_for_good = failures.halt_for_good
+        self.on_background_error = failures.on_background_error
+        self.marking_failed_syncs = failures.marking_failed_syncs
+        self.syncs = GroupCommit(
+            failures,
+            self.workers,
+            journal_bytes=journal_bytes,
+            defer=defer,
+            retry_later=retry_later or defer,
+            rng=rng,
+        )
+        self.sync_soon = self.syncs.sync_soon
+        self.sync_durations = self.syncs.durations
+        self.deletions = Deletions(self.logs, self.workers.upkeep, failures, clock=clock, log=log)
+        self.retire = self.deletions.retire
+        self.apply_retention = self.deletions.apply_retention
+        self.unlink_deleted = self.deletions.unlink_due
         self._clock = clock
         self._rng = rng
         self._log = log
         self._memory_tail_bytes = memory_tail_bytes
         self._tails = TailBudget(memory_tails_bytes)
         self._max_producer_ids = max_producer_ids
-        self._halt = halt
         self._lock: File | None = None
         self._was_clean = False
-        self._has_failed_sync = False
         self._checkpoints: marks.LogDirCheckpoints | None = None
-        self._dirty: dict[Log, Callable[[int], None]] = {}
-        self._sync_running = False
-        self._sync_deferred = False
-        self._deleted: list[tuple[int, Log, Sequence[DeletedSegment]]] = []
-        """(time to unlink in monotonic ms, log, segments)"""
-        self._unlinking = False
+        self._without_files: list[Log] = []
         self._checkpointing = False
         self._next_checkpoint: dict[TopicPartition, int] | None = None
 
@@ -137,11 +155,11 @@ class LogManager:
         Raises DataDirectoryError if another process uses the directory, if a sync of it has failed
         before, or if it does not belong to a broker.
         """
-        files = self._files
+        files = self.files
         with self.marking_failed_syncs():
             make_directory(files, self.directory)
         try:
-            self._lock = files.lock(f"{self.directory}/{_LOCK_FILE}")
+            self._lock = files.lock(f"{self.directory}/{LOCK_FILE}")
         except DirectoryLockedError as error:
             raise DataDirectoryError(
                 f"{self.directory} is in use by another broker process"
@@ -169,10 +187,16 @@ class LogManager:
             files.sync_dir(self.directory)
             self._checkpoints = marks.LogDirCheckpoints(files, self.directory)
             self._was_clean = marks.take_clean_shutdown(files, self.directory) is not None
+            self._replay_journal()
         for name in files.list(self.directory):
             if name.endswith(DELETED_DIR_SUFFIX):
                 self._remove_directory(name)
         return owner
+
+    def _replay_journal(self) -> None:
+        paths = [self._path(f"{topic}-{number}") for topic, number in self.partitions_on_disk()]
+        if restored_bytes := journal.replay(self.files, self.directory, paths):
+            self._log.info("journal_replayed", restored_bytes=restored_bytes)
 
     def read_continuity(self, boot_id: str) -> Continuity:
         """Return since when the open directory has lost no records; blocking."""
@@ -181,19 +205,19 @@ class LogManager:
         lost = sorted(synced.difference(self.partitions_on_disk()))
         with self.marking_failed_syncs():
             found = Continuity(
-                self._files, self.directory, boot_id, was_clean=self._was_clean, lost=lost
+                self.files, self.directory, boot_id, was_clean=self._was_clean, lost=lost
             )
         self.forget_checkpoints(lost)
         return found
 
     def claim_directory(self, broker_id: int, cluster_id: str) -> None:
         """Write the owner of a new directory, or check it; blocking. Raises DataDirectoryError."""
-        owner = marks.read_meta_properties(self._files, self.directory)
+        owner = marks.read_meta_properties(self.files, self.directory)
         if owner is None:
             directory_id = f"{self._rng.getrandbits(128):032x}"
             owner = marks.MetaProperties(broker_id, cluster_id, directory_id)
             with self.marking_failed_syncs():
-                marks.write_meta_properties(self._files, self.directory, owner)
+                marks.write_meta_properties(self.files, self.directory, owner)
         marks.check_meta_properties(
             owner, directory=self.directory, broker_id=broker_id, cluster_id=cluster_id
         )
@@ -201,9 +225,9 @@ class LogManager:
     def partitions_on_disk(self) -> list[TopicPartition]:
         """Return the partitions that have a directory; blocking."""
         found: list[TopicPartition] = []
-        for name in self._files.list(self.directory):
+        for name in self.files.list(self.directory):
             topic, dash, number = name.rpartition("-")
-            if dash and number.isdecimal() and self._files.exists(self._path(name)):
+            if dash and number.isdecimal() and self.files.exists(self._path(name)):
                 found.append(TopicPartition(topic, int(number)))
         return found
 
@@ -225,7 +249,7 @@ class LogManager:
         self, key: TopicPartition, topic_id: str, topic: TopicConfig
     ) -> tuple[Log, ProducerStates]:
         assert self._checkpoints is not None
-        files, name = self._files, f"{key.topic}-{key.partition}"
+        files, name = self.files, f"{key.topic}-{key.partition}"
         path = self._path(name)
         config = log_config(topic, self._memory_tail_bytes)
         producers = ProducerStates(self._max_producer_ids)
@@ -233,8 +257,8 @@ class LogManager:
         if known is not None and known != topic_id:
             self.put_aside(key)
             known = None
-        if known is None:
-            if files.exists(path):
+        if known is None or self._was_never_used(key, name):
+            if known is None and files.exists(path):
                 if self._holds_records(name):
                     self.put_aside(key)  # the topic of these records is unknown: keep them
                 else:
@@ -247,8 +271,10 @@ class LogManager:
                 producers=producers,
                 wall_ms=self._clock.wall_ms(),
                 tail_budget=self._tails,
+                topic_id=None if known else topic_id,
             )
-            marks.write_partition_metadata(files, path, topic_id)
+            if known or not self._may_stay_without_files(key, log):
+                log.create_files()
             return log, producers
         report = RecoveryReport()
         log = open_log(
@@ -277,6 +303,25 @@ class LogManager:
         log.flush()
         return log, producers
 
+    def _was_never_used(self, key: TopicPartition, name: str) -> bool:
+        """Return whether a directory is as it was created, so that it needs no recovery."""
+        assert self._checkpoints is not None
+        offsets = self._checkpoints.partition(key)
+        return not (
+            offsets.recovery_point
+            or offsets.log_start_offset
+            or self.files.list(self._path(name))
+            != [file_name(0, LOG_SUFFIX), marks.PARTITION_METADATA_FILE]
+            or self._holds_records(name)
+        )
+
+    def _may_stay_without_files(self, key: TopicPartition, log: Log) -> bool:
+        if key.topic in INTERNAL_TOPICS:
+            return True
+        others = [each for each in self._without_files if not (each.has_files or each.offline)]
+        self._without_files = [*others, log][:MAX_LOGS_WITHOUT_FILES]
+        return len(others) < MAX_LOGS_WITHOUT_FILES
+
     def _topic_id_on_disk(self, key: TopicPartition, path: str) -> str | None:
         """Return the topic id of a partition directory, None if it has no valid one.
 
@@ -285,7 +330,7 @@ class LogManager:
         """
         assert self._checkpoints is not None
         try:
-            return marks.read_partition_metadata(self._files, path)
+            return marks.read_partition_metadata(self.files, path)
         except marks.CheckpointFormatError:
             if self._checkpoints.partition(key).recovery_point > 0:
                 raise
@@ -308,16 +353,19 @@ class LogManager:
         """Rename a partition directory that belongs to no known topic, and keep it; blocking."""
         name = f"{key.topic}-{key.partition}"
         stray = self._name_aside(key, STRAY_DIR_SUFFIX)
-        self._files.rename(self._path(name), self._path(stray))
+        self.files.rename(self._path(name), self._path(stray))
         with self.marking_failed_syncs():
-            self._files.sync_dir(self.directory)
+            self.files.sync_dir(self.directory)
         self._log.warning("partition_put_aside", partition=name, directory=stray)
 
     def forget(self, key: TopicPartition) -> Log | None:
         """Remove a log from memory and return it. `delete` can then delete its files."""
         log = self.logs.pop(key, None)
         if log is not None:
-            self._dirty.pop(log, None)
+            log.go_offline("the partition is deleted")
+            log.tail.clear()
+            log.on_start_moved = lambda: None  # ends a reference cycle
+            self.deletions.retention_failed.discard(log)
         return log
 
     def delete(self, logs: Mapping[TopicPartition, Log | None]) -> None:
@@ -331,13 +379,12 @@ class LogManager:
             if log is not None:
                 log.abandon()
             path = self._path(f"{key.topic}-{key.partition}")
-            if self._files.exists(path):
+            if self.files.exists(path):
                 doomed.append(self._name_aside(key, DELETED_DIR_SUFFIX))
-                self._files.rename(path, self._path(doomed[-1]))
-        if not doomed:
-            return
-        with self.marking_failed_syncs():
-            self._files.sync_dir(self.directory)
+                self.files.rename(path, self._path(doomed[-1]))
+        if doomed:
+            with self.marking_failed_syncs():
+                self.files.sync_dir(self.directory)
         for name in doomed:
             self._remove_directory(name)  # before the checkpoints, which need space on a full disk
         self.forget_checkpoints(logs)
@@ -346,7 +393,7 @@ class LogManager:
         """Return whether the directory of a partition belongs to this topic; blocking."""
         with suppress(marks.CheckpointFormatError):
             path = self._path(f"{key.topic}-{key.partition}")
-            return marks.read_partition_metadata(self._files, path) == topic_id
+            return marks.read_partition_metadata(self.files, path) == topic_id
         return False
 
     def forget_checkpoints(self, keys: Iterable[TopicPartition]) -> None:
@@ -361,206 +408,20 @@ class LogManager:
             # The next checkpoint removes the lines, or a new partition with this name does.
             self._log.warning("checkpoint_failed", error=str(error))
 
-    # ---- group commit --------------------------------------------------------------------------
+    # ---- checkpoints and closing ---------------------------------------------------------------
 
     @property
     def is_syncing(self) -> bool:
         """Whether a round of syncs is running or scheduled."""
-        return self._sync_running or bool(self._dirty)
-
-    def sync_soon(self, log: Log, on_durable: Callable[[int], None]) -> None:
-        """Schedule a sync of a log; `on_durable` then gets the new durable end offset.
-
-        A round starts at the end of a turn of the event loop, or when the previous round is
-        complete. It covers all appends before its start.
-        """
-        self._dirty[log] = on_durable
-        if not self._sync_running and not self._sync_deferred:
-            self._sync_deferred = True
-            self._defer(self._start_round)
-
-    def _start_round(self) -> None:
-        self._sync_deferred = False
-        if self._sync_running or not self._dirty:
-            return
-        dirty, self._dirty = self._dirty, {}
-        round_: list[tuple[Log, FlushTarget | None, Callable[[int], None]]] = []
-        for log, on_durable in dirty.items():
-            if log.offline is not None:
-                continue
-            round_.append((log, log.flush_target(), on_durable))
-        if not round_:
-            return
-
-        def sync_all() -> int:
-            start_ns = perf_counter_ns()
-            directories: set[str] = set()
-            for _, target, _ in round_:
-                if target is not None:
-                    target.sync(directories)
-            return (perf_counter_ns() - start_ns) // 1000
-
-        def synced(duration_us: int | None, error: BaseException | None) -> None:
-            self._sync_running = False
-            if duration_us is not None:
-                self.sync_durations.add(duration_us)
-            broken: Exception | None = None
-            for each in round_:
-                try:
-                    self._take_back(*each, error)
-                except Exception as failure:  # the results of the other logs must be processed
-                    broken = broken or failure
-            if self._dirty:
-                self._start_round()
-            if broken is not None:
-                raise broken
-
-        self._sync_running = True
-        try:
-            self._disk.submit(sync_all, synced)
-        except StorageError as error:
-            # These appends cannot be synced, so they must never be acknowledged.
-            self._sync_running = False
-            self.halt(error)
-
-    def _take_back(
-        self,
-        log: Log,
-        target: FlushTarget | None,
-        on_durable: Callable[[int], None],
-        error: BaseException | None,
-    ) -> None:
-        """Process the result of a round for one log; without a target it was already durable."""
-        if target is None:
-            on_durable(log.durable_end_offset)
-            return
-        if target.is_synced:
-            # After a failed sync of the directory, the next one succeeds although names are lost.
-            if not self._has_failed_sync:
-                on_durable(log.on_flushed(target))
-            return
-        assert error is not None, log.directory
-        cause = error if isinstance(error, OSError) else OSError(str(error))
-        self.halt_for_good(log.on_flush_failed(target, cause))
-
-    def halt(self, error: StorageError) -> None:
-        """Stop the broker, because a log is no longer reliable."""
-        if _is_io_error(error):
-            self._mark_failed_sync()
-        self._halt(error)
-
-    def halt_for_good(self, error: StorageError) -> None:
-        """Stop the broker after a failed sync. The file `sync-failed` prevents the next start."""
-        self._mark_failed_sync()
-        self._halt(error)
-
-    def on_background_error(self, event: str, error: BaseException) -> None:
-        """Log an error of periodic work on the directory; halt the broker if a sync has failed.
-
-        The next sync of the directory succeeds although names were lost, also those of new logs.
-        """
-        self._log.warning(event, error=str(error))
-        if _is_io_error(error):
-            self.halt_for_good(LogOfflineError(f"{self.directory}: {error}"))
-
-    @contextmanager
-    def marking_failed_syncs(self) -> Iterator[None]:
-        """Refuse the next start if an I/O error ends this work, and then the broker."""
-        try:
-            yield
-        except (StorageError, OSError) as error:
-            if _is_io_error(error):
-                self._mark_failed_sync()
-            raise
-
-    def _mark_failed_sync(self) -> None:
-        """Create a file that prevents a start of the broker before the machine is rebooted.
-
-        After a failed sync, the page cache can contain data that is not on the disk. The file
-        itself needs no sync, because a reboot clears the page cache.
-        """
-        self._has_failed_sync = True
-        path = self._path(FAILED_SYNC_FILE)
-        try:
-            try:
-                self._files.open(path, create=True).close()
-            except OSError:
-                self._files.rename(self._path(_LOCK_FILE), path)  # needs no space on a full disk
-        except OSError as error:
-            self._log.error("failed_sync_not_marked", error=str(error))
-
-    # ---- upkeep --------------------------------------------------------------------------------
-
-    def apply_retention(self, high_watermarks: dict[TopicPartition, int]) -> int:
-        """Delete segments above the retention limits of their topics; returns how many."""
-        count = 0
-        wall_ms = self._clock.wall_ms()
-        for key, log in self.logs.items():
-            if log.offline is not None or key not in high_watermarks:
-                continue
-            try:
-                deleted = log.apply_retention(high_watermark=high_watermarks[key], wall_ms=wall_ms)
-            except DiskFullError as error:
-                self._log.warning("retention_refused", partition=key, error=str(error))
-                continue
-            except StorageError as error:
-                self.halt(error)
-                break
-            if deleted:
-                count += len(deleted)
-                self.retire(log, deleted)
-                self._log.info(
-                    "segments_deleted",
-                    topic=key.topic,
-                    partition=key.partition,
-                    count=len(deleted),
-                    log_start_offset=log.log_start_offset,
-                    reason=deleted[0].reason.name,
-                )
-        return count
-
-    def retire(self, log: Log, deleted: Sequence[DeletedSegment]) -> None:
-        """Schedule the removal of segment files, after the topic's `file.delete.delay.ms`."""
-        if deleted:
-            when_ms = self._clock.now_ms() + log.config.file_delete_delay_ms
-            self._deleted.append((when_ms, log, deleted))
+        return self.syncs.is_syncing
 
     def write_cleaned_offsets(self) -> None:
         """Write the checkpoint of compacted offsets; blocking."""
         assert self._checkpoints is not None
         self._checkpoints.cleaned_offsets.write()
 
-    def unlink_deleted(self) -> None:
-        """Remove the segment files whose delay has passed, in the disk thread.
-
-        Does nothing while a previous call is still running there.
-        """
-        now_ms = self._clock.now_ms()
-        due = [(log, deleted) for when_ms, log, deleted in self._deleted if when_ms <= now_ms]
-        if self._unlinking or not due:
-            return
-
-        def unlink() -> None:
-            failed: OSError | None = None
-            for log, deleted in due:
-                try:
-                    log.unlink_deleted(deleted)
-                except OSError as error:
-                    failed = error
-            if failed is not None:
-                raise failed
-
-        def unlinked(_result: None, error: BaseException | None) -> None:
-            self._unlinking = False
-            if error is not None:
-                self._log.warning("unlink_failed", error=str(error))
-
-        self._unlinking = True
-        self._deleted = [each for each in self._deleted if each[0] > now_ms]
-        self._disk.submit(unlink, unlinked)
-
     def checkpoint(self, high_watermarks: dict[TopicPartition, int]) -> None:
-        """Write recovery points, log start offsets and high watermarks, in the disk thread.
+        """Write recovery points, log start offsets and high watermarks, in the background.
 
         If a previous checkpoint is still being written, the last of the calls made meanwhile
         starts when it is complete.
@@ -579,11 +440,21 @@ class LogManager:
             if error is not None:
                 self.on_background_error("checkpoint_failed", error)
             elif following is not None:
-                with suppress(StorageError):  # raised if the disk thread is already closed
+                with suppress(StorageError):  # raised if the thread is already closed
                     self.checkpoint(following)
 
         self._checkpointing = True
-        self._disk.submit(self._checkpoints.write, checkpointed)
+        self.workers.upkeep.submit(self._checkpoints.write, checkpointed)
+
+    async def stop(self) -> None:
+        """End the background work and wait for its threads, so that `close` can follow."""
+        self.syncs.stop()
+        self.deletions.stop()
+        self._next_checkpoint = None
+        workers = self.workers
+        for worker in (workers.journal, workers.write_back, *workers.syncs, workers.upkeep):
+            if worker.pending:
+                await run_on_disk(worker, lambda: None)
 
     def close(
         self,
@@ -591,7 +462,7 @@ class LogManager:
         high_watermarks: Mapping[TopicPartition, int] = MappingProxyType({}),
     ) -> None:
         """Close every log and write the clean-shutdown file; blocking, after the last append."""
-        if self._checkpoints is not None:
+        if self._checkpoints is not None and not self._failures.has_failed_sync:
             self._stage_high_watermarks(self._checkpoints, high_watermarks)
             with self.marking_failed_syncs():
                 self._close_logs(self._checkpoints, broker_epoch)
@@ -608,19 +479,21 @@ class LogManager:
         # Logs that this process has not opened are clean if the previous shutdown was clean.
         clean = self._was_clean or all(key in self.logs for key in self.partitions_on_disk())
         for log in self.logs.values():
-            if log.offline is None:
+            if log.offline is None and not log.is_truncating:
                 log.close()
             else:
                 clean = False
-        for _, log, deleted in self._deleted:
-            log.unlink_deleted(deleted)
-        self._deleted.clear()
+        self.deletions.unlink_all()
         checkpoints.write()
         if clean:
-            marks.write_clean_shutdown(self._files, self.directory, broker_epoch)
+            journal.remove(self.files, self.directory)
+            marks.write_clean_shutdown(self.files, self.directory, broker_epoch)
 
     def release(self) -> None:
         """Release the lock of the directory without any write. Idempotent."""
+        self.syncs.stop()
+        self.deletions.stop()
+        self.files.close_descriptors()
         if self._lock is not None:
             self._lock.close()
             self._lock = None
@@ -637,9 +510,9 @@ class LogManager:
 
     def _holds_records(self, name: str) -> bool:
         path = self._path(name)
-        for each in self._files.list(path):
+        for each in self.files.list(path):
             if each.endswith(LOG_SUFFIX):
-                file = self._files.open(f"{path}/{each}")
+                file = self.files.open(f"{path}/{each}")
                 try:
                     if file.size() > 0:
                         return True
@@ -649,12 +522,6 @@ class LogManager:
 
     def _remove_directory(self, name: str) -> None:
         path = self._path(name)
-        for each in self._files.list(path):
-            self._files.unlink(f"{path}/{each}")
-        self._files.rmdir(path)
-
-
-def _is_io_error(error: BaseException) -> bool:
-    """Whether the disk has reported an I/O error, after which the page cache is unreliable."""
-    cause = error if isinstance(error, OSError) else error.__cause__
-    return isinstance(cause, OSError) and cause.errno == errno.EIO
+        for each in self.files.list(path):
+            self.files.unlink(f"{path}/{each}")
+        self.files.rmdir(path)

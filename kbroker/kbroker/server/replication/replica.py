@@ -11,7 +11,7 @@ Source: Kafka `Partition.appendRecordsToLeader`, `Partition.fetchRecords`, `Unif
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container
 from enum import Enum
 from typing import Final, NamedTuple
 
@@ -38,13 +38,14 @@ from duolog_protocol.checksums import Buffer
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.kafka.conversions import RecordError
 from duolog_protocol.types import LeaderAndEpoch, TopicPartition
+from duolog_runtime.steps import Steps
 
 from ...controller.topic_names import INTERNAL_TOPICS
-from ...partitions.divergence import diverging_epoch, truncation_offset
+from ...partitions.divergence import diverging_epoch
 from ...partitions.partition import NO_LEADER, Partition
 from ...partitions.producer_state import Duplicate, ProducerStates
 from ...partitions.topic_config import Durability, TimestampType, TopicConfig
-from ...storage.log import DeletedSegment, Log, LogSlice
+from ...storage.log import Log, LogSlice
 
 NO_OFFSET: Final = -1
 ACKS_ALL: Final = -1
@@ -390,7 +391,7 @@ class Replica:
 
     def list_offset(
         self, request: ListOffsetsPartition, *, only_stable: bool = False
-    ) -> ListOffsetsPartitionResponse:
+    ) -> Steps[ListOffsetsPartitionResponse]:
         """Find an offset by timestamp. Raises StorageError, OSError."""
         state = self.state
         code: int | None = KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
@@ -399,11 +400,14 @@ class Replica:
             code = state.epoch_problem(request.current_leader_epoch)
             if code is None:
                 end = self.last_stable_offset if only_stable else state.high_watermark
+                leader, is_end_known = state.leader, state.knows_high_watermark
                 try:
-                    found = self.log.list_offset(request.timestamp_ms, end)
+                    found = yield from self.log.list_offset(request.timestamp_ms, end)
                 except ValueError:
                     code = KafkaErrorCode.UNSUPPORTED_VERSION
-                if not state.knows_high_watermark and (
+                if state.leader != leader:
+                    code, found = KafkaErrorCode.NOT_LEADER_OR_FOLLOWER, None
+                elif not is_end_known and (
                     found is None or request.timestamp_ms == LATEST_TIMESTAMP
                 ):
                     code, found = code or KafkaErrorCode.OFFSET_NOT_AVAILABLE, None
@@ -513,28 +517,6 @@ class Replica:
             log.advance_log_start_offset(min(log_start_offset, state.high_watermark))
         self._on_changed()
         return needs_sync
-
-    def truncate_as_follower(self, leader: EpochEndOffset) -> Sequence[DeletedSegment]:
-        """Delete the records that the leader does not have, as far as its answer shows them.
-
-        Returns the deleted segments. Raises StorageError.
-        """
-        log = self.log
-        known = log.end_offset_for_epoch(leader.leader_epoch)
-        offset = truncation_offset(leader, known, log.log_end_offset)
-        deleted = log.truncate_to(offset)
-        self.state.on_truncated(log.log_start_offset, log.log_end_offset)
-        return deleted
-
-    def restart_as_follower(self, offset: int) -> Sequence[DeletedSegment]:
-        """Delete all records: the leader's log begins after the end of this one.
-
-        Returns the deleted segments. Raises StorageError.
-        """
-        log = self.log
-        deleted = log.truncate_fully_and_start_at(offset)
-        self.state.on_truncated(log.log_start_offset, log.log_end_offset)
-        return deleted
 
 
 def _new_batches(records: Buffer, log_end_offset: int) -> tuple[memoryview, list[BatchHeader]]:

@@ -30,8 +30,10 @@ from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
 
+from ...partitions.divergence import truncation_offset
 from ...partitions.throttle import SLICE_MS, Throttle
 from ...storage.log_types import OutOfOrderAppendError
+from ...storage.truncation import truncate
 from ..logs.log_manager import LogManager
 from .follower_fetches import is_answer
 from .replica import Replica
@@ -90,7 +92,7 @@ class ReplicaFetcher:
         limits: FetchLimits = DEFAULT_LIMITS,
         throttle: Throttle | None = None,
     ) -> None:
-        """`on_ready` is called when a sync is complete, so that `next_request` may have one."""
+        """`on_ready` is called after a sync or truncation, when `next_request` may have one."""
         self._logs = logs
         self._clock = clock
         self._log = log
@@ -133,8 +135,9 @@ class ReplicaFetcher:
 
     def next_due_ms(self) -> int | None:
         """Return when the next position can be sent; None if the leader knows all of them."""
-        unsent = self._unsent
-        return min([self._copies[key].retry_at_ms for key in unsent]) if unsent else None
+        copies = [self._copies[key] for key in self._unsent]
+        due = [each.retry_at_ms for each in copies if not each.replica.log.is_truncating]
+        return min(due, default=None)
 
     def next_request(self, replica_id: int, replica_epoch: int) -> FetchRequest | None:
         """Return the next fetch; None if there is nothing to fetch now, or a sync is not complete.
@@ -152,6 +155,8 @@ class ReplicaFetcher:
             copy = self._copies[key]
             replica = copy.replica
             if copy.retry_at_ms > now_ms or len(positions) == MAX_PARTITIONS_PER_REQUEST:
+                continue
+            if replica.log.is_truncating:
                 continue
             if not replica.is_stored:
                 replica.sync_as_follower(self._on_synced)
@@ -236,15 +241,21 @@ class ReplicaFetcher:
             if is_answer(found) or found.log_start_offset > copy.replica.log.log_start_offset:
                 copy.sent_in = _NEVER
                 self._unsent[copy.replica.key] = None
-            try:
-                self._apply(copy, found)
-            except (CorruptBatchError, DiskFullError, OutOfOrderAppendError) as error:
-                self._delay(copy, str(error))
-            except StorageError as error:
-                self._logs.halt(error)
+            if not self._try_to_apply(copy, found):
                 return
         if not response.session_id:
             self.begin_session()  # the leader does not know yet that this broker is registered
+
+    def _try_to_apply(self, copy: _Copy, found: FetchPartitionResponse) -> bool:
+        """Apply the answer for one partition. Returns false if the broker must stop."""
+        try:
+            self._apply(copy, found)
+        except (CorruptBatchError, DiskFullError, OutOfOrderAppendError) as error:
+            self._delay(copy, str(error))
+        except StorageError as error:
+            self._logs.halt(error)
+            return False
+        return True
 
     def _apply(self, copy: _Copy, found: FetchPartitionResponse) -> None:
         replica = copy.replica
@@ -252,7 +263,9 @@ class ReplicaFetcher:
         if log.log_start_offset == log.log_end_offset and len(found.records) >= HEADER_BYTES:
             base_offset = read_header(found.records, 0).base_offset
             if base_offset < log.log_end_offset:  # the leader's log begins in a batch (KAFKA-6975)
-                self._logs.retire(log, replica.restart_as_follower(base_offset))
+                kept = found._replace(records=bytes(found.records))
+                self._truncate(copy, base_offset, fully=True, then=kept)
+                return
         if copy.reserved_bytes and is_answer(found):
             self._throttle.count(len(found.records) - copy.reserved_bytes)
             copy.reserved_bytes = 0
@@ -270,21 +283,14 @@ class ReplicaFetcher:
                 log_end_offset=log.log_end_offset,
                 leader_log_start_offset=found.log_start_offset,
             )
-            self._logs.retire(log, replica.restart_as_follower(found.log_start_offset))
+            self._truncate(copy, found.log_start_offset, fully=True)
         elif found.error_code:
             self._delay(copy, KafkaErrorCode(found.error_code).name)
             return
         elif found.diverging_epoch is not None:
-            before, high_watermark = log.log_end_offset, replica.state.high_watermark
-            self._logs.retire(log, replica.truncate_as_follower(found.diverging_epoch))
-            self._log.info(
-                "replica_truncated",
-                topic=key.topic,
-                partition=key.partition,
-                log_end_offset=log.log_end_offset,
-                before=before,
-                high_watermark=high_watermark,
-            )
+            leader = found.diverging_epoch
+            known = log.end_offset_for_epoch(leader.leader_epoch)
+            self._truncate(copy, truncation_offset(leader, known, log.log_end_offset))
         elif replica.append_as_follower(
             found.records,
             found.high_watermark,
@@ -294,6 +300,39 @@ class ReplicaFetcher:
             replica.sync_as_follower(self._on_synced)
         copy.is_behind = log.log_end_offset < found.high_watermark
         copy.failures = 0
+
+    def _truncate(
+        self,
+        copy: _Copy,
+        offset: int,
+        *,
+        fully: bool = False,
+        then: FetchPartitionResponse | None = None,
+    ) -> None:
+        """Start a truncation, and apply `then` after it. The other partitions continue."""
+        log, state, key = copy.replica.log, copy.replica.state, copy.replica.key
+        if log.is_busy:
+            self._delay(copy, "retention is running")  # the leader will repeat its answer
+            return
+        before, high_watermark = log.log_end_offset, state.high_watermark
+
+        def done() -> None:
+            state.on_truncated(log.log_start_offset, log.log_end_offset)
+            if not fully:
+                self._log.info(
+                    "replica_truncated",
+                    topic=key.topic,
+                    partition=key.partition,
+                    log_end_offset=log.log_end_offset,
+                    before=before,
+                    high_watermark=high_watermark,
+                )
+            if then is None or self._try_to_apply(copy, then):
+                self._on_ready()
+
+        # The high watermark must not be beyond the end of the log between two steps.
+        state.on_truncated(min(log.log_start_offset, offset), min(before, offset))
+        self._logs.deletions.truncate(log, truncate(log, offset, fully=fully), done)
 
     def _delay(self, copy: _Copy, why: str) -> None:
         """Fetch a partition again after a delay, which grows with each consecutive error."""

@@ -29,6 +29,7 @@ from duolog_protocol.types import LeaderAndEpoch, TopicPartition
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskExecutor
 from duolog_runtime.logs import Logger
+from duolog_runtime.steps import Steps
 
 from ...controller.metadata_image import MetadataImage
 from ...partitions.old_consumers import old_fetch_problem
@@ -95,6 +96,8 @@ class ReplicaManager:
         """The same for Fetch."""
         self._replicas = table.replicas
         self._logs = logs
+        self.search_worker = logs.workers.search
+        """Runs the blocking calls of `list_offset`."""
         self._clock = clock
         self._log = log
         self._is_rack_aware = is_rack_aware
@@ -225,7 +228,7 @@ class ReplicaManager:
 
     def list_offset(
         self, request: ListOffsetsPartition, *, only_stable: bool = False
-    ) -> ListOffsetsPartitionResponse:
+    ) -> Steps[ListOffsetsPartitionResponse]:
         """Find an offset by timestamp. Errors are reported in the result."""
         topic, partition = request.topic, request.partition
         replica = self._replicas.get((topic, partition))
@@ -233,7 +236,7 @@ class ReplicaManager:
             code, _ = self._elsewhere(topic, partition)
             return ListOffsetsPartitionResponse(topic, partition, code, -1, NO_OFFSET, -1)
         try:
-            return replica.list_offset(request, only_stable=only_stable)
+            return (yield from replica.list_offset(request, only_stable=only_stable))
         except (StorageError, OSError) as error:
             self._log.error("lookup_failed", partition=replica.key, error=str(error))
             code = KafkaErrorCode.KAFKA_STORAGE_ERROR

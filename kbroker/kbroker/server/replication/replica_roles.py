@@ -10,10 +10,11 @@ Source: Kafka `ReplicaManager`.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Protocol
+from typing import Final, Protocol
 
 from duolog_protocol.errors import (
     ConfigError,
@@ -44,6 +45,9 @@ from .follower_news import FollowerNews
 from .isrs import Isrs
 from .replica import Replica
 from .replica_table import ReplicaTable
+
+_SLICE_PARTITIONS: Final = 100
+"""Number of partitions that are opened, changed or deleted without a pause."""
 
 
 class LeadershipListener(Protocol):
@@ -117,6 +121,7 @@ class ReplicaRoles:
         self._refused_configs: set[str] = set()
         """Topics with invalid settings, which another tool may have written. They are offline."""
         self._strays_checked = False
+        self._unpaced_count = 0
 
     def identify(self, broker_id: int) -> None:
         """Set the id of this broker, before the first image."""
@@ -151,6 +156,7 @@ class ReplicaRoles:
     async def apply_image(self, image: MetadataImage) -> bool:
         """See DataPlane. Calls must not overlap. Raises StorageError if a log is damaged."""
         known, self._table.image = self._table.image, image
+        self._unpaced_count = 0
         if not self._strays_checked:
             await self._put_strays_aside(image)
             self._strays_checked = True
@@ -201,8 +207,24 @@ class ReplicaRoles:
                 self._log.error("topic_config_refused", topic=topic.name, error=str(error))
             return True
         self._refused_configs.discard(topic.name)
-        missing = [key for key in mine if key not in self._replicas]
-        complete = await self._open(missing, topic.topic_id, config)
+        complete = True
+        for keys in _slices(list(mine)):
+            await self._pace(len(keys))
+            missing = [key for key in keys if key not in self._replicas]
+            complete = complete and await self._open(missing, topic.topic_id, config)
+            self._apply_partitions(topic, config, {key: mine[key] for key in keys})
+        return complete
+
+    async def _pace(self, count: int) -> None:
+        """Let requests run after each slice of partitions, which can be of several topics."""
+        self._unpaced_count += count
+        if self._unpaced_count > _SLICE_PARTITIONS:
+            self._unpaced_count = count
+            await asyncio.sleep(0)
+
+    def _apply_partitions(
+        self, topic: TopicImage, config: TopicConfig, mine: Mapping[TopicPartition, PartitionImage]
+    ) -> None:
         for key, partition in mine.items():
             own, factor = config, len(partition.replicas) - len(partition.adding_replicas)
             if factor < config.min_insync_replicas and (
@@ -215,7 +237,6 @@ class ReplicaRoles:
                 replica.configure(own)
                 self._logs.configure(replica.log, own)
         self._follow(mine)
-        return complete
 
     async def _open(self, keys: list[TopicPartition], topic_id: str, config: TopicConfig) -> bool:
         """Open or create logs. Returns false if some could not be opened."""
@@ -233,7 +254,10 @@ class ReplicaRoles:
         self._update_isrs(partitions)
         for key, partition in partitions.items():
             replica = self._replicas.get(key)
-            if (
+            if replica is not None and replica.log.is_truncating:
+                later = partial(self._follow, {key: partition})
+                self._logs.deletions.after_truncation(replica.log, later)
+            elif (
                 replica is not None
                 and partition.leader_epoch > replica.state.leader_epoch
                 and not self._awaits_election(replica, partition)
@@ -376,6 +400,10 @@ class ReplicaRoles:
         await self._drop([key for key in keys if key in self._replicas])
 
     async def _drop(self, keys: list[TopicPartition]) -> None:
+        for some in _slices(keys):
+            await self._drop_together(some)
+
+    async def _drop_together(self, keys: list[TopicPartition]) -> None:
         """Delete replicas, with one write of the checkpoints for all of them."""
         for key in keys:
             replica = self._replicas.pop(key)
@@ -384,8 +412,7 @@ class ReplicaRoles:
                 self._replication.unfollow(replica)
             self._resign(replica, NO_LEADER)
         logs = {key: self._logs.forget(key) for key in keys}
-        if logs:
-            await run_on_disk(self._disk, lambda: self._logs.delete(logs))
+        await run_on_disk(self._disk, lambda: self._logs.delete(logs))
         for key in keys:
             self._log.info("partition_dropped", topic=key.topic, partition=key.partition)
 
@@ -413,3 +440,7 @@ class ReplicaRoles:
             self._logs.forget_checkpoints(strays)
 
         await run_on_disk(self._disk, put_aside)
+
+
+def _slices(keys: list[TopicPartition]) -> list[list[TopicPartition]]:
+    return [keys[at : at + _SLICE_PARTITIONS] for at in range(0, len(keys), _SLICE_PARTITIONS)]

@@ -70,7 +70,7 @@ def test_a_crash_at_every_step_loses_no_newest_record(seed: int) -> None:
         if seed % 2:
             compact(log)  # then small segments become one
         log.flush()
-        checkpoints = log._checkpoints
+        checkpoints = log.checkpoints
         log.stage_checkpoints()
         checkpoints._all.write()
         before = records(log)

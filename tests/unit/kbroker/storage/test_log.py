@@ -15,10 +15,10 @@ from duolog_protocol.errors import (
     LogOfflineError,
     OffsetOutOfRangeError,
 )
+from duolog_runtime.steps import run_now
 from kbroker.storage import timestamps
 from kbroker.storage.log import Log
 from kbroker.storage.log_types import LogConfig, OutOfOrderAppendError
-from kbroker.storage.retention import StartOffsetReason
 from kbroker.storage.timestamps import MAX_BATCHES_DECODED, TimestampAndOffset, find_in_batch
 from tests.unit.kbroker.storage_support import (
     DIRECTORY,
@@ -27,6 +27,8 @@ from tests.unit.kbroker.storage_support import (
     append,
     batch,
     content,
+    delete_hidden,
+    find,
     header_of,
     small_config,
 )
@@ -91,7 +93,7 @@ def check(log: Log, model: Model, rng: random.Random) -> None:
         none = log.read(start, max_bytes=1, end_offset=end, min_one_batch=False)
         assert none.size_bytes == 0
     timestamp = rng.randint(0, 600)
-    found = log.offset_for_timestamp(timestamp)
+    found = find(log, timestamp)
     assert (found.offset if found else None) == model.offset_for_timestamp(timestamp), timestamp
     if model.batches and model.batches[0][0] == model.log_start_offset:
         assert content(log, max_bytes=100) == b"".join(item[3] for item in model.batches)
@@ -145,7 +147,7 @@ def test_a_random_life_of_a_log_equals_a_list_of_batches(seed: int) -> None:
         elif action < 0.84:
             offset = rng.randint(model.log_start_offset, model.log_end_offset)
             log.advance_log_start_offset(offset)
-            log.unlink_deleted(log.delete_hidden_segments(StartOffsetReason.DELETE_RECORDS))
+            log.unlink_deleted(delete_hidden(log))
             model.log_start_offset = offset
             model.batches = [item for item in model.batches if item[1] > offset]
         elif action < 0.9:
@@ -162,7 +164,7 @@ def test_a_random_life_of_a_log_equals_a_list_of_batches(seed: int) -> None:
             assert log.durable_end_offset == log.log_end_offset
         elif action < 0.96:
             offset = rng.randint(0, model.log_end_offset + 5)
-            log.unlink_deleted(log.truncate_fully_and_start_at(offset))
+            log.unlink_deleted(log.truncate_to(offset, fully=True))
             model = Model()
             model.log_start_offset = model.log_end_offset = offset
         check(log, model, rng)
@@ -239,7 +241,7 @@ def test_hot_reads_touch_no_file_and_stop_at_the_budget() -> None:
     assert not part.regions
     assert b"".join(part.read()) == batch(98) + batch(99)
     assert store.files.read_bytes == 0
-    assert 0 < store.budget.used_bytes <= 1000
+    assert 0 < log.tail.size_bytes <= 1000
     assert log.read(10, max_bytes=1000, end_offset=100).regions
     log.truncate_to(99)
     assert store.budget.used_bytes == 0
@@ -298,7 +300,7 @@ def test_rolling_while_a_sync_is_in_flight_loses_nothing() -> None:
     assert second is not None
     first.sync()
     assert log.on_flushed(first) == 1
-    assert second.directories == [DIRECTORY]  # the new file's name must be durable before an ack
+    assert second.has_new_names  # the new file's name must be durable before an ack
     second.sync()
     assert log.on_flushed(second) == 3
     lost = store.reopened(store.files.after_power_loss(random.Random(5)))
@@ -315,19 +317,6 @@ def test_a_sync_that_a_truncation_overtook_reports_nothing() -> None:
     target.sync()
     assert log.on_flushed(target) == 0
     assert log.flush() == 3
-
-
-def test_only_sealed_segments_are_flushed_after_a_roll() -> None:
-    log = Store().create()
-    append(log, batch(0))
-    log.roll(0)
-    append(log, batch(1))
-    target = log.flush_target(sealed_only=True)
-    assert target is not None
-    target.sync()
-    assert log.on_flushed(target) == 1 == log.active_base_offset
-    assert log.flush_target(sealed_only=True) is None
-    assert log.flush() == 2
 
 
 def test_a_failed_sync_takes_the_log_offline_for_good() -> None:
@@ -436,7 +425,7 @@ def test_the_jitter_spreads_rolls_and_is_the_same_after_a_restart() -> None:
         store = Store(config=small_config(segment_bytes=10_000, segment_ms=1000))
         store.config = replace(store.config, segment_jitter_ms=400)
         log = store.create()
-        log.truncate_fully_and_start_at(base_offset)
+        log.truncate_to(base_offset, fully=True)
         append(log, batch(base_offset, timestamps=[5000]))
         for age in range(590, 1010, 10):
             append(log, batch(log.log_end_offset, timestamps=[5000 + age]))
@@ -481,10 +470,10 @@ def test_offsets_are_listed_with_the_epoch_of_their_record() -> None:
         1008: None,
     }
     for timestamp, answer in expected.items():
-        assert log.list_offset(timestamp, 8) == answer, timestamp
-    assert log.list_offset(-3, 10) == (1009, 9, 2)
+        assert run_now(log.list_offset(timestamp, 8)) == answer, timestamp
+    assert run_now(log.list_offset(-3, 10)) == (1009, 9, 2)
     with pytest.raises(ValueError, match="-6 is neither"):
-        log.list_offset(-6, 8)
+        run_now(log.list_offset(-6, 8))
 
 
 def test_deleted_records_return_whole_or_not_at_all_after_a_crash() -> None:
@@ -538,14 +527,14 @@ def test_a_log_that_expires_whole_keeps_its_offsets() -> None:
 
 def test_the_largest_timestamp_is_found_where_it_is() -> None:
     log = Store().create()
-    assert log.offset_of_max_timestamp() is None
+    assert find(log, -3) is None
     append(log, batch(0, 3, timestamps=[5, 900, 7], epoch=2))
     for offset in range(3, 12):
         append(log, batch(offset, timestamps=[100], epoch=2))
-    found = log.offset_of_max_timestamp()
+    found = find(log, -3)
     assert found is not None
     assert (found.timestamp_ms, found.offset, found.leader_epoch) == (900, 1, 2)
-    assert log.offset_for_timestamp(901) is None
+    assert find(log, 901) is None
 
 
 def test_headers_that_lie_about_their_timestamps_cost_a_bounded_look_up(
@@ -556,19 +545,19 @@ def test_headers_that_lie_about_their_timestamps_cost_a_bounded_look_up(
     lies = [promising(batch(offset, timestamps=[1000]), 5000) for offset in range(1, 4)]
     append(log, *lies)
     append(log, batch(4, timestamps=[5000]))
-    found = log.offset_for_timestamp(4000)
+    found = find(log, 4000)
     assert found is not None
     assert (found.timestamp_ms, found.offset) == (5000, 4)  # a few lies are looked through
     for offset in range(5, 300):
         append(log, promising(batch(offset, timestamps=[1000]), 9000))
     decoded: list[int] = []
 
-    def find(data: Buffer, timestamp_ms: int, start_offset: int) -> TimestampAndOffset | None:
+    def counting(data: Buffer, timestamp_ms: int, start_offset: int) -> TimestampAndOffset | None:
         decoded.append(len(data))
         return find_in_batch(data, timestamp_ms, start_offset)
 
-    monkeypatch.setattr(timestamps, "find_in_batch", find)
-    found = log.offset_for_timestamp(8000)
+    monkeypatch.setattr(timestamps, "find_in_batch", counting)
+    found = find(log, 8000)
     assert found is not None
     assert (found.timestamp_ms, found.offset) == (9000, 5 + MAX_BATCHES_DECODED)
     assert len(decoded) == MAX_BATCHES_DECODED
@@ -581,7 +570,7 @@ def test_a_sealed_batch_of_rubbish_is_found_by_its_header() -> None:
     append(log, rubbish)
     append(log, batch(3, timestamps=[3000]))
     for timestamp, offset in ((1000, 0), (2000, 1), (2001, 3)):
-        found = log.offset_for_timestamp(timestamp)
+        found = find(log, timestamp)
         assert found is not None
         assert found.offset == offset
 
@@ -601,8 +590,8 @@ def test_a_new_log_is_synced_before_it_has_a_recovery_point() -> None:
     assert store.checkpoints.partition(PARTITION).recovery_point == 0
     target = log.flush_target()
     assert target is not None
-    assert "data" in target.directories
-    target.sync()
+    target.sync(parents := set())
+    assert parents == {"data"}
     log.on_flushed(target)
     store.checkpoint(log)
     assert store.checkpoints.partition(PARTITION).recovery_point == 1
@@ -617,7 +606,7 @@ def test_producers_outlive_a_crash_and_the_deletion_of_their_records() -> None:
     store = store.reopened()
     log = store.open()
     log.advance_log_start_offset(1)
-    assert log.delete_hidden_segments(StartOffsetReason.DELETE_RECORDS)
+    assert delete_hidden(log)
     store = store.reopened()
     store.open()
     assert [row[:3] for row in store.producers.snapshot()] == [(7, 0, 0)]
@@ -643,6 +632,6 @@ def test_a_full_truncation_that_a_crash_interrupts_leaves_the_old_log_or_the_new
         store.checkpoint(log)
         start = rng.choice([0, 5, 12, 50])
         store.files.fail_sync = False
-        log.truncate_fully_and_start_at(start)
+        log.truncate_to(start, fully=True)
         opened = store.reopened(store.files.after_power_loss(rng)).open()
         assert (opened.log_start_offset, opened.log_end_offset) == (start, start)

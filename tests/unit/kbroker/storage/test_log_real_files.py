@@ -10,8 +10,14 @@ from duolog_runtime.files import RealFiles
 from kbroker.partitions.producer_state import ProducerStates
 from kbroker.storage.checkpoints import LogDirCheckpoints
 from kbroker.storage.recovery import RecoveryReport, create_log, open_log
-from kbroker.storage.retention import StartOffsetReason
-from tests.unit.kbroker.storage_support import PARTITION, append, batch, content, small_config
+from tests.unit.kbroker.storage_support import (
+    PARTITION,
+    append,
+    batch,
+    content,
+    delete_hidden,
+    small_config,
+)
 
 
 @pytest.mark.parametrize("clean", [True, False])
@@ -33,7 +39,7 @@ def test_a_log_on_disk_lives_through_a_restart(tmp_path: Path, clean: bool) -> N
     assert part.read() == part.read_cached() == (batch(10, 2, producer=(7, 0, 10)),)
     assert log.flush() == 40
     log.advance_log_start_offset(13)
-    log.unlink_deleted(log.delete_hidden_segments(StartOffsetReason.DELETE_RECORDS))
+    log.unlink_deleted(delete_hidden(log))
     expected = content(log)
     if clean:
         log.close()

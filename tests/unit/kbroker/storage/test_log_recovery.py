@@ -17,6 +17,7 @@ from tests.unit.kbroker.storage_support import (
     append,
     batch,
     content,
+    find,
 )
 
 BATCHES = [
@@ -229,7 +230,7 @@ def test_lost_or_corrupt_indexes_are_rebuilt_equal(clean: bool) -> None:
             opened = other.open(clean=clean)
             assert content(opened, max_bytes=1) == b"".join(BATCHES), (name, damage)
             for timestamp in (1, 1001, 1005, 5000):
-                opened.offset_for_timestamp(timestamp)
+                find(opened, timestamp)
             opened.close()
             assert other.files.nodes[path].data == reference.files.nodes[path].data, (name, damage)
 
@@ -237,7 +238,7 @@ def test_lost_or_corrupt_indexes_are_rebuilt_equal(clean: bool) -> None:
 def test_every_flipped_bit_of_an_index_gives_the_same_answers() -> None:
     store, log = filled()
     times = [0, 9, 1000, 1002, 1003, 1006, 1008, 1010, 5000, 5001]
-    expected = [log.offset_for_timestamp(time) for time in times]
+    expected = [find(log, time) for time in times]
     log.close()
     store.checkpoints.write()
     for name in store.files.list(DIRECTORY):
@@ -249,7 +250,7 @@ def test_every_flipped_bit_of_an_index_gives_the_same_answers() -> None:
             other.files.nodes[path].data[bit // 8] ^= 1 << (bit % 8)
             opened = other.open(clean=True)
             assert content(opened, max_bytes=100) == b"".join(BATCHES), (name, bit)
-            assert [opened.offset_for_timestamp(time) for time in times] == expected, (name, bit)
+            assert [find(opened, time) for time in times] == expected, (name, bit)
 
 
 def test_a_lost_epoch_file_is_read_back_from_the_batches() -> None:

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from kbroker.storage.memory_tail import MemoryTail, TailBudget
-from tests.unit.kbroker.storage_support import batch, header_of
+from kbroker.storage.memory_tail import BUFFER_OVERHEAD_BYTES, MemoryTail, TailBudget
+from tests.unit.kbroker.storage_support import batch
 
 
 def put(tail: MemoryTail, *offsets: int) -> None:
     data = b"".join(batch(offset) for offset in offsets)
-    tail.append(data, [header_of(batch(offset)) for offset in offsets])
+    tail.append(data, offsets[0], offsets[-1] + 1)
 
 
 ONE = len(batch(0))
+COST = ONE + BUFFER_OVERHEAD_BYTES
 
 
 def test_a_log_keeps_its_newest_batches_within_its_limit() -> None:
@@ -19,7 +20,7 @@ def test_a_log_keeps_its_newest_batches_within_its_limit() -> None:
     tail = MemoryTail(3 * ONE, budget)
     for offset in range(1000):
         put(tail, offset)
-    assert tail.size_bytes == budget.used_bytes == 3 * ONE
+    assert (tail.size_bytes, budget.used_bytes) == (3 * ONE, 3 * COST)
     assert not tail.holds(996)
     assert tail.holds(997)
     put(tail, *range(1000, 1004))  # larger than the limit: not worth keeping
@@ -28,14 +29,14 @@ def test_a_log_keeps_its_newest_batches_within_its_limit() -> None:
 
 
 def test_the_budget_takes_from_the_log_that_was_written_longest_ago() -> None:
-    budget = TailBudget(4 * ONE)
+    budget = TailBudget(4 * COST)
     cold, warm = MemoryTail(10**6, budget), MemoryTail(10**6, budget)
     put(cold, 0)
     put(warm, 0)
     put(cold, 1)
     put(warm, 1)
     put(warm, 2)
-    assert budget.used_bytes == 4 * ONE
+    assert budget.used_bytes == 4 * COST
     assert (cold.size_bytes, warm.size_bytes) == (ONE, 3 * ONE)
     assert cold.holds(1)
     assert not cold.holds(0)
@@ -62,6 +63,6 @@ def test_a_set_of_batches_is_cut_at_batch_boundaries() -> None:
 def test_a_view_is_copied_before_its_owner_reuses_the_buffer() -> None:
     tail = MemoryTail(10**6, TailBudget(10**6))
     received = bytearray(batch(0))
-    tail.append(memoryview(received), [header_of(received)])
+    tail.append(memoryview(received), 0, 1)
     received[:] = bytes(len(received))
     assert b"".join(tail.read(0, 10**6, 1, min_one_batch=True).buffers) == batch(0)

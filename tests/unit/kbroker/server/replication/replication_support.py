@@ -27,6 +27,7 @@ from duolog_runtime.clocks import ManualClock
 from duolog_runtime.disk import InlineDisk
 from duolog_runtime.files import Files, RealFiles
 from duolog_runtime.logs import RecordingLogger
+from duolog_runtime.steps import run_now
 from kbroker.controller.metadata_image import (
     EMPTY_IMAGE,
     BrokerInfo,
@@ -143,8 +144,7 @@ class Node:
 
     def hold_syncs(self) -> None:
         """Let no sync end before `disk.run_pending()`."""
-        self.disk = InlineDisk(immediate=False)
-        self.logs._disk = self.disk
+        self.disk._immediate = False
 
     # ---- Replication ---------------------------------------------------------------------------
 
@@ -210,7 +210,7 @@ class Node:
 
     def list_offset(self, timestamp_ms: int) -> tuple[int, int]:
         """Return error code and offset."""
-        found = self.replicas.list_offset(ListOffsetsPartition(*KEY, -1, timestamp_ms))
+        found = run_now(self.replicas.list_offset(ListOffsetsPartition(*KEY, -1, timestamp_ms)))
         return found.error_code, found.offset
 
     @property

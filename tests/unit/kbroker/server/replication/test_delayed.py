@@ -45,7 +45,7 @@ async def test_a_fetch_does_not_wait_for_records_that_are_in_later_segments(
     for number in range(2 * MAX_REGIONS):
         world.produce(b"%02d" % number)
     (log,) = world.logs.logs.values()
-    log._tail.clear()
+    log.tail.clear()
     size_bytes = log.size_bytes // log.segment_count
     answers: list[FetchResponse] = []
 

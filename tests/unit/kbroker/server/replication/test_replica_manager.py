@@ -22,6 +22,7 @@ from duolog_runtime.clocks import ManualClock
 from duolog_runtime.disk import InlineDisk
 from duolog_runtime.files import RealFile, RealFiles
 from duolog_runtime.logs import RecordingLogger
+from duolog_runtime.steps import run_now
 from kbroker.controller.metadata_image import (
     EMPTY_IMAGE,
     BrokerInfo,
@@ -31,6 +32,7 @@ from kbroker.controller.metadata_image import (
 )
 from kbroker.partitions.purgatory import Purgatory
 from kbroker.partitions.topic_config import TopicConfig
+from kbroker.server.logs import log_manager
 from kbroker.server.logs.log_manager import LogManager
 from kbroker.server.replication.replica import Appended
 from kbroker.server.replication.replica_manager import ReplicaManager
@@ -118,6 +120,11 @@ def image(epoch: int, *, topic_id: str = TOPIC_ID, **configs: str) -> MetadataIm
     return EMPTY_IMAGE._replace(brokers={1: broker}, topics={"t": topic})
 
 
+@pytest.fixture(autouse=True)
+def empty_logs_have_files(monkeypatch):
+    monkeypatch.setattr(log_manager, "MAX_LOGS_WITHOUT_FILES", 0)
+
+
 @pytest.fixture
 async def world(tmp_path: Path) -> World:
     found = World(tmp_path)
@@ -138,8 +145,7 @@ async def test_with_fsync_nothing_is_acknowledged_or_visible_before_the_sync(
 ) -> None:
     world = World(tmp_path)
     await world.lead(0)
-    world.disk = InlineDisk(immediate=False)
-    world.logs._disk = world.disk
+    world.disk._immediate = False
     appended = world.produce(b"a")
     assert appended.error_code == 0
     assert world.replicas.acknowledgement(("t", 0), appended) is None
@@ -154,8 +160,7 @@ async def test_with_fsync_nothing_is_acknowledged_or_visible_before_the_sync(
 async def test_with_replicated_an_append_is_enough(tmp_path: Path) -> None:
     world = World(tmp_path)
     await world.lead(0, durability="replicated")
-    world.disk = InlineDisk(immediate=False)
-    world.logs._disk = world.disk
+    world.disk._immediate = False
     appended = world.produce(b"a")
     assert world.replicas.acknowledgement(("t", 0), appended) == 0
     assert world.read() == [b"a"]
@@ -335,7 +340,7 @@ async def test_leader_epochs_fence_old_and_unknown_requests(world: World) -> Non
         request = FetchPartition("t", 0, epoch, 0, -1, -1, 100)
         assert world.replicas.read(request, 100, min_one_batch=True).error_code == code
         lookup = ListOffsetsPartition("t", 0, epoch, -1)
-        assert world.replicas.list_offset(lookup).error_code == code
+        assert run_now(world.replicas.list_offset(lookup)).error_code == code
     assert world.read(epoch=3) == [b"a"]
 
 
@@ -344,7 +349,7 @@ async def test_offsets_by_place_and_by_time(world: World) -> None:
         world.produce(b"%d" % index, timestamp=1_700_000_000_000 + 1000 * index)
 
     def look_up(timestamp: int) -> int:
-        found = world.replicas.list_offset(ListOffsetsPartition("t", 0, -1, timestamp))
+        found = run_now(world.replicas.list_offset(ListOffsetsPartition("t", 0, -1, timestamp)))
         assert found.error_code == 0
         return found.offset
 
@@ -371,8 +376,7 @@ async def test_old_segments_go_and_the_log_start_follows(tmp_path: Path) -> None
     await world.lead(0, segment_bytes="1024", retention_bytes="2048")
     for index in range(40):
         world.produce(b"%0200d" % index)
-    deleted = world.logs.apply_retention(world.replicas.high_watermarks())
-    assert deleted > 0
+    world.logs.apply_retention(world.replicas.high_watermarks())
     log = world.logs.logs[TopicPartition("t", 0)]
     assert 0 < log.log_start_offset < 40
     out = world.replicas.read(FetchPartition("t", 0, -1, 0, -1, -1, 1000), 1000, min_one_batch=True)
@@ -391,7 +395,7 @@ async def test_each_topic_has_its_own_delay_until_deleted_segments_are_unlinked(
     await world.lead(0, **settings)
     for index in range(20):
         world.produce(b"%0200d" % index)
-    assert world.logs.apply_retention(world.replicas.high_watermarks()) > 0
+    world.logs.apply_retention(world.replicas.high_watermarks())
     world.clock.advance(4_999)
     world.logs.unlink_deleted()
     assert list(Path(world.directory).glob("t-0/*.deleted"))
@@ -438,7 +442,7 @@ async def test_without_file_descriptors_a_partition_waits_and_an_append_that_rol
     tmp_path: Path,
 ) -> None:
     world = World(tmp_path)
-    world.logs._files = files = FewFiles()
+    world.logs.files._files = files = FewFiles()
     files.exhausted = True
     assert not await world.replicas.apply_image(image(0, segment_bytes="1024"))
     assert "partition_not_opened" in world.log.events
@@ -456,12 +460,10 @@ async def test_without_file_descriptors_a_partition_waits_and_an_append_that_rol
 
 async def test_a_topic_can_be_deleted_although_there_is_no_room(tmp_path: Path) -> None:
     world = World(tmp_path)
-    world.logs._files = files = FewFiles()
+    world.logs.files._files = files = FewFiles()
     await world.lead(0)
     world.produce(b"a")
     world.logs.checkpoint(world.replicas.high_watermarks())
-    assert world.logs._checkpoints is not None
-    world.logs._checkpoints.recovery_points._files = files
     files.exhausted = True
     await world.replicas.apply_image(EMPTY_IMAGE)
     assert "checkpoint_failed" in world.log.events
@@ -474,14 +476,14 @@ async def test_a_topic_can_be_deleted_although_there_is_no_room(tmp_path: Path) 
 async def test_upkeep_on_a_stalled_disk_does_not_pile_up(tmp_path: Path) -> None:
     world = World(tmp_path)
     await world.lead(0, segment_bytes="1024", retention_bytes="1024", file_delete_delay_ms="0")
-    world.disk = world.logs._disk = InlineDisk(immediate=False)
+    world.disk._immediate = False
     for _ in range(5):
         for index in range(10):
             world.produce(b"%0200d" % index)
         world.logs.apply_retention({TopicPartition("t", 0): 1 << 40})
         world.logs.unlink_deleted()
         world.logs.checkpoint({})
-    assert world.disk.pending <= 3  # one round of syncs, one of unlinks, one checkpoint
+    assert world.disk.pending <= 3  # one round of syncs, one step of retention, one checkpoint
     world.disk.run_pending()
     world.logs.unlink_deleted()
     world.disk.run_pending()
@@ -504,10 +506,7 @@ async def test_after_a_failed_sync_the_broker_halts_and_does_not_start(
     tmp_path: Path, work: str
 ) -> None:
     world = World(tmp_path)
-    assert world.logs._checkpoints is not None
-    world.logs._files = files = FailingFiles()
-    for each in world.logs._checkpoints._in_order():
-        each._files = files
+    world.logs.files._files = files = FailingFiles()
     await world.lead(0, segment_bytes="1024", retention_bytes="1024")
     for _ in range(4):
         world.produce(b"a" * 600)
@@ -530,7 +529,7 @@ async def test_after_a_failed_sync_the_broker_halts_and_does_not_start(
 
 
 async def test_a_sync_that_the_disk_does_not_take_halts_the_broker(world: World) -> None:
-    world.disk = world.logs._disk = InlineDisk(immediate=False, max_pending=0)
+    world.disk._max_pending = 0
     appended = world.produce(b"a")
     assert world.replicas.acknowledgement(("t", 0), appended) is None
     assert len(world.halted) == 1
@@ -564,21 +563,21 @@ async def test_a_topic_with_settings_of_another_broker_is_offline_and_nothing_el
 
 
 async def test_a_partition_whose_listener_breaks_costs_no_other_its_sync(world: World) -> None:
-    world.disk = world.logs._disk = InlineDisk(immediate=False)
+    world.disk._immediate = False
     other = image(0)
     partition = other.topics["t"].partitions[0]
     topic = other.topics["t"]._replace(partitions={0: partition, 1: partition})
     world.replicas.roles._disk = InlineDisk()
     await world.replicas.apply_image(other._replace(topics={"t": topic}))
-    world.logs._defer = world.deferred.append  # type: ignore[assignment]
+    world.logs.syncs._defer = world.deferred.append  # type: ignore[assignment]
     first, second = world.produce(b"a"), world.produce(b"b", partition=1)
     broken = world.logs.logs[TopicPartition("t", 0)]
 
     def on_durable(_end_offset: int) -> None:
         raise ValueError("our bug")
 
-    world.logs._dirty[broken] = on_durable
-    world.logs._start_round()
+    world.logs.sync_soon(broken, on_durable)
+    world.deferred.pop()()
     third = world.produce(b"c", partition=1)
     assert world.disk.run_work()
     with pytest.raises(ValueError, match="our bug"):
@@ -600,12 +599,12 @@ async def test_a_disk_that_cannot_be_read_is_an_error_of_the_answer(
 
     log = world.logs.logs[TopicPartition("t", 0)]
     monkeypatch.setattr(type(log), "read", fail)
-    monkeypatch.setattr(type(log), "offset_for_timestamp", fail)
+    monkeypatch.setattr(type(log), "list_offset", fail)
     fetch = FetchPartition("t", 0, -1, 0, -1, -1, 1 << 20)
     code = KafkaErrorCode.KAFKA_STORAGE_ERROR
     assert world.replicas.read(fetch, 1 << 20, min_one_batch=True).error_code == code
     lookup = ListOffsetsPartition("t", 0, -1, 5)
-    assert world.replicas.list_offset(lookup).error_code == code
+    assert run_now(world.replicas.list_offset(lookup)).error_code == code
 
 
 class Leaderships:
@@ -654,7 +653,7 @@ async def test_requests_for_a_partition_of_another_broker_name_its_leader(world:
     fetch = FetchPartition("t", 0, -1, 0, -1, -1, 1 << 20)
     read = world.replicas.read(fetch, 1 << 20, min_one_batch=True)
     assert (read.error_code, read.leader) == (KafkaErrorCode.NOT_LEADER_OR_FOLLOWER, (2, 5))
-    looked_up = world.replicas.list_offset(ListOffsetsPartition("t", 0, -1, -1))
+    looked_up = run_now(world.replicas.list_offset(ListOffsetsPartition("t", 0, -1, -1)))
     assert looked_up.error_code == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
     missing = world.produce(b"x", partition=7)
     assert missing.error_code == KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
@@ -688,7 +687,7 @@ async def test_acks_all_is_refused_with_too_few_replicas_in_sync(world: World) -
 
 
 async def test_a_changed_durability_applies_to_the_next_records(world: World) -> None:
-    world.disk = world.logs._disk = InlineDisk(immediate=False)
+    world.disk._immediate = False
     assert world.replicas.acknowledgement(("t", 0), world.produce(b"synced")) is None
     assert await world.replicas.apply_image(image(0, durability="replicated"))
     assert world.replicas.acknowledgement(("t", 0), world.produce(b"appended")) == 0

@@ -361,7 +361,8 @@ async def test_followers_delete_and_keep_segments_as_the_leader_does(tmp_path: P
         two.fetch(2)
     two.fetch()
     for node in (one, two):
-        assert node.logs.apply_retention(node.replicas.all_high_watermarks()) > 10
+        node.logs.apply_retention(node.replicas.all_high_watermarks())
+        assert node.logs.logs[KEY].log_start_offset > 10
     assert one.content == two.content
 
 

@@ -1,0 +1,191 @@
+"""Deletes records from the logs in the background: retention, truncation, and the files of both.
+
+The steps of this work alternate between the event loop and the upkeep thread. A log has at most one
+such job at a time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
+from typing import Final, TypeVar
+
+from duolog_protocol.errors import DiskFullError, StorageError
+from duolog_protocol.types import TopicPartition
+from duolog_runtime.clocks import Clock
+from duolog_runtime.disk import DiskExecutor
+from duolog_runtime.logs import Logger
+from duolog_runtime.steps import Steps, blocking, guarded, start_steps
+
+from ...storage import expiry
+from ...storage.log import DeletedSegment, Log
+from ...storage.retention import StartOffsetReason
+from .failures import Failures
+
+T = TypeVar("T")
+_STEP_SEGMENTS: Final = 500
+"""Number of segments that retention examines in one step."""
+
+
+class Deletions:
+    """Runs the jobs. All methods belong to the event loop, unless they are called blocking."""
+
+    def __init__(
+        self,
+        logs: Mapping[TopicPartition, Log],
+        worker: DiskExecutor,
+        failures: Failures,
+        *,
+        clock: Clock,
+        log: Logger,
+    ) -> None:
+        self._logs = logs
+        self._worker = worker
+        self._failures = failures
+        self._clock = clock
+        self._log = log
+        self.retention_failed: set[Log] = set()
+        """Logs whose last retention ended with an unexpected error. Each check tries again."""
+        self._after_truncation: dict[Log, Callable[[], None]] = {}
+        self._retired: list[tuple[int, Log, Sequence[DeletedSegment]]] = []
+        """(time to unlink in monotonic ms, log, segments)"""
+        self._is_checking = False
+        self._is_unlinking = False
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        """End all jobs after their current step."""
+        self._is_stopped = True
+
+    def _alone(self, log: Log, steps: Steps[T]) -> Steps[T | None]:
+        """Run the steps of a job. Returns None if its log is deleted, or the broker stops."""
+        log.is_busy = True
+        try:
+            return (yield from guarded(steps, lambda: not (self._is_stopped or log.offline)))
+        finally:
+            log.is_busy = False
+
+    # ---- truncation ----------------------------------------------------------------------------
+
+    def truncate(
+        self, log: Log, steps: Steps[Sequence[DeletedSegment]], done: Callable[[], None]
+    ) -> None:
+        """Run a truncation of a log that is not busy. An error stops the broker, without `done`."""
+        assert not log.is_busy, log.directory
+
+        def job() -> Steps[None]:
+            try:
+                deleted = yield from self._alone(log, steps)
+            except StorageError as error:
+                self._failures.halt(error)
+                return
+            finally:
+                waiting = self._after_truncation.pop(log, None)
+            if deleted is not None:
+                self.retire(log, deleted)
+                done()
+                if waiting is not None:
+                    waiting()
+
+        start_steps(job(), self._worker)
+
+    def after_truncation(self, log: Log, call: Callable[[], None]) -> None:
+        """Call a function when the running truncation is complete. Replaces an earlier one."""
+        assert log.is_truncating, log.directory
+        self._after_truncation[log] = call
+
+    # ---- retention -----------------------------------------------------------------------------
+
+    def apply_retention(self, high_watermarks: Mapping[TopicPartition, int]) -> None:
+        """Start to delete the segments above the limits of their topics, unless this is running."""
+        if not self._is_checking:
+            due = [
+                (key, log, high_watermarks[key], log.unsynced.generation)
+                for key, log in self._logs.items()
+                if key in high_watermarks and not log.is_truncating
+            ]
+            self._is_checking = True
+            start_steps(self._check_all(due), self._worker)
+
+    def _check_all(self, due: Iterable[tuple[TopicPartition, Log, int, int]]) -> Steps[None]:
+        hidden: list[tuple[TopicPartition, Log, StartOffsetReason]] = []
+        wall_ms, examined_count = self._clock.wall_ms(), 0
+        try:
+            for key, log, high_watermark, generation in due:
+                if log.unsynced.generation != generation:
+                    continue  # a truncation has reduced the high watermark
+                steps = expiry.hide_expired(log, high_watermark=high_watermark, wall_ms=wall_ms)
+                if reason := (yield from self._check(key, log, steps)):
+                    hidden.append((key, log, reason))
+                examined_count += log.segment_count
+                if examined_count >= _STEP_SEGMENTS:
+                    examined_count = 0
+                    yield from blocking(lambda: None)
+            for key, log, reason in hidden:
+                if deleted := (yield from self._check(key, log, expiry.delete_hidden(log, reason))):
+                    self.retire(log, deleted)
+                    self._log.info(
+                        "segments_deleted",
+                        topic=key.topic,
+                        partition=key.partition,
+                        count=len(deleted),
+                        log_start_offset=log.log_start_offset,
+                        reason=reason.name,
+                    )
+        finally:
+            self._is_checking = False
+
+    def _check(self, key: TopicPartition, log: Log, steps: Steps[T]) -> Steps[T | None]:
+        """Run steps of retention for one log. Returns None if they were skipped or have failed."""
+        if log.is_busy:
+            return None
+        try:
+            result = yield from self._alone(log, steps)
+        except DiskFullError as error:
+            self._log.warning("retention_refused", partition=key, error=str(error))
+        except Exception as error:  # one log must not stop the retention of the others
+            if log.offline is not None:
+                self.stop()
+                self._failures.halt(error if isinstance(error, StorageError) else log.offline)
+            else:
+                self.retention_failed.add(log)
+                self._log.error("retention_failed", partition=key, error=repr(error))
+        else:
+            self.retention_failed.discard(log)
+            return result
+        return None
+
+    # ---- files ---------------------------------------------------------------------------------
+
+    def retire(self, log: Log, deleted: Sequence[DeletedSegment]) -> None:
+        """Schedule the removal of segment files, after the topic's `file.delete.delay.ms`."""
+        if deleted:
+            when_ms = self._clock.now_ms() + log.config.file_delete_delay_ms
+            self._retired.append((when_ms, log, deleted))
+
+    def unlink_all(self) -> None:
+        """Remove all retired files without their delay; blocking."""
+        for _, log, deleted in self._retired:
+            log.unlink_deleted(deleted)
+        self._retired.clear()
+
+    def unlink_due(self) -> None:
+        """Start to remove the segment files whose delay has passed, unless this is running."""
+        now_ms = self._clock.now_ms()
+        due = [(log, deleted) for when_ms, log, deleted in self._retired if when_ms <= now_ms]
+        if self._is_unlinking or not due:
+            return
+
+        def job() -> Steps[None]:
+            for log, deleted in due:
+                try:
+                    yield from blocking(partial(log.unlink_deleted, deleted))
+                except (OSError, StorageError) as error:
+                    self._log.warning("unlink_failed", error=str(error))
+                if self._is_stopped:
+                    break
+            self._is_unlinking = False
+
+        self._is_unlinking = True
+        self._retired = [each for each in self._retired if each[0] > now_ms]
+        start_steps(job(), self._worker)

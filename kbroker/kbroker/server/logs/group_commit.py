@@ -1,0 +1,288 @@
+"""Makes appends durable in rounds, each of which covers all appends before its start.
+
+Small appends to any number of logs share one write of the journal. Other logs sync their files, in
+several threads. A log is in at most one round at a time, and a slow round delays only its own logs.
+
+When one file of the journal is full, the other one takes over, and a further thread syncs the
+segments of the first one. If both are full, all logs sync their files.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from functools import partial
+from itertools import islice
+from time import perf_counter_ns
+from typing import Final
+
+from duolog_protocol.errors import LogOfflineError, StorageError
+from duolog_runtime.disk import DiskClosedError, DiskExecutor
+from duolog_runtime.file_pool import NO_DESCRIPTOR
+from duolog_runtime.files import Buffer
+
+from ...storage.flush import FlushTarget, Unsynced
+from ...storage.journal import FILE_NAMES, JournalFile, Ticket
+from ...storage.log import Log
+from ...storage.log_types import NO_ROOM
+from ..counters import Durations
+from .failures import Failures
+from .workers import Workers
+
+OnDurable = Callable[[int], None]
+_ROUND_LOGS: Final = 16
+"""Maximum number of logs whose files one round syncs."""
+_JOURNAL_LOGS: Final = 256
+"""Maximum number of logs in one write of the journal."""
+
+
+class _Half:
+    """A file of the journal, and the segments that have entries in it."""
+
+    def __init__(self, file: JournalFile) -> None:
+        self.file = file
+        self.tickets: dict[Ticket, Unsynced] = {}
+
+
+class GroupCommit:
+    """Schedules the syncs of all logs. All methods belong to the event loop."""
+
+    def __init__(
+        self,
+        failures: Failures,
+        workers: Workers,
+        *,
+        journal_bytes: int,
+        defer: Callable[[Callable[[], None]], None],
+        retry_later: Callable[[Callable[[], None]], object],
+        rng: random.Random,
+    ) -> None:
+        self.durations = Durations()
+        """Duration of the rounds."""
+        self._failures = failures
+        self._workers = workers
+        self._defer = defer
+        self._retry_later = retry_later
+        self._rng = rng
+        self._dirty: dict[Log, OnDurable] = {}
+        """Logs that wait for the choice between the journal and their files."""
+        self._queued: dict[Log, OnDurable] = {}
+        """Logs that wait for a thread that syncs their files."""
+        self._running: dict[Log, OnDurable | None] = {}
+        """Logs whose files are being synced, with the callback of the next sync if one is due."""
+        self._idle = list(workers.syncs)
+        self._has_journal = journal_bytes > 0
+        self._halves = [
+            _Half(JournalFile(failures.files, failures.directory, name, journal_bytes // 2))
+            for name in FILE_NAMES
+        ]
+        """The files that are not full; the first one is in use."""
+        self._is_writing = False
+        self._is_deferred = False
+        self._is_stopped = False
+
+    @property
+    def is_syncing(self) -> bool:
+        """Whether a round is running or scheduled."""
+        return self._is_writing or bool(self._dirty or self._queued or self._running)
+
+    def sync_soon(self, log: Log, on_durable: OnDurable) -> None:
+        """Schedule a sync of a log; `on_durable` then gets the new durable end offset.
+
+        A round starts at the end of a turn of the event loop, or when the previous round is
+        complete. Only the last callback of a log before that is called.
+        """
+        self._dirty[log] = on_durable
+        if not self._is_writing and not self._is_deferred:
+            self._is_deferred = True
+            self._defer(self._start_rounds)
+
+    def stop(self) -> None:
+        """Start no further round."""
+        self._is_stopped = True
+
+    def _start_rounds(self) -> None:
+        self._is_deferred = False
+        if self._is_stopped or self._failures.has_failed_sync:
+            return
+        if self._dirty and not self._is_writing:
+            self._write_journal()
+        while self._queued and self._idle:
+            self._sync_files()
+
+    # ---- the journal ---------------------------------------------------------------------------
+
+    def _write_journal(self) -> None:
+        """Start a round for the dirty logs that can use the journal, and queue the others."""
+        dirty, self._dirty = self._dirty, {}
+        queued, running = self._queued, self._running
+        half = self._halves[0] if self._halves else None
+        entries: list[Buffer] = []
+        round_: list[tuple[Log, OnDurable, int, int]] = []
+        for log, on_durable in dirty.items():
+            unsynced = log.unsynced
+            if log in running:
+                running[log] = on_durable
+            elif len(round_) == _JOURNAL_LOGS:
+                self._dirty[log] = on_durable
+            elif (
+                half is None
+                or log in queued
+                or log.offline is not None
+                or log.is_truncating
+                or (ticket := unsynced.take_entry(log.segments.active, entries)) is None
+            ):
+                queued[log] = on_durable
+            else:
+                half.tickets[ticket] = unsynced
+                round_.append((log, on_durable, log.log_end_offset, unsynced.generation))
+        if half is not None and round_:
+            self._is_writing = True
+            write = partial(half.file.write, entries)
+            self._submit(self._workers.journal, write, partial(self._on_written, round_))
+
+    def _on_written(
+        self, round_: list[tuple[Log, OnDurable, int, int]], error: BaseException | None
+    ) -> None:
+        results: list[tuple[OnDurable, int]] = []
+        if error is None:
+            results = [(call, log.on_durable(end, number)) for log, call, end, number in round_]
+            if self._halves[0].file.is_full:
+                self._write_back(self._halves.pop(0))
+        elif isinstance(error, OSError) and error.errno in NO_ROOM:
+            for log, on_durable, _, _ in round_:
+                self._queued[log] = on_durable
+        else:
+            self._fail(error, [each[0] for each in round_])
+        self._is_writing = False
+        self._report(results)
+
+    def _write_back(self, half: _Half) -> None:
+        def sync_all() -> None:
+            for ticket, unsynced in half.tickets.items():
+                unsynced.write_back(ticket)
+
+        def synced(_result: None, error: BaseException | None) -> None:
+            if error is None:
+                half.tickets.clear()
+                half.file.rewind()
+                self._halves.append(half)
+            elif _lacks_descriptor(error):
+                self._retry_later(partial(self._write_back, half))
+            else:
+                self._fail(error, [])
+
+        if not self._is_stopped:
+            try:
+                self._workers.write_back.submit(sync_all, synced)
+            except StorageError as refusal:
+                self._failures.halt(refusal)
+
+    # ---- the files of logs ---------------------------------------------------------------------
+
+    def _sync_files(self) -> None:
+        """Start a round for a share of the queued logs."""
+        count = min(-(-len(self._queued) // len(self._idle)), _ROUND_LOGS)
+        round_: list[tuple[Log, OnDurable, FlushTarget | None]] = []
+        for log in list(islice(self._queued, count)):
+            on_durable = self._queued.pop(log)
+            if log.offline is None:
+                token = self._rng.getrandbits(64) if self._has_journal else None
+                target = None if log.is_truncating else log.flush_target(token)
+                round_.append((log, on_durable, target))
+                self._running[log] = None
+
+        def sync_all() -> None:
+            parents: set[str] = set()
+            for _, _, target in round_:
+                if target is not None:
+                    target.sync(parents)
+
+        if round_:
+            worker = self._idle.pop()
+            self._submit(worker, sync_all, partial(self._on_synced, worker, round_))
+
+    def _on_synced(
+        self,
+        worker: DiskExecutor,
+        round_: list[tuple[Log, OnDurable, FlushTarget | None]],
+        error: BaseException | None,
+    ) -> None:
+        results: list[tuple[OnDurable, int]] = []
+        if error is not None and not _lacks_descriptor(error):
+            self._fail(error, [each[0] for each in round_])
+        for log, on_durable, target in round_:
+            following = self._running.pop(log)
+            if following is not None:
+                self._dirty.setdefault(log, following)
+            if log.offline is not None:
+                continue
+            if target is None:
+                results.append((on_durable, log.durable_end_offset))
+            elif target.is_synced:
+                results.append((on_durable, log.on_flushed(target)))
+            else:
+                self._queued[log] = on_durable
+        if error is None:
+            self._idle.append(worker)
+        elif _lacks_descriptor(error):
+            self._retry_later(partial(self._resume, worker))
+        self._report(results)
+
+    def _resume(self, worker: DiskExecutor) -> None:
+        self._idle.append(worker)
+        self._start_rounds()
+
+    # ---- both kinds of rounds ------------------------------------------------------------------
+
+    def _submit(
+        self,
+        worker: DiskExecutor,
+        work: Callable[[], None],
+        done: Callable[[BaseException | None], None],
+    ) -> None:
+        def timed() -> int:
+            start_ns = perf_counter_ns()
+            work()
+            return (perf_counter_ns() - start_ns) // 1000
+
+        def completed(duration_us: int | None, error: BaseException | None) -> None:
+            if duration_us is not None:
+                self.durations.add(duration_us)
+            if error is None and self._failures.has_failed_sync:
+                # After a failed sync of a directory, the next one succeeds although names are lost.
+                error = OSError("another sync has failed before")
+            done(error)
+
+        try:
+            worker.submit(timed, completed)
+        except StorageError as refusal:
+            self.stop()  # these appends cannot be synced, so they must never be acknowledged
+            self._failures.halt(refusal)
+
+    def _report(self, results: list[tuple[OnDurable, int]]) -> None:
+        """Call the callbacks, and start the next rounds."""
+        broken: Exception | None = None
+        self._is_deferred = True  # appends of the callbacks share the next round
+        for on_durable, end_offset in results:
+            try:
+                on_durable(end_offset)
+            except Exception as failure:  # the results of the other logs must be processed
+                broken = broken or failure
+        self._start_rounds()
+        if broken is not None:
+            raise broken
+
+    def _fail(self, error: BaseException, logs: list[Log]) -> None:
+        self.stop()
+        for log in logs:
+            log.go_offline(f"sync failed: {error}")
+        if not isinstance(error, DiskClosedError):
+            self._failures.halt_for_good(
+                LogOfflineError(f"{self._failures.directory}: sync failed: {error}")
+            )
+
+
+def _lacks_descriptor(error: BaseException) -> bool:
+    """Whether a file could not be opened. No sync has failed then, so a retry is safe."""
+    return isinstance(error, OSError) and error.errno in NO_DESCRIPTOR

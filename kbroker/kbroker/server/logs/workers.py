@@ -1,0 +1,33 @@
+"""The threads of the log directory. Each kind of work has its own, so none waits for another."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from duolog_runtime.disk import DiskExecutor
+
+SYNC_THREADS: Final = 4
+
+
+class Workers(NamedTuple):
+    """Executors by their work. They may all be the same one."""
+
+    upkeep: DiskExecutor
+    """Opens, truncates and deletes logs, applies retention, and writes checkpoints."""
+    search: DiskExecutor
+    """Searches records by time."""
+    journal: DiskExecutor
+    write_back: DiskExecutor
+    """Syncs the segments whose entries the journal will overwrite."""
+    syncs: tuple[DiskExecutor, ...]
+
+    @classmethod
+    def shared(cls, disk: DiskExecutor) -> Workers:
+        return cls(disk, disk, disk, disk, (disk,))
+
+    @classmethod
+    def separate(cls, new: Callable[[str], DiskExecutor]) -> Workers:
+        """`new` returns an executor with the given name."""
+        syncs = tuple([new(f"sync {number}") for number in range(SYNC_THREADS)])
+        return cls(new("upkeep"), new("search"), new("journal"), new("write-back"), syncs)

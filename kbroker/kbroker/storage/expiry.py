@@ -1,0 +1,111 @@
+"""Delete the oldest segments of a log, as `retention` decides.
+
+The work runs in steps (`duolog_runtime.steps`), between which the log serves appends and reads. No
+truncation or compaction of the log may start meanwhile. Hiding and deleting are separate, so that
+many logs can share one write of the checkpoint in between.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from duolog_runtime.steps import Steps, blocking
+from kbroker.storage import producer_snapshot
+from kbroker.storage.flush import sync_if_present
+from kbroker.storage.log_types import NO_ROOM, DeletedSegment
+from kbroker.storage.retention import StartOffsetReason, decide_retention
+
+if TYPE_CHECKING:
+    from kbroker.storage.log import Log
+
+
+def hide_expired(log: Log, *, high_watermark: int, wall_ms: int) -> Steps[StartOffsetReason | None]:
+    """Raise the log start offset as the topic's retention requires, up to the high watermark.
+
+    Returns the reason if there are segments to delete. Raises DiskFullError, LogOfflineError.
+    """
+    log.check_online()
+    if log.is_being_compacted:
+        return None
+    yield from _prepare_roll(log)
+    decision = decide_retention(
+        log.segments.infos(),
+        log_start_offset=log.log_start_offset,
+        high_watermark=high_watermark,
+        retention_ms=log.config.retention_ms,
+        retention_bytes=log.config.retention_bytes,
+        wall_ms=wall_ms,
+    )
+    if not decision.delete_count:
+        return None
+    if decision.delete_count == len(log.segments):
+        log.roll(wall_ms)
+    yield from _sync_snapshot(log, log.segments.base_offsets[decision.delete_count])
+    log.advance_log_start_offset(decision.log_start_offset)
+    log.stage_checkpoints()
+    return decision.reason or StartOffsetReason.DELETE_RECORDS
+
+
+def delete_hidden(log: Log, reason: StartOffsetReason) -> Steps[list[DeletedSegment]]:
+    """Rename the segments below the log start offset to `.deleted`.
+
+    The log start offset becomes durable first. Otherwise a restart would take the missing first
+    segment for damage. Raises DiskFullError, LogOfflineError.
+    """
+    log.check_online()
+    segments, start_offset = log.segments, log.log_start_offset
+    count = segments.count_below(start_offset)
+    if not count or log.is_being_compacted:
+        return []
+    yield from _sync_snapshot(log, segments.base_offsets[count])
+    if (log.checkpoints.log_start_offset or 0) < start_offset:
+        log.stage_checkpoints()
+        try:
+            yield from blocking(log.checkpoints.write_staged_log_start_offset)
+        except OSError as error:
+            log.refuse(error)
+    # After the log start offset, or a crash could restore records without their epochs.
+    log.epochs.truncate_from_start(start_offset)
+    count = min(count, segments.count_below(start_offset))  # a failed append can undo a roll
+    hidden = segments.items[:count]
+    segments.set(segments.items[count:])
+    segments.reader.forget_positions()
+    first = segments.base_offsets[0]
+    log.aborted.truncate_from_start(first)
+
+    def rename() -> list[DeletedSegment]:
+        deleted = segments.delete(hidden, reason)
+        producer_snapshot.delete_outside(log.files, log.directory, first=first, last=2**63)
+        return deleted
+
+    try:
+        return (yield from blocking(rename))
+    except OSError as error:
+        raise log.go_offline(f"deletion failed: {error}") from error
+
+
+def _prepare_roll(log: Log) -> Steps[None]:
+    """Write the files that the next roll would have to sync in the event loop."""
+    if not log.segments.active.size_bytes:
+        return
+    try:
+        for part in (log.epochs, log.aborted):
+            if (save := part.saving()) is not None:
+                yield from blocking(save)
+    except OSError as error:
+        if error.errno not in NO_ROOM:
+            log.refuse(error)
+
+
+def _sync_snapshot(log: Log, offset: int) -> Steps[None]:
+    """Make the producer state below `offset` durable, before its batches are deleted."""
+    path = producer_snapshot.snapshot_path(log.directory, offset)
+
+    def sync() -> None:
+        sync_if_present(log.files, path)
+        log.files.sync_dir(log.directory)
+
+    try:
+        yield from blocking(sync)
+    except OSError as error:
+        log.refuse(error)

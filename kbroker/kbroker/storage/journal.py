@@ -1,0 +1,150 @@
+"""The journal: makes small appends to many logs durable with one write.
+
+Every batch is written to its segment at once. The journal has a durable copy until the segment is
+synced; `replay` writes the copies into the segments at the next start.
+
+An entry names its segment by the token of a `Ticket`, an empty file beside the segment. A log
+deletes the ticket before it changes bytes that it has written. So each entry with a ticket is
+correct, whatever its age, and the two files of the journal are overwritten without being cleared.
+
+Source: the journal of Apache BookKeeper. FORMAT.md has the bytes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing, suppress
+from struct import Struct
+from typing import Final
+
+from duolog_protocol.checksums import crc32c
+from duolog_runtime.files import Buffer, File, Files
+from kbroker.storage.segment import LOG_SUFFIX, Segment, file_name
+
+FILE_NAMES: Final = ("journal.0", "journal.1")
+ENTRY: Final = Struct(">QII")
+"""Token, position in the segment, size of the data that follows."""
+_FRAME: Final = Struct(">II")
+"""Size and CRC-32C of the entries that follow."""
+_TICKET_NAME: Final = re.compile(r"(\d{20})\.([0-9a-f]{16})\.journal\.tmp")
+_GROWTH_STEPS: Final = 64
+
+
+class Ticket:
+    """Lets entries of the journal refer to one segment. Recovery deletes all `.tmp` files."""
+
+    __slots__ = ("path", "segment", "token")
+
+    def __init__(self, directory: str, segment: Segment, token: int) -> None:
+        self.segment = segment
+        self.token = token
+        self.path = f"{directory}/{file_name(segment.base_offset, f'.{token:016x}.journal.tmp')}"
+
+
+class JournalFile:
+    """One of the two files. Its first write creates it."""
+
+    def __init__(self, files: Files, directory: str, name: str, capacity_bytes: int) -> None:
+        self._files = files
+        self._directory = directory
+        self._path = f"{directory}/{name}"
+        self._capacity_bytes = capacity_bytes
+        self._file: File | None = None
+        self._position = 0
+        self._size_bytes = 0
+
+    @property
+    def is_full(self) -> bool:
+        return self._position >= self._capacity_bytes
+
+    def rewind(self) -> None:
+        """Write from the start again. The segments of all entries must be synced."""
+        self._position = 0
+
+    def write(self, entries: Sequence[Buffer]) -> None:
+        """Append entries durably; blocking. Raises OSError."""
+        if self._file is None:
+            self._file = self._files.open(self._path, create=True)
+        body = b"".join(entries)
+        pieces = [_FRAME.pack(len(body), crc32c(body)), body]
+        end = self._position + _FRAME.size + len(body)
+        size_bytes = self._size_bytes
+        if end > size_bytes:
+            # A write that does not extend its file becomes durable in half the time.
+            pieces.append(bytes(self._capacity_bytes // _GROWTH_STEPS))
+            size_bytes = end + len(pieces[-1])
+        self._file.pwritev_durably(pieces, self._position)
+        if not self._size_bytes:
+            self._files.sync_dir(self._directory)
+        self._position, self._size_bytes = end, size_bytes
+
+
+def replay(files: Files, directory: str, log_directories: Iterable[str]) -> int:
+    """Copy the entries into their segments, durably, and delete the journal; blocking.
+
+    Returns the number of bytes that the segments had lost. Raises OSError.
+    """
+    entries: dict[int, list[tuple[int, bytearray]]] = {}
+    for path in _existing_paths(files, directory):
+        with closing(files.open(path)) as file:
+            for token, position, data in _decode(file.pread(file.size(), 0)):
+                runs = entries.setdefault(token, [])
+                if runs and runs[-1][0] + len(runs[-1][1]) == position:
+                    runs[-1][1].extend(data)
+                else:
+                    runs.append((position, bytearray(data)))
+    restored_bytes = 0
+    for each in log_directories if entries else ():
+        for token, path in _tickets(files, each):
+            if token in entries and files.exists(path):  # else retention has deleted the segment
+                with closing(files.open(path)) as file:
+                    restored_bytes += _restore(file, entries[token])
+    remove(files, directory)
+    return restored_bytes
+
+
+def remove(files: Files, directory: str) -> None:
+    """Delete the journal, durably, after all segments were synced. Raises OSError."""
+    paths = _existing_paths(files, directory)
+    for path in paths:
+        files.unlink(path)
+    if paths:
+        files.sync_dir(directory)
+
+
+def _existing_paths(files: Files, directory: str) -> list[str]:
+    return [path for name in FILE_NAMES if files.exists(path := f"{directory}/{name}")]
+
+
+def _decode(content: bytes) -> Iterator[tuple[int, int, memoryview]]:
+    """Yield token, position and data of the entries before the first invalid frame."""
+    view, at = memoryview(content), 0
+    while at + _FRAME.size <= len(view):
+        size_bytes, crc = _FRAME.unpack_from(view, at)
+        at += _FRAME.size
+        end = at + size_bytes
+        if not size_bytes or end > len(view) or crc32c(view[at:end]) != crc:
+            return
+        while at + ENTRY.size <= end:
+            token, position, size_bytes = ENTRY.unpack_from(view, at)
+            at += ENTRY.size + size_bytes
+            yield token, position, view[at - size_bytes : at]
+
+
+def _tickets(files: Files, directory: str) -> Iterator[tuple[int, str]]:
+    """Yield the token of each ticket in the directory of a log, and the path of its segment."""
+    with suppress(NotADirectoryError):
+        for name in files.list(directory):
+            if found := _TICKET_NAME.fullmatch(name):
+                yield int(found[2], 16), f"{directory}/{found[1]}{LOG_SUFFIX}"
+
+
+def _restore(file: File, runs: Sequence[tuple[int, bytearray]]) -> int:
+    restored_bytes = 0
+    for position, data in runs:
+        if file.pread(len(data), position) != data:
+            file.pwrite(data, position)
+            restored_bytes += len(data)
+    file.sync()
+    return restored_bytes

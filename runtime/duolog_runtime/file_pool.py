@@ -1,0 +1,243 @@
+"""Any number of open files with a limited number of file descriptors.
+
+`FilePool` wraps a file system. Above its limit, it closes the descriptor that was opened first; the
+next use of that file opens it again. A file follows its renames, but not those of its directory.
+A sync through a new descriptor covers the writes through earlier ones.
+
+All methods may be called from any thread, also `close` while another thread uses the file.
+
+Source: PostgreSQL's virtual file descriptors (`fd.c`).
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import resource
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
+
+from .files import Buffer, File, Files
+
+T = TypeVar("T")
+NO_DESCRIPTOR: Final = (errno.EMFILE, errno.ENFILE)
+
+
+def default_pool_size() -> int:
+    """Return an eighth of the process's limit, which connections and other servers share."""
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return 65_536 if limit == resource.RLIM_INFINITY else max(limit // 8, 8)
+
+
+class _Descriptor:
+    """Closes a file when the last reference ends, so a call in progress needs no lock."""
+
+    __slots__ = ("file",)
+
+    def __init__(self, file: File) -> None:
+        self.file = file
+
+    def __del__(self) -> None:
+        with suppress(OSError):  # only a sync promises that writes have succeeded
+            self.file.close()
+
+
+class FilePool:
+    """Implements `Files` with at most `size` descriptors, plus those of calls in progress."""
+
+    def __init__(self, files: Files, size: int) -> None:
+        assert size > 0, size
+        self.has_failed_sync = False
+        """Whether a sync of a file or directory has reported an I/O error."""
+        self._files = files
+        self._size = size
+        self._lock = threading.RLock()
+        self._by_path: dict[str, set[PooledFile]] = {}
+        self._open: dict[PooledFile, None] = {}
+        """Files with a descriptor, in the order in which they got it."""
+
+    def open(self, path: str, *, create: bool = False, exclusive: bool = False) -> PooledFile:
+        opened = self._with_room(lambda: self._files.open(path, create=create, exclusive=exclusive))
+        file = PooledFile(self, path)
+        with self._lock:
+            self._by_path.setdefault(path, set()).add(file)
+            self._admit(file, opened)
+        return file
+
+    def exists(self, path: str) -> bool:
+        return self._files.exists(path)
+
+    def list(self, path: str) -> list[str]:
+        return self._with_room(lambda: self._files.list(path))
+
+    def modified_ms(self, path: str) -> int | None:
+        return self._files.modified_ms(path)
+
+    def mkdir(self, path: str) -> None:
+        self._files.mkdir(path)
+
+    def rmdir(self, path: str) -> None:
+        self._files.rmdir(path)
+
+    def rename(self, source: str, target: str) -> None:
+        self._detach(target)
+        if source not in self._by_path:
+            self._files.rename(source, target)  # without the lock, because it can be slow
+            return
+        with self._lock:
+            self._files.rename(source, target)
+            for file in self._by_path.pop(source, ()):
+                file.path = target
+                self._by_path.setdefault(target, set()).add(file)
+
+    def unlink(self, path: str) -> None:
+        self._detach(path)
+        self._files.unlink(path)
+
+    def sync_dir(self, path: str) -> None:
+        try:
+            self._with_room(lambda: self._files.sync_dir(path))
+        except OSError as error:
+            self._on_failed_sync(error)
+            raise
+
+    def _on_failed_sync(self, error: OSError) -> None:
+        if error.errno == errno.EIO:
+            self.has_failed_sync = True
+
+    def lock(self, path: str) -> File:
+        return self._files.lock(path)
+
+    def close_descriptors(self) -> None:
+        """Close all descriptors. The files stay usable."""
+        with self._lock:
+            self._shrink(0)
+
+    def _detach(self, path: str) -> None:
+        """Prevent that the files at `path` are opened again: another file may get that name."""
+        with self._lock:
+            self._by_path.pop(path, None)
+
+    def _reopen(self, file: PooledFile) -> _Descriptor:
+        with self._lock:
+            if file not in self._by_path.get(file.path, ()):
+                raise OSError(errno.EBADF, os.strerror(errno.EBADF), file.path)
+            return file._held or self._admit(
+                file, self._with_room(lambda: self._files.open(file.path))
+            )
+
+    def _admit(self, file: PooledFile, opened: File) -> _Descriptor:
+        self._shrink(self._size - 1)
+        self._open[file] = None
+        file._held = _Descriptor(opened)
+        return file._held
+
+    def _remove(self, file: PooledFile) -> None:
+        with self._lock:
+            self._open.pop(file, None)
+            others = self._by_path.get(file.path, set())
+            others.discard(file)
+            if not others:
+                self._by_path.pop(file.path, None)
+        file._held = None
+
+    def _shrink(self, size: int) -> None:
+        while len(self._open) > size:
+            oldest = next(iter(self._open))
+            del self._open[oldest]
+            oldest._held = None
+
+    def _with_room(self, call: Callable[[], T]) -> T:
+        """Make a call that needs a descriptor. If the process has none left, free some."""
+        while True:
+            try:
+                return call()
+            except OSError as error:
+                if error.errno not in NO_DESCRIPTOR or not self._open:
+                    raise
+            with self._lock:
+                self._shrink(max(len(self._open) - 1, 0))
+
+
+class PooledFile:
+    """Implements `File`. Every method can raise the errors of opening a file.
+
+    The local variable `held` keeps the descriptor open during a call.
+    """
+
+    __slots__ = ("_held", "_pool", "_sync_errno", "_sync_lock", "path")
+
+    def __init__(self, pool: FilePool, path: str) -> None:
+        self.path = path
+        self._pool = pool
+        self._held: _Descriptor | None = None
+        self._sync_lock = threading.Lock()
+        self._sync_errno = 0
+
+    def _hold(self) -> _Descriptor:
+        return self._held or self._pool._reopen(self)
+
+    def pread(self, size_bytes: int, position: int) -> bytes:
+        held = self._hold()
+        return held.file.pread(size_bytes, position)
+
+    def pread_cached(self, size_bytes: int, position: int) -> bytes | bytearray | None:
+        try:
+            held = self._hold()
+        except OSError:
+            return None
+        return held.file.pread_cached(size_bytes, position)
+
+    def pwrite(self, data: Buffer, position: int) -> None:
+        held = self._held or self._hold()
+        held.file.pwrite(data, position)
+
+    def pwritev(self, buffers: Sequence[Buffer], position: int) -> None:
+        held = self._hold()
+        held.file.pwritev(buffers, position)
+
+    def pwritev_durably(self, buffers: Sequence[Buffer], position: int) -> None:
+        held = self._hold()
+        held.file.pwritev_durably(buffers, position)
+
+    def begin_sync(self, position: int, size_bytes: int) -> None:
+        held = self._hold()
+        held.file.begin_sync(position, size_bytes)
+
+    def truncate(self, size_bytes: int) -> None:
+        held = self._hold()
+        held.file.truncate(size_bytes)
+
+    def preallocate(self, size_bytes: int) -> None:
+        held = self._hold()
+        held.file.preallocate(size_bytes)
+
+    def is_allocated(self) -> bool:
+        held = self._hold()
+        return held.file.is_allocated()
+
+    def size(self) -> int:
+        held = self._hold()
+        return held.file.size()
+
+    def sync(self) -> None:
+        """See `File`. After one failure all syncs fail: the system reports it only once."""
+        held = self._hold()
+        with self._sync_lock:
+            if self._sync_errno:
+                raise OSError(self._sync_errno, os.strerror(self._sync_errno), self.path)
+            try:
+                held.file.sync()
+            except OSError as error:
+                self._sync_errno = error.errno or errno.EIO
+                self._pool._on_failed_sync(error)
+                raise
+
+    def fileno(self) -> int | None:
+        """Return None, because the descriptor can be closed at any time."""
+        return None
+
+    def close(self) -> None:
+        self._pool._remove(self)
