@@ -1,8 +1,8 @@
 # Every target installs what it needs in .venv first.
 #
 # make run           run the demo: start three brokers, stream records, kill a leader, check that none is lost
-# make test          run the tests on both event loops (JOBS=3 processes; ARGS="-k NAME" selects tests)
-# make test-long     run the tests that check whether the simulations reach rare situations
+# make test          run the tests (JOBS=3 processes; ARGS="-k NAME" selects tests)
+# make test-long     run the sweeps over seeds and faults, and the tests on asyncio's event loop
 # make check         run the linter, the formatter check and the type checker
 # make sim           run simulations of the servers with random faults (SEEDS=5000)
 # make chaos         kill real servers under load (KILLS=200), then inject faults into ensembles (MINUTES=20)

@@ -1,6 +1,9 @@
-"""Run asynchronous tests on both event loops that the daemons support.
+"""Run asynchronous tests on both event loops, and divide the tests between two make targets.
 
 Tests with the mark `one_loop` run only on uvloop: the code that they test runs in other processes.
+
+`make test-long` has the tests with the mark `long`, all cases of a `sweep` but the first, and the
+repetitions on asyncio's loop, except those of the runtime. `make test` has the others.
 """
 
 from __future__ import annotations
@@ -12,6 +15,8 @@ from collections.abc import Callable, Mapping
 
 import pytest
 import uvloop
+
+gc.disable()  # until the tests are collected
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell starts background jobs with SIGINT ignored. The commands under test would inherit that
@@ -28,8 +33,17 @@ def pytest_asyncio_loop_factories(
     return factories
 
 
+@pytest.hookimpl(tryfirst=True)  # before `-m` selects tests
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the simulations first: they take longest, and would leave workers idle at the end."""
+    sweeps = set()
+    for item in items:
+        name, _, case = item.nodeid.removesuffix("]").partition("[")
+        repeats_on_asyncio = "asyncio" in case.split("-") and "/unit/runtime/" not in name
+        if repeats_on_asyncio or name in sweeps:
+            item.add_marker("long")
+        elif item.get_closest_marker("sweep") is not None:
+            sweeps.add(name)
+    # Simulations take longest, and would leave workers idle at the end.
     items.sort(key=lambda item: not item.nodeid.startswith("tests/sim/"))
 
 
@@ -37,4 +51,5 @@ def pytest_collection_finish() -> None:
     """Exclude the collected tests from garbage collections, which would visit them repeatedly."""
     gc.collect()
     gc.freeze()
+    gc.enable()
     gc.set_threshold(10_000)  # simulations create many objects that live only briefly

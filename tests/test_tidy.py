@@ -84,9 +84,14 @@ def sources(package: str) -> list[Path]:
 
 
 @cache
+def parsed(path: Path) -> ast.Module:
+    return ast.parse(path.read_text())
+
+
+@cache
 def imports(path: Path, *, top_level_only: bool = False) -> set[str]:
     """Return the full names of all modules that a file imports, including local imports."""
-    tree = ast.parse(path.read_text())
+    tree = parsed(path)
     nodes = tree.body if top_level_only else list(ast.walk(tree))
     names: set[str] = set()
     for node in nodes:
@@ -157,9 +162,9 @@ def test_protocol_and_pure_folders_are_pure(package: str) -> None:
 
 
 def calls_open(path: Path) -> bool:
-    return any(
+    return "open(" in path.read_text() and any(
         isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "open"
-        for node in ast.walk(ast.parse(path.read_text()))
+        for node in ast.walk(parsed(path))
     )
 
 
@@ -257,7 +262,7 @@ def test_every_module_has_a_docstring() -> None:
         for path in sources(package):
             text = path.read_text()
             if text.strip():
-                assert ast.get_docstring(ast.parse(text)), f"{path.relative_to(ROOT)}: no docstring"
+                assert ast.get_docstring(parsed(path)), f"{path.relative_to(ROOT)}: no docstring"
 
 
 def test_no_unfinished_code_is_marked() -> None:

@@ -168,6 +168,7 @@ async def history(zookeeper: str, full_at_write: int | None, full_for_writes: in
     return run
 
 
+@pytest.mark.long
 def test_a_full_disk_at_any_write_loses_no_acknowledged_record(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -77,6 +77,7 @@ async def test_a_lost_record_makes_the_demo_fail(monkeypatch: pytest.MonkeyPatch
         assert await demo._proof(options, cluster) == 1  # type: ignore[arg-type]
 
 
+@pytest.mark.long
 def test_the_demo_runs_with_real_processes_and_a_kill() -> None:
     ended = subprocess.run(
         [sys.executable, "-m", "duolog_cluster.demo", "--exit", "--limit", "3000"],

@@ -127,6 +127,7 @@ def pattern(expected: str) -> re.Pattern[str]:
     return re.compile("".join(pieces))
 
 
+@pytest.mark.long
 def test_the_examples_of_the_document(machine: Machine) -> None:
     count = 0
     for block in blocks("console"):

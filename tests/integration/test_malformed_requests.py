@@ -180,6 +180,7 @@ async def announced(cluster: Cluster) -> list[tuple[int, int]]:
     ]
 
 
+@pytest.mark.long
 async def test_every_api_survives_invalid_requests(cluster: Cluster) -> None:
     apis = await announced(cluster)
     assert len(apis) > 150

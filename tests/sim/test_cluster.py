@@ -17,12 +17,14 @@ from tests.sim.runner import run_seeds
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.long
 def test_seeds_have_no_violation() -> None:
     failures, marks, _ = run_seeds("cluster", range(3))
     assert not failures, f"replay with: python -m tests.sim.cluster_world {failures[0][0]}"
     assert {"acked", "consumed", "ISR written", "recovered"} <= marks.keys()
 
 
+@pytest.mark.long
 def test_a_seed_has_the_same_history_in_a_fork_and_in_a_new_process() -> None:
     world = ClusterWorld(3)
     world.simulate()

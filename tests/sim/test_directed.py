@@ -9,6 +9,7 @@ from tests.sim.mutants import run_directed
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.sweep
 def test_scenarios_have_no_violation(name: str) -> None:
     SCENARIOS[name]()
 

@@ -46,6 +46,7 @@ def test_every_mutant_can_be_planted(name: str) -> None:
         pass
 
 
+@pytest.mark.long
 def test_a_seed_gives_the_same_history_in_every_process() -> None:
     assert hashes("1") == hashes("2")
 
@@ -69,6 +70,7 @@ def test_a_seed_gives_the_same_history_in_every_process() -> None:
         "uncommitted_records_applied",
     ],
 )
+@pytest.mark.sweep
 def test_random_seeds_find_mutants(name: str) -> None:
     """Mutants that most seeds find; `python -m tests.sim.mutants` runs all of them."""
     assert run_mutant(name, range(20), until=1), f"{name} was not found"

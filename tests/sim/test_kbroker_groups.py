@@ -23,6 +23,7 @@ MUST_REACH = {
 }
 
 
+@pytest.mark.long
 def test_groups_survive_crashes_and_reach_rare_situations() -> None:
     failures, marks, _ = run_seeds("groups", range(SEEDS))
     assert not failures, f"replay with: python -m tests.sim --only groups --seed {failures[0][0]}"
@@ -34,5 +35,6 @@ def test_a_seed_determines_the_history_of_the_groups() -> None:
 
 
 @pytest.mark.parametrize("planted", GROUP_MUTANTS, ids=lambda each: each.mutant.name)
+@pytest.mark.sweep
 def test_the_seeds_find_a_planted_bug(planted: GroupMutant) -> None:
     assert first_seed(planted.mutant, range(planted.within_seeds)) is not None

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.sim.transaction_mutants import MUTANTS, first_seed
 from tests.sim.transaction_world import TransactionWorld
 
@@ -12,6 +14,7 @@ def history(seed: int) -> TransactionWorld:
     return world
 
 
+@pytest.mark.long
 def test_pipelines_process_each_input_once_and_a_seed_determines_their_history() -> None:
     worlds = [history(seed) for seed in range(8)]
     assert {mark for each in worlds for mark in each.marks} >= {"committed", "late arrival"}

@@ -98,6 +98,7 @@ def test_seeds_have_no_violation_and_reach_rare_situations(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["zkserver", "kbroker", "replicas"])
+@pytest.mark.long
 def test_a_seed_determines_the_history(name: str) -> None:
     """`test_ensemble` compares the other simulations between processes."""
     seeds = range(20 if name != "replicas" else 5)

@@ -26,6 +26,7 @@ def history(seed: int) -> History:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.sweep
 def test_histories_of_the_core_have_no_violation(seed: int) -> None:
     report = check_history(history(seed))
     assert not report.violations, "\n".join(map(str, report.violations[:5]))
@@ -36,6 +37,7 @@ def test_histories_of_the_core_have_no_violation(seed: int) -> None:
 
 
 @pytest.mark.parametrize("fault", FAULTS, ids=lambda fault: fault.name)
+@pytest.mark.sweep
 def test_a_planted_fault_is_found(fault: Fault) -> None:
     rng = random.Random(fault.name)
     planted = 0

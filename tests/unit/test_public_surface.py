@@ -24,6 +24,7 @@ import sys
 import textwrap
 from collections.abc import Callable, Iterable, Iterator
 from enum import Enum
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 from types import FunctionType, ModuleType
@@ -121,6 +122,7 @@ def members(cls: type) -> set[str]:
     return {name for name in names if not name.startswith("_")}
 
 
+@cache
 def source_of(cls: type) -> str:
     try:
         return textwrap.dedent(inspect.getsource(cls))

@@ -217,6 +217,7 @@ class Member:
 @pytest.mark.parametrize(
     "assignors", [("range", "roundrobin"), ("sticky",), ("cooperative-sticky",)]
 )
+@pytest.mark.sweep
 def test_a_group_settles_after_failures_and_never_shares_a_partition(
     assignors: tuple[str, ...],
 ) -> None:

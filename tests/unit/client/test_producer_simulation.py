@@ -268,6 +268,7 @@ class World:
 
 
 @pytest.mark.parametrize("first", [seed for seed in SEEDS if seed % 50 == 0])
+@pytest.mark.sweep
 def test_acknowledged_records_are_stored_once_and_in_order(first: int) -> None:
     for seed in range(first, first + 50):
         world = World(seed)

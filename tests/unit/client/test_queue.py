@@ -56,6 +56,7 @@ async def test_each_entry_goes_to_one_waiting_consumer() -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.sweep
 async def test_a_connection_lost_at_any_request_neither_loses_nor_repeats_an_entry(
     kind: str,
 ) -> None:
@@ -214,6 +215,7 @@ async def test_an_entry_is_released_if_its_claim_block_raises() -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.sweep
 async def test_a_locking_queue_works_if_a_connection_is_lost_at_any_request(kind: str) -> None:
     async with asyncio.timeout(30), Zk() as server:
 

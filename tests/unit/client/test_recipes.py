@@ -147,6 +147,7 @@ async def test_cancelling_acquire_at_any_await_leaves_no_lease() -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.sweep
 async def test_the_only_lease_is_acquired_if_a_connection_is_lost_at_any_request(kind: str) -> None:
     async with asyncio.timeout(20), Zk() as server:
 
@@ -345,6 +346,7 @@ async def test_a_double_barrier_can_be_entered_again_while_others_leave() -> Non
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.sweep
 async def test_a_double_barrier_works_if_a_connection_is_lost_at_any_request(kind: str) -> None:
     async with asyncio.timeout(30), Zk() as server:
         other = await server.client()
@@ -519,6 +521,7 @@ async def test_a_multi_lease_has_several_holders() -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.sweep
 async def test_a_lease_is_obtained_if_a_connection_is_lost_at_any_request(kind: str) -> None:
     async with asyncio.timeout(30), Zk() as server:
 
@@ -531,6 +534,7 @@ async def test_a_lease_is_obtained_if_a_connection_is_lost_at_any_request(kind: 
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.sweep
 async def test_at_most_max_leases_are_valid_while_sessions_expire(seed: int) -> None:
     """At most two clients hold a lease whose `lost` is not set."""
     rng = random.Random(seed)

@@ -88,11 +88,13 @@ async def trouble(world: SimWorld) -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
+@pytest.mark.sweep
 def test_acknowledged_writes_survive_all_faults_of_the_leader(seed: int) -> None:
     with SimWorld(seed) as world:
         world.run(trouble(world))
 
 
+@pytest.mark.long
 def test_a_seed_gives_the_same_history_in_every_process() -> None:
     found = set()
     for hash_seed in ("1", "2"):
@@ -110,6 +112,7 @@ def test_a_seed_gives_the_same_history_in_every_process() -> None:
     assert len(found) == 1 and b"2 " in found.pop()
 
 
+@pytest.mark.long
 def test_an_ensemble_serves_on_a_bad_network_with_wrong_clocks() -> None:
     async def story(world: SimWorld) -> None:
         cluster = SimCluster(world, zk=5)
@@ -128,6 +131,7 @@ def test_an_ensemble_serves_on_a_bad_network_with_wrong_clocks() -> None:
 
 
 @pytest.mark.parametrize("session_timeout", [4.0, 6.0, 10.0, 30.0])
+@pytest.mark.long
 def test_idle_clients_of_every_server_keep_their_sessions(session_timeout: float) -> None:
     """The clients only send pings for ten minutes; then one of them stops sending pings."""
 

@@ -115,6 +115,7 @@ def test_subject_of_a_certificate() -> None:
     assert subject_name(certificate("stranger.pem")) == "CN=mallory,O=duolog,C=XX"
 
 
+@pytest.mark.long
 def test_damaged_certificate_raises_only_a_decode_error() -> None:
     whole = certificate("client.pem")
     for end in range(len(whole)):

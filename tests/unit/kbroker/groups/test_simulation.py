@@ -285,6 +285,7 @@ class SimulatedMember:
 
 
 @pytest.mark.parametrize("first_seed", range(0, SEEDS, 20))
+@pytest.mark.sweep
 def test_groups_survive_everything(first_seed: int) -> None:
     for seed in range(first_seed, first_seed + 20):
         try:

@@ -213,6 +213,7 @@ def test_requests_are_decoded_byte_by_byte_and_from_any_two_pieces() -> None:
         assert before + decoder.feed(stream[cut:]) == whole
 
 
+@pytest.mark.long
 def test_mutated_streams_give_the_same_result_as_the_schemas() -> None:
     rng = random.Random(11)
     frames = [each for each in samples() if len(each) < 400]

@@ -191,6 +191,7 @@ def test_request_with_the_maximum_frame_size() -> None:
     assert reply.err == ZkErrorCode.NO_NODE
 
 
+@pytest.mark.long
 def test_what_earlier_releases_cannot_store_waits_for_the_upgrade_of_all_servers() -> None:
     pair = Pair(CoreConfig().with_frame_limit(20 << 20))
     many = [f"/{number}" for number in range(66_000)]

@@ -198,6 +198,7 @@ def test_full_disk_while_sessions_open_and_close() -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
+@pytest.mark.sweep
 def test_every_request_is_answered_in_order(seed: int) -> None:
     """Uses random pipelined requests with random delays of disk and sockets."""
     rng = random.Random(seed)

@@ -208,6 +208,7 @@ def test_full_disk_during_a_snapshot_only_cancels_the_snapshot() -> None:
 
 
 @pytest.mark.parametrize("block", range(4))
+@pytest.mark.sweep
 def test_power_loss_at_any_moment_keeps_every_acknowledged_write(block: int) -> None:
     """Random writes, snapshots and new log files; the power fails at any sync or rename."""
     for seed in range(block * 75, (block + 1) * 75):

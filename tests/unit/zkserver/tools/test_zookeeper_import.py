@@ -120,6 +120,7 @@ def test_logs_in_a_separate_directory(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(150))
+@pytest.mark.sweep
 def test_random_fuzzy_snapshots(seed: int, tmp_path: Path) -> None:
     """The model changes while the snapshot is written, and the log is replayed over it."""
     rng = random.Random(seed)
@@ -378,6 +379,7 @@ def flipped(raw: bytes, bit: int) -> bytes:
     return bytes(changed)
 
 
+@pytest.mark.long
 def test_any_truncation_raises_at_most_a_storage_error(tmp_path: Path) -> None:
     small_directory(tmp_path)
     for name in ("log.1", "snapshot.3"):
@@ -385,6 +387,7 @@ def test_any_truncation_raises_at_most_a_storage_error(tmp_path: Path) -> None:
         read_edited(path, lambda raw, size: raw[:size], range(path.stat().st_size))
 
 
+@pytest.mark.long
 def test_any_flipped_bit_raises_at_most_a_storage_error(tmp_path: Path) -> None:
     small_directory(tmp_path)
     for name in ("log.1", "snapshot.3"):

@@ -87,6 +87,7 @@ def multi_op(operation: Operation) -> zk.MultiOp:
 
 
 @pytest.mark.parametrize("seed", range(25))
+@pytest.mark.sweep
 def test_random_requests_agree_with_the_model(seed: int) -> None:
     rng = random.Random(seed)
     server = Server()

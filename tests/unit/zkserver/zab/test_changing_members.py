@@ -110,6 +110,7 @@ def trouble(ensemble: Ensemble, rng: random.Random) -> None:
 
 @pytest.mark.parametrize("log", [LOG, LATE_LOG], ids=["members", "settings"])
 @pytest.mark.parametrize("twenty", range(20))
+@pytest.mark.sweep
 def test_there_is_a_leader_whatever_part_of_the_log_each_server_has(
     twenty: int, log: list[bytes]
 ) -> None:
@@ -121,6 +122,7 @@ def test_there_is_a_leader_whatever_part_of_the_log_each_server_has(
 
 
 @pytest.mark.parametrize("twenty", range(10))
+@pytest.mark.sweep
 def test_there_is_a_leader_once_all_servers_are_upgraded(twenty: int) -> None:
     """A server with protocol version 0 cannot report that its log lists the members. Until all are
     upgraded, the first change of the members may have to wait, but no record is lost."""
@@ -164,6 +166,7 @@ def electable(history: History) -> list[set[int]]:
 
 @pytest.mark.parametrize("log", [LOG, LATE_LOG], ids=["members", "settings"])
 @pytest.mark.parametrize("twenty", range(20))
+@pytest.mark.sweep
 def test_electable_group_finds_a_leader_whatever_the_others_do(
     twenty: int, log: list[bytes]
 ) -> None:
