@@ -23,6 +23,7 @@ from duolog_protocol.broker.acl_types import AclOperation as Op
 from duolog_protocol.broker.catalog import DECLARED_APIS
 from duolog_protocol.broker.sasl_messages import SASL_APIS
 from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import BrokerError
 from duolog_protocol.kafka.conversions import NO_OPERATIONS
 from duolog_protocol.kafka.wire import UNKNOWN_ID_MARK, RequestTopics, topic_id_text
 
@@ -72,8 +73,15 @@ def _transactional_batches(check: Check) -> None:
 
 
 def _fetch(check: Check) -> None:
-    if check.request.replica_id < 0:
+    request = check.request
+    if request.replica_id < 0:
         check.apply(_READ_TOPICS)
+        if check.request is not request:
+            # A session would not repeat the denial, so the consumer must send full requests.
+            if request.session_epoch > 0:
+                text = "a topic of the fetch session is not permitted: send a full request"
+                raise BrokerError(text, KafkaErrorCode.FETCH_SESSION_ID_NOT_FOUND)
+            check.request = check.request._replace(session_epoch=-1)
     elif check.version == NATIVE:
         check.require(Op.CLUSTER_ACTION)
     elif not check.rights.check(Op.CLUSTER_ACTION):

@@ -25,7 +25,7 @@ from duolog_protocol.broker.broker_messages import (
     ProduceRequest,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import BrokerError, InvalidRequestError, InvalidRequiredAcksError
+from duolog_protocol.errors import InvalidRequestError, InvalidRequiredAcksError
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskExecutor
 from duolog_runtime.steps import Steps, run_now, run_steps
@@ -34,6 +34,7 @@ from ...partitions.purgatory import Purgatory
 from ..control_plane import ControlPlane
 from ..network.requests import Handler, RequestContext
 from ..network.response_memory import ResponseMemory
+from ..replication.consumer_fetches import ConsumerFetches
 from ..replication.delayed import ColdReads, DelayedFetch, DelayedProduce
 from ..replication.follower_fetches import FollowerFetches
 from ..replication.replica import READ_COMMITTED, Appended
@@ -72,6 +73,7 @@ class DataApis:
         self._clock = clock
         self._max_fetch_bytes = max_fetch_bytes
         self._producer_ids = iter(range(0))
+        self._consumer_fetches = ConsumerFetches(replicas, self._cold_reads, purgatory)
         self._follower_fetches = FollowerFetches(
             replicas, self._cold_reads, purgatory, lambda: control.image.brokers, clock
         )
@@ -129,17 +131,12 @@ class DataApis:
             raise InvalidRequestError(
                 f"replica_id is {request.replica_id}, must be -1 for a consumer or a broker id"
             )
-        if request.session_epoch not in {0, -1} and request.replica_id == -1:
-            raise BrokerError(
-                "unknown fetch session: send a full request",
-                KafkaErrorCode.FETCH_SESSION_ID_NOT_FOUND,
-            )
         if request.max_bytes > self._max_fetch_bytes:
             request = request._replace(max_bytes=self._max_fetch_bytes)
         if request.replica_id >= 0:
             operation = self._follower_fetches.begin(request, context.answer)
         else:
-            operation = DelayedFetch(request, self._replicas, self._cold_reads, context.answer)
+            operation = self._consumer_fetches.begin(request, context)
         self._wait_for(context, operation, request.max_wait_ms)
 
     def _wait_for(

@@ -14,10 +14,10 @@ from duolog_protocol.errors import LocalProtocolError, RemoteProtocolError
 from duolog_runtime.connection import ServerLink
 
 from .client_codecs import Call, ClientCodec, Encoder
-from .requests import Address
+from .requests import Address, Attachment
 
 if TYPE_CHECKING:
-    from .connections import Connections
+    from .connections import Client, Connections
 
 LARGE_RESPONSE_BYTES: Final = 64 * 1024
 """Minimum size of a response whose request ends only when the client has read it."""
@@ -65,6 +65,7 @@ class Request:
         "_principal",
         "_received_ns",
         "_replies",
+        "attachments",
         "call",
         "encoder",
     )
@@ -74,13 +75,13 @@ class Request:
         connections: Connections,
         link: ServerLink,
         codec: ClientCodec,
-        replies: Replies | None,
+        client: Client,
         call: Call,
     ) -> None:
-        """`replies` keeps the order of responses; None sends each response immediately."""
         self._connections = connections
         self._link = link
-        self._replies = replies
+        self.attachments: dict[object, Attachment] = client.attachments
+        self._replies = replies = client.replies
         self._place = None if replies is None else replies.expect()
         self._open = True
         self._received_ns = connections.received_ns

@@ -46,7 +46,7 @@ from .client_codecs import ClientCodec, NativeCodec
 from .client_requests import Replies, Request
 from .gate import Gate
 from .limited_log import LimitedLog, one_line
-from .requests import Handler
+from .requests import Attachment, Handler
 from .response_memory import UNLIMITED, ResponseMemory
 
 if TYPE_CHECKING:
@@ -98,6 +98,7 @@ class Client:
 
     __slots__ = (
         "address",
+        "attachments",
         "backlog",
         "backlog_bytes",
         "codec",
@@ -115,6 +116,7 @@ class Client:
 
     def __init__(self, address: str) -> None:
         self.address = address
+        self.attachments: dict[object, Attachment] = {}
         self.codec: ClientCodec | None = None
         """None until the first bytes identify the protocol of the client."""
         self.replies: Replies | None = None
@@ -137,6 +139,11 @@ class Client:
         self.unread_bytes = 0
         self.waiting: dict[Request, Callable[[], None]] = {}
         """Delayed requests, with the function that removes each one when the connection ends."""
+
+    def detach(self) -> None:
+        """Close the state that handlers keep for the connection."""
+        while self.attachments:
+            self.attachments.popitem()[1].close()
 
 
 class Connections:
@@ -219,6 +226,8 @@ class Connections:
                 self._add_guard(link, client)
             elif client.guard.rights is not None:
                 client.guard.rights.forget()
+            if self.gate.rules.acls is not None:
+                client.detach()
             if client.backlog:
                 self._resume(link)
 
@@ -466,6 +475,7 @@ class Connections:
             client.guard.on_closed(reason)
         for forget in client.waiting.values():
             forget()
+        client.detach()
         if isinstance(reason, RemoteProtocolError):
             self._limited_log.write(
                 "info", "connection_dropped", peer=link.peer, reason=one_line(reason)
@@ -545,7 +555,7 @@ class Connections:
                 link.close()  # only then do Kafka's clients ask another broker
                 return
         client.in_flight += 1
-        request = Request(self, link, codec, client.replies, call)
+        request = Request(self, link, codec, client, call)
         message = call.message
         try:
             handler = self.handlers[call.key]

@@ -13,6 +13,14 @@ class Address(NamedTuple):
     port: int
 
 
+class Attachment(Protocol):
+    """State that a handler keeps between the requests of one connection."""
+
+    def close(self) -> None:
+        """Release the state: the connection has ended, or its permissions may have changed."""
+        ...
+
+
 class RequestContext(Protocol):
     """One request on one connection."""
 
@@ -34,6 +42,11 @@ class RequestContext(Protocol):
     @property
     def local_address(self) -> Address | None:
         """Address of this broker to which the client is connected; None if it is unknown."""
+        ...
+
+    @property
+    def attachments(self) -> dict[object, Attachment]:
+        """The attachments of the connection, by their owners."""
         ...
 
     def answer(self, message: Any) -> None:

@@ -18,7 +18,7 @@ def appended_key(key: tuple[str, int]) -> tuple[str, int, str]:
 
 
 class NewsListener(Protocol):
-    """The fetch sessions of followers."""
+    """The fetch sessions of followers or of consumers."""
 
     def on_news(self, keys: Collection[TopicPartition]) -> None:
         """The partitions have new records or another role."""

@@ -179,7 +179,7 @@ class Replica:
         self.sent_bytes = 0
         self.sent_count = 0
         """Number of offsets in the batches that consumers have got."""
-        self._on_changed = on_changed
+        self._on_changed = log.on_start_moved = on_changed
         self._on_appended = on_appended
         self._sync_soon = sync_soon
         self._syncs_transactions = syncs_transactions

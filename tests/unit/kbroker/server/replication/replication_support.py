@@ -57,6 +57,7 @@ class Context:
 
     def __init__(self, on_answer: Callable[[Any], None] | None = None) -> None:
         self.answers: list[Any] = []
+        self.attachments: dict[object, Any] = {}
         self._on_answer = on_answer
 
     def answer(self, message: Any) -> None:

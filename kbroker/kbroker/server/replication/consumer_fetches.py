@@ -1,0 +1,320 @@
+"""Fetches of consumers, which read only the partitions that have changed.
+
+Each connection has a `_Subscription`: the positions of its last fetch, with the answers for the
+partitions that have no new records. A consumer with a fetch session sends only the changed
+positions and gets only the changed answers. For other consumers, this module finds the changed
+positions and adds the unchanged answers.
+
+Source: KIP-227; Kafka `FetchSession`. Unlike there, a session belongs to its connection.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Hashable, Iterable, Sequence
+from typing import Final
+
+from duolog_protocol.broker.broker_messages import (
+    FetchPartition,
+    FetchPartitionResponse,
+    FetchRequest,
+    FetchResponse,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import BrokerError
+from duolog_protocol.kafka.conversions import IncrementalFetchResponse
+from duolog_protocol.types import TopicPartition
+
+from ...partitions.purgatory import Purgatory
+from ..network.requests import RequestContext
+from .delayed import Answer, ColdReads, DelayedFetch, partition_response
+from .follower_fetches import NO_SESSION, is_answer
+from .replica import Read
+from .replica_manager import ReplicaManager
+
+Key = tuple[str, int]
+_LAST_NUMBER: Final = 2**31 - 1
+"""Session ids and epochs continue with 1 after this number."""
+_new: Final = tuple.__new__
+
+
+class _Subscription:
+    """The partitions that one connection fetches. Each of them is due, held or idle."""
+
+    def __init__(self, owner: ConsumerFetches, isolation_level: int) -> None:
+        self._owner = owner
+        self.isolation_level = isolation_level
+        self.positions: dict[Key, FetchPartition] = {}
+        self._asked: set[FetchPartition] = set()
+        """The values of `positions`."""
+        self.due: dict[FetchPartition, None] = {}
+        """Positions that must be read, in the order in which they get room in a response."""
+        self._held: dict[FetchPartition, None] = {}
+        """Positions whose records the waiting fetch has counted."""
+        self.answers: dict[FetchPartition, FetchPartitionResponse] = {}
+        """Answers without records; those of the idle positions are current."""
+        self.fetch: _ConsumerFetch | None = None
+        """The fetch that is not answered yet."""
+        self.is_open = True
+        """Whether the next fetch may use the subscription. All partitions must be on this broker,
+        which limits the memory."""
+        self.session_id = 0
+        self.next_epoch = 1
+        self.topic_ids: dict[str, str] = {}
+        self.reported: dict[Key, tuple[int, int]] = {}
+        """High watermark and log start offset of each partition, as the session has sent them."""
+
+    def replace(self, partitions: Sequence[FetchPartition]) -> bool:
+        """Take the positions of a full request. Returns false if it repeats a partition."""
+        asked = set(partitions)
+        new = asked - self._asked
+        self.update(new if len(new) < 2 else filter(new.__contains__, partitions))
+        if self._asked != asked:
+            self.remove([each[:2] for each in self._asked - asked])
+        return len(self.positions) == len(partitions)
+
+    def update(self, partitions: Iterable[FetchPartition]) -> None:
+        """Add partitions, or move their positions."""
+        positions = self.positions
+        for position in partitions:
+            key = position[:2]
+            if key in positions:
+                self._discard(positions[key])
+            elif (topic_id := self._owner.replicas.topic_id(key)) is not None:
+                self.topic_ids[position.topic] = topic_id
+            else:
+                self.is_open = False
+            positions[key] = position
+            self._asked.add(position)
+            self.due[position] = None
+
+    def remove(self, keys: Iterable[Key]) -> None:
+        """Remove partitions; unknown ones are ignored."""
+        for key in keys:
+            if key in self.positions:
+                self._discard(self.positions.pop(key))
+                self.reported.pop(key, None)
+                self._owner.purgatory.cancel_notice(key, self)
+
+    def _discard(self, position: FetchPartition) -> None:
+        self._asked.remove(position)
+        self.due.pop(position, None)
+        self.answers.pop(position, None)
+
+    def rest(self, position: FetchPartition, answer: FetchPartitionResponse) -> None:
+        """Make a position idle: it has this answer until its partition changes."""
+        del self.due[position]
+        self.answers[position] = answer
+        self._owner.purgatory.notify_once(position[:2], self)
+
+    def hold(self) -> None:
+        """Put the due positions aside until their partitions change, or until `release`."""
+        for position in self.due:
+            self._owner.purgatory.notify_once(position[:2], self)
+        self._held |= self.due
+        self.due = {}
+
+    def release(self) -> None:
+        """Make the held positions due again."""
+        if self._held:
+            self.due, self._held = self._held | self.due, {}
+
+    def on_changed(self, key: Key) -> None:
+        """Make the position in a changed partition due."""
+        self.due[self.positions[key]] = None
+        if self.fetch is not None:
+            self._owner.wake(self)
+
+    def close(self) -> None:
+        """End the subscription and its session, and answer its waiting fetch. Idempotent."""
+        self.is_open = False
+        purgatory, fetch, self.fetch = self._owner.purgatory, self.fetch, None
+        if fetch is not None and fetch in purgatory:
+            purgatory.forget(fetch)
+            fetch.on_expired()
+        for key in self.positions:
+            purgatory.cancel_notice(key, self)
+        self._owner.subscriptions.pop(self, None)
+
+
+class _ConsumerFetch(DelayedFetch):
+    """A fetch that reads only the due positions of its subscription."""
+
+    __slots__ = ("_rested", "_subscription")
+
+    def __init__(
+        self,
+        request: FetchRequest,
+        replicas: ReplicaManager,
+        cold_reads: ColdReads,
+        answer: Answer,
+        subscription: _Subscription,
+    ) -> None:
+        DelayedFetch.__init__(self, request, replicas, cold_reads, answer)
+        self._subscription = subscription
+        self._rested: dict[FetchPartition, FetchPartitionResponse] = {}
+        """The positions that have become idle during this fetch."""
+
+    def keys(self) -> list[Hashable]:
+        return [self._subscription]
+
+    def try_complete(self) -> bool:
+        """Answer if `min_bytes` are available, a partition has an error, or none is requested."""
+        subscription = self._subscription
+        if not subscription.positions:
+            self.on_expired()
+        elif not self._answer_if_enough(subscription.due):
+            if subscription.due:
+                subscription.hold()
+            return False
+        return True
+
+    def _positions(self) -> Sequence[FetchPartition]:
+        subscription = self._subscription
+        subscription.release()
+        due = subscription.due
+        if len(due) > 1 and self._request.session_epoch <= 0:
+            return [*filter(due.__contains__, self._request.partitions)]
+        return [*due]
+
+    def _on_idle(self, position: FetchPartition, read: Read) -> bool:
+        answer = self._rested[position] = partition_response(position, read, ())
+        self._subscription.rest(position, answer)
+        return True
+
+    def _send(
+        self, positions: Sequence[FetchPartition], found: list[FetchPartitionResponse]
+    ) -> None:
+        subscription, request = self._subscription, self._request
+        subscription.fetch = None
+        read = dict(zip(positions, found, strict=True))
+        changed = self._report(self._rested | read) if subscription.session_id else ()
+        if not (subscription.is_open and subscription.positions):
+            subscription.close()
+        session_id = subscription.session_id if subscription.is_open else 0
+        if request.session_epoch > 0:
+            self._answer(IncrementalFetchResponse(session_id, changed, subscription.topic_ids))
+        else:
+            answers = subscription.answers | read
+            self._answer(
+                _new(
+                    FetchResponse, (session_id, tuple(map(answers.__getitem__, request.partitions)))
+                )
+            )
+
+    def _report(
+        self, answers: dict[FetchPartition, FetchPartitionResponse]
+    ) -> tuple[FetchPartitionResponse, ...]:
+        """Return the answers that the consumer does not know, and note them as reported."""
+        reported, due = self._subscription.reported, self._subscription.due
+        changed = []
+        for position, answer in answers.items():
+            key, offsets = position[:2], (answer.high_watermark, answer.log_start_offset)
+            if is_answer(answer) or reported.get(key) != offsets:
+                changed.append(answer)
+                reported[key] = (-1, -1) if answer.error_code else offsets
+            if answer.records:
+                due[position] = due.pop(position)  # the other partitions come first next time
+        return tuple(changed)
+
+
+class ConsumerFetches:
+    """The subscriptions of all connections."""
+
+    def __init__(
+        self, replicas: ReplicaManager, cold_reads: ColdReads, purgatory: Purgatory
+    ) -> None:
+        self.replicas = replicas
+        self.purgatory = purgatory
+        self.subscriptions: dict[_Subscription, None] = {}
+        self._cold_reads = cold_reads
+        self._woken: dict[_Subscription, None] = {}
+        self._last_id = 0
+        replicas.news.listen(self)
+
+    def begin(self, request: FetchRequest, context: RequestContext) -> DelayedFetch:
+        """Return the operation that answers a fetch. Raises BrokerError for a wrong session."""
+        known = context.attachments.get(self)
+        subscription = known if isinstance(known, _Subscription) and known.is_open else None
+        if request.session_epoch in {0, NO_SESSION}:
+            subscription = self._subscribe(request, context, subscription)
+        else:
+            _continue_session(request, subscription)
+        if subscription is None:
+            return DelayedFetch(request, self.replicas, self._cold_reads, context.answer)
+        if subscription.isolation_level != request.isolation_level:
+            subscription.isolation_level = request.isolation_level
+            subscription.due |= dict.fromkeys(subscription.positions.values())
+        subscription.fetch = _ConsumerFetch(
+            request, self.replicas, self._cold_reads, context.answer, subscription
+        )
+        return subscription.fetch
+
+    def _subscribe(
+        self, request: FetchRequest, context: RequestContext, subscription: _Subscription | None
+    ) -> _Subscription | None:
+        """Return the subscription for a full request; None if all its partitions must be read."""
+        if request.rack_id and self.replicas.brokers_in(request.rack_id):
+            return None  # the preferred replica can change while the partition does not
+        if subscription is not None and subscription.fetch is not None:
+            return None  # the native protocol allows several fetches at a time
+        is_new_session = request.session_epoch == 0
+        if subscription is None:
+            subscription = context.attachments[self] = _Subscription(self, request.isolation_level)
+            self.subscriptions[subscription] = None
+        elif (
+            subscription.session_id
+            and subscription.session_id != request.session_id
+            and not is_new_session
+        ):
+            return None
+        if not subscription.replace(request.partitions):
+            subscription.close()
+            return None
+        subscription.session_id = 0
+        if is_new_session:
+            subscription.session_id = self._last_id = self._last_id % _LAST_NUMBER + 1
+            subscription.next_epoch = 1
+            subscription.reported = {
+                each[:2]: (each.high_watermark, each.log_start_offset)
+                for each in subscription.answers.values()
+            }
+        return subscription
+
+    def wake(self, subscription: _Subscription) -> None:
+        """Try to answer a waiting fetch, once for all changes of this turn of the event loop."""
+        is_first = not self._woken
+        self._woken[subscription] = None
+        if is_first:
+            self.replicas.defer(self._answer_woken)
+
+    def _answer_woken(self) -> None:
+        woken, self._woken = self._woken, {}
+        for subscription in woken:
+            self.purgatory.on_changed(subscription)
+
+    def on_news(self, keys: Collection[TopicPartition]) -> None:
+        """Do nothing: consumers wait for the high watermark."""
+
+    def on_dropped(self, key: TopicPartition) -> None:
+        """End the subscriptions of a deleted log, whose positions must not apply to a new log."""
+        for subscription in [each for each in self.subscriptions if key in each.positions]:
+            subscription.due[subscription.positions[key]] = None
+            subscription.close()
+
+
+def _continue_session(request: FetchRequest, subscription: _Subscription | None) -> None:
+    """Apply an incremental request to its session. Raises BrokerError."""
+    session_id, epoch = request.session_id, request.session_epoch
+    if subscription is None or not session_id or subscription.session_id != session_id:
+        raise BrokerError(
+            f"this connection has no fetch session {session_id}: begin a new one",
+            KafkaErrorCode.FETCH_SESSION_ID_NOT_FOUND,
+        )
+    if epoch != subscription.next_epoch or subscription.fetch is not None:
+        raise BrokerError(
+            f"fetch {epoch} is not the next one of session {session_id}: begin a new session",
+            KafkaErrorCode.INVALID_FETCH_SESSION_EPOCH,
+        )
+    subscription.next_epoch = epoch % _LAST_NUMBER + 1
+    subscription.update(request.partitions)
+    subscription.remove(request.forgotten)
