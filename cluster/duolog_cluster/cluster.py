@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from duolog import Admin, NewTopic, TopicPartition, ZkClient
 from duolog_protocol.errors import ConfigError, Error, SessionExpiredError
 from duolog_runtime.clocks import Clock, RealClock
-from duolog_runtime.disk import DiskExecutor, DiskThread
+from duolog_runtime.disk import DiskExecutor, DiskThread, DiskThreads
 from duolog_runtime.files import Files, RealFiles
 from duolog_runtime.logs import Logger, RecordingLogger
 from duolog_runtime.version import VERSION
@@ -321,7 +321,10 @@ class Cluster:
                 **self._broker_settings,
             }
             log: Logger = member.log
-            compaction = DiskThread(asyncio.get_running_loop(), f"compaction {member.name}")
+            threads = DiskThreads(asyncio.get_running_loop(), member.name)
+            has_syncs = not isinstance(self._files, TemporaryFiles)
+            if not has_syncs:
+                settings.setdefault("log_journal_bytes", 0)
             member.server = Broker(
                 BrokerConfig(**settings),
                 self._files,
@@ -330,12 +333,15 @@ class Cluster:
                 rng=random.Random(self._rng.getrandbits(64)),
                 log=log,
                 version=VERSION,
-                compaction=compaction,
+                compaction=threads.new("compaction"),
+                new_worker=lambda name: (
+                    threads.new(name) if has_syncs or name == "search" else disk
+                ),
             )
             try:
                 await member.server.serve(member.stop, listening)
             finally:
-                compaction.close()
+                threads.close()
 
         await self._on_its_loop(broker, self._start_and_register(broker, serve))
 

@@ -1,6 +1,6 @@
 """The `kbroker` command: reads the settings and runs a broker.
 
-Creates the clock, the files, the disk thread and the random generator, which all other modules get
+Creates the clock, the files, the threads and the random generator, which all other modules get
 as arguments.
 """
 
@@ -14,7 +14,7 @@ from collections.abc import Sequence
 
 from duolog_runtime.clocks import RealClock
 from duolog_runtime.config import exit_on_config_error, load_config
-from duolog_runtime.disk import DiskThread
+from duolog_runtime.disk import DiskThreads
 from duolog_runtime.files import RealFiles
 from duolog_runtime.heap import reuse_large_buffers, set_survivors_aside
 from duolog_runtime.logs import DaemonLogs
@@ -36,22 +36,24 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "kbroker", lambda: load_config((BrokerConfig,), argv, os.environ, "KBROKER_"), f" ({FORM})"
     )
     reuse_large_buffers()
+    # While a thread computes, the event loop waits this long after each of its system calls.
+    sys.setswitchinterval(0.0005)
     logs = DaemonLogs(config.log_level)
 
     async def serve(_tasks: asyncio.TaskGroup, stop: asyncio.Event) -> None:
-        disk = DiskThread(asyncio.get_running_loop(), f"disk {config.data}")
-        compaction = DiskThread(asyncio.get_running_loop(), f"compaction {config.data}")
+        threads = DiskThreads(asyncio.get_running_loop(), config.data)
         seed = None if config.seed == -1 else config.seed
         try:
             broker = Broker(
                 config,
                 RealFiles(),
-                disk,
+                threads.new("disk"),
                 clock=RealClock(),
                 rng=random.Random(seed),
                 log=logs.logger(service="kbroker"),
                 version=VERSION,
-                compaction=compaction,
+                compaction=threads.new("compaction"),
+                new_worker=threads.new,
             )
             await broker.serve(
                 stop,
@@ -65,8 +67,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 ),
             )
         finally:
-            compaction.close()
-            disk.close()
+            threads.close()
 
     return run_daemon(serve, logs=logs, loop=config.loop)
 

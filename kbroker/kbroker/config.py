@@ -341,6 +341,11 @@ class BrokerConfig:
     subject of the certificate is the identity."""
     zookeeper_set_acl: bool = False
     """Close new and existing znodes of the cluster to other identities (Kafka: same name)."""
+    log_journal_bytes: int = 64 * 1024 * 1024
+    """Size of the journal, which makes small appends to many partitions durable with one write, in
+    bytes; 0 means that each partition syncs its own files."""
+    log_max_open_files: int = 0
+    """Maximum number of file descriptors for logs; 0 means an eighth of the process's limit."""
 
     def __post_init__(self) -> None:
         if not self.data:
@@ -352,6 +357,9 @@ class BrokerConfig:
             raise ConfigError("broker_id", self.broker_id, rule)
         self._check_listeners()
         check_security(self)
+        for name in ("log_journal_bytes", "log_max_open_files"):
+            if not 0 <= getattr(self, name) <= 2**30:
+                raise ConfigError(name, getattr(self, name), f"must be in [0, {2**30}]")
         selector = self.replica_selector_class
         if selector and selector.rpartition(".")[2] != "RackAwareReplicaSelector":
             raise ConfigError(

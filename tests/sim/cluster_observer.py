@@ -59,7 +59,7 @@ class Observer:
                 log.log_end_offset,
                 log.durable_end_offset,
             )
-            if self._seen.get(replica) != seen:
+            if self._seen.get(replica) != seen and not log.is_truncating:
                 self._seen[replica] = seen
                 self.ledgers[replica.topic_id, replica.key.partition].on_replica(broker_id, replica)
                 if state.pending_change is not None:

@@ -34,6 +34,7 @@ from kbroker.server.logs.log_cleaner import LogCleaner
 from kbroker.server.logs.log_manager import FAILED_SYNC_FILE, LogManager
 from kbroker.server.replication.replica_manager import ReplicaManager
 
+from .disk_lanes import DiskLanes
 from .violation import Violation
 
 DIRECTORY: Final = "/data"
@@ -130,7 +131,7 @@ class BrokerLives(ABC):
     async def _boot(self) -> None:
         self.epoch += 1
         self.broker_epoch = self.epoch
-        self.work = InlineDisk(immediate=False)
+        self.work = DiskLanes(random.Random(f"{self.seed} lanes {self.epoch}"))
         self.cleaner_work = InlineDisk(immediate=False)
         self.pauses: list[Callable[[], None]] = []
         """Delayed calls of the cleaner."""
@@ -151,6 +152,7 @@ class BrokerLives(ABC):
             memory_tails_bytes=20_000,
             max_producer_ids=10,
             halt=self.on_halt,
+            **self.work.settings(),
         )
         self.replicas = ReplicaManager(
             self.logs,
@@ -172,6 +174,8 @@ class BrokerLives(ABC):
         self.on_created()
         try:
             self.logs.open_directory()
+            if "journal_replayed" in self.log.events:
+                self.mark("journal replayed")
             self.replicas.identify(BROKER_ID)
             for topic in self.topics.values():
                 topic.leader_epoch, topic.leader_id = self.epoch, BROKER_ID

@@ -36,7 +36,6 @@ from duolog_protocol.broker.broker_messages import (
 from duolog_protocol.errors import BrokerError
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import ManualClock
-from duolog_runtime.disk import InlineDisk
 from duolog_runtime.logs import RecordingLogger
 from kbroker.controller.isr_changes import isr_change
 from kbroker.controller.metadata_image import (
@@ -56,6 +55,7 @@ from kbroker.server.replication.replica import Replica
 from kbroker.server.replication.replica_fetcher import FetchLimits, ReplicaFetcher
 from kbroker.server.replication.replica_manager import ReplicaManager
 
+from .disk_lanes import DiskLanes
 from .violation import Violation
 
 KEY: Final = TopicPartition("t", 0)
@@ -119,7 +119,7 @@ class Machine:
 
     def start(self) -> None:
         self.log = RecordingLogger()
-        self.work = InlineDisk(immediate=False)
+        self.work = DiskLanes(random.Random(self.world.rng.random()))
         self.purgatory = Purgatory(1_000)
         self.changes: dict[TopicPartition, tuple[Replica, IsrChange]] = {}
         self.connections: dict[int, Connection] = {}
@@ -136,6 +136,7 @@ class Machine:
             memory_tails_bytes=20_000,
             max_producer_ids=10,
             halt=self._halt,
+            **self.work.settings(),
         )
         self.replicas = ReplicaManager(
             self.logs,

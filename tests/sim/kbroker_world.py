@@ -76,6 +76,7 @@ class BrokerWorld(BrokerLives):
     async def live(self) -> None:
         often: list[Callable[[], None]] = [self._produce, self.step_disk, self.step_cleaner]
         actions = often * 8 + [self.settle] * 3
+        actions += [self._produce_one_by_one] * self.rng.choice([0, 2])
         actions += [self._consume, self._send_again, self._tick, self._checkpoint, self._tidy]
         actions += [self._clean, self._clean, self._delete_records]
         for _ in range(self.rng.randrange(STEPS)):
@@ -190,8 +191,19 @@ class BrokerWorld(BrokerLives):
             entries.append(Entry(self.rng.randrange(KEYS), value, self.clock.wall_ms()))
         return entries
 
-    def _produce(self) -> None:
+    def _produce_one_by_one(self) -> None:
+        """Wait for each acknowledgement: a log uses the journal from its third sync on."""
         ledger = self._any()
+        for _ in range(3):
+            self._produce(ledger)
+            while not self.halted and (self.work.deliver() or self.work.run_work()):
+                pass
+            if self.halted:
+                return
+            self.settle()
+
+    def _produce(self, ledger: Ledger | None = None) -> None:
+        ledger = ledger or self._any()
         if ledger is None:
             return
         entries = self._entries(self.topics[ledger.key.topic].configs["cleanup.policy"])

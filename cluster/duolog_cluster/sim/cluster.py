@@ -187,10 +187,13 @@ class SimCluster:
             "port": member.port,
             "zookeeper": self.zookeeper,
             "zookeeper_session_timeout_ms": 4_000,
+            "log_journal_bytes": 4_096,
+            "log_max_open_files": 8,
             **settings,
         }
         dependencies = _dependencies(member)
         files, disk = dependencies.pop("files"), dependencies.pop("disk")
+        dependencies["new_worker"] = lambda _name: _dependencies(member)["disk"]
         dependencies["boot_id"] = f"boot-{files.crash_count}"
         broker = Broker(BrokerConfig(**config), files, disk, version=VERSION, **dependencies)
         await self._serve(member, broker)

@@ -78,6 +78,7 @@ from .replication.replica_table import ReplicaTable
 from .timers import DeadlineTimer, Periodic, run_periodically
 
 STOP_SECONDS: Final = 5.0
+SYNC_RETRY_SECONDS: Final = 0.1
 HAND_OVER_SECONDS: Final = 5.0
 PRODUCER_CHECK_SECONDS: Final = 600.0
 
@@ -97,11 +98,15 @@ class Broker:
         version: str,
         compaction: DiskExecutor | None = None,
         boot_id: str | None = None,
+        new_worker: Callable[[str], DiskExecutor] | None = None,
     ) -> None:
         """`compaction` runs the compaction of logs; by default, `disk` does.
 
         `boot_id` is a word that changes whenever `files` may have lost unsynced data; by default,
         whenever this machine boots.
+
+        `new_worker` returns a further executor with the given name, which the caller closes. With
+        it, syncs and slow work do not wait for each other.
         """
         self.config = config
         self.host = next(iter(config.opened_listeners().values())).host
@@ -133,6 +138,10 @@ class Broker:
             memory_tails_bytes=config.memory_tails_bytes,
             max_producer_ids=config.max_producer_ids_per_partition,
             halt=self._halt,
+            new_worker=new_worker,
+            retry_later=lambda call: self._loop.call_later(SYNC_RETRY_SECONDS, call),
+            journal_bytes=config.log_journal_bytes,
+            max_open_files=config.log_max_open_files,
         )
         table = ReplicaTable()
         self._replication = ReplicationLinks(
@@ -150,7 +159,7 @@ class Broker:
         )
         self.replicas = ReplicaManager(
             self.logs,
-            disk,
+            self.logs.workers.upkeep,
             self._purgatory,
             topic_defaults,
             clock=clock,
@@ -172,7 +181,9 @@ class Broker:
             max_bytes_per_second=config.log_cleaner_io_max_bytes_per_second or float("inf"),
             requests_count=lambda: self.connections.requests_count if self.connections else 0,
         )
-        self._session = SessionFile(files, config.data, disk, log, self.logs.on_background_error)
+        self._session = SessionFile(
+            self.logs.files, config.data, disk, log, self.logs.on_background_error
+        )
         self._addresses = Addresses()
         self.connections: Connections | None = None
         self.control: ClusterControl | None = None
@@ -559,4 +570,5 @@ class Broker:
         epoch = self.replicas.broker_epoch
         high_watermarks = self.replicas.all_high_watermarks()
         self.cleaner.close()
-        await run_on_disk(self._disk, lambda: self.logs.close(epoch, high_watermarks))
+        await self.logs.stop()
+        await run_on_disk(self.logs.workers.upkeep, lambda: self.logs.close(epoch, high_watermarks))

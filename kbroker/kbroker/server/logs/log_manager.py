@@ -134,6 +134,7 @@ class LogManager:
         self.retire = self.deletions.retire
         self.apply_retention = self.deletions.apply_retention
         self.unlink_deleted = self.deletions.unlink_due
+        self._disk = disk
         self._clock = clock
         self._rng = rng
         self._log = log
@@ -452,7 +453,7 @@ class LogManager:
         self.deletions.stop()
         self._next_checkpoint = None
         workers = self.workers
-        for worker in (workers.journal, workers.write_back, *workers.syncs, workers.upkeep):
+        for worker in (workers.journal, workers.write_back, *workers.syncs, self._disk):
             if worker.pending:
                 await run_on_disk(worker, lambda: None)
 

@@ -80,6 +80,9 @@ def _broker(broker: BrokerView) -> Iterator[Row]:
     text = "Partitions that are not compacted because a segment is damaged"
     yield gauge("uncleanable_partitions_count", text, uncleanable)
     yield gauge("kafka_log_logcleanermanager_uncleanable_partitions_count", text, uncleanable)
+    text = "Partitions whose last retention check ended with an unexpected error"
+    failed = broker.logs.deletions.retention_failed
+    yield gauge("kbroker_retention_failed_partitions", text, len(failed))
     text = "Requests that wait for acknowledgements or data"
     yield gauge("delayed_operations", text, broker.delayed_count)
     yield gauge("connection_count", "Open connections", connections.count)
