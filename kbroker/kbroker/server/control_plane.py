@@ -46,7 +46,8 @@ class ControlPlane(Protocol):
 
         An error of one topic does not affect the others. Raises BrokerError for the whole request
         (NOT_CONTROLLER, BROKER_NOT_AVAILABLE). The work continues after the timeout, and if the
-        call is cancelled. Requests take effect in the order of the calls.
+        call is cancelled. Requests take effect in the order of the calls. A repeated name gets one
+        result, an error.
         """
         ...
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
+from typing import Final
 
 from duolog_protocol.broker.admin_messages import (
     ALTER_CONFIGS,
@@ -26,15 +27,25 @@ from duolog_protocol.broker.admin_messages import (
     ResourceType,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import BrokerError, InvalidRequestError, UnknownTopicOrPartitionError
+from duolog_protocol.errors import (
+    BrokerError,
+    ConfigError,
+    InvalidRequestError,
+    UnknownTopicOrPartitionError,
+)
 
 from ...config import TOPIC_DEFAULTS
 from ...controller.topic_names import name_problem
+from ...partitions.setting_types import Rule, text_of
 from ...partitions.topic_config import RULES, documentation
 from ..control.broker_settings import DYNAMIC, BrokerSettings, documentation_of_all, type_of
 from ..control_plane import Administration, ControlPlane
 from ..network.addresses import Addresses
 from ..network.requests import Handler, RequestContext
+
+MAX_REPEATED_RESOURCES: Final = 100
+_WITHOUT_DEFAULT: Final = frozenset({"flush.ms", "retention.ms", "segment.jitter.ms", "segment.ms"})
+"""Topic settings whose broker setting has the default null in Kafka, and so is no synonym."""
 
 
 class ConfigApis:
@@ -64,13 +75,15 @@ class ConfigApis:
     ) -> None:
         """Describe settings: values, sources, types and documentation.
 
-        A repeated resource is described once, so that a small request cannot fill the memory.
+        Above `MAX_REPEATED_RESOURCES`, each resource is described once, so that a small request
+        cannot fill the memory.
         """
         found: list[DescribedResource] = []
         wanted: dict[tuple[int, str], ConfigResource] = {}
         for resource in request.resources:
             wanted.setdefault(resource[:2], resource)
-        for resource in wanted.values():
+        is_repetitive = len(request.resources) - len(wanted) > MAX_REPEATED_RESOURCES
+        for resource in wanted.values() if is_repetitive else request.resources:
             kind, name = resource.resource_type, resource.name
             try:
                 configs = self._describe(resource, request)
@@ -124,6 +137,8 @@ class ConfigApis:
         def synonyms(name: str) -> list[ConfigSynonym]:
             broker_name = TOPIC_DEFAULTS.get(name)
             found = [] if broker_name is None else self._settings.synonyms(broker_name)
+            if name in _WITHOUT_DEFAULT:
+                found = [each for each in found if each.source != ConfigSource.DEFAULT_CONFIG]
             if name in overrides:
                 own = ConfigSynonym(name, overrides[name], int(ConfigSource.TOPIC_CONFIG))
                 return [own, *found]
@@ -218,6 +233,8 @@ def _described(
         synonyms = synonyms_of(name)
         value = synonyms[0].value if synonyms else default_of(name)
         source = synonyms[0].source if synonyms else int(ConfigSource.DEFAULT_CONFIG)
+        if value and source != ConfigSource.DEFAULT_CONFIG:
+            value = _canonical(type_of(name), value)
         found.append(
             DescribedConfig(
                 name,
@@ -231,3 +248,17 @@ def _described(
             )
         )
     return found
+
+
+def _canonical(config_type: ConfigType, text: str) -> str:
+    """Return a value as Java prints it after parsing; an invalid value stays as it is."""
+    try:
+        value = Rule(config_type).parse("", text)
+    except ConfigError:
+        return text
+    if isinstance(value, float) and 0 < abs(value) < float("inf") and not 1e-3 <= abs(value) < 1e7:
+        from decimal import Decimal
+
+        digits, _, exponent = f"{Decimal(repr(value)).normalize():E}".partition("E")
+        return f"{digits if '.' in digits else digits + '.0'}E{int(exponent)}"
+    return text_of(value)

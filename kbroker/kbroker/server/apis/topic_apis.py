@@ -6,6 +6,7 @@ Source: Kafka `KafkaApis`.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import cache
 
 from duolog_protocol.broker.admin_messages import DescribedConfig
 from duolog_protocol.broker.broker_messages import (
@@ -143,15 +144,11 @@ class TopicApis:
         if self._describe_settings is None:
             context.answer(CreateTopicsResponse(made))
             return
-        overrides = {
-            topic.name: {each.name: each.value for each in topic.configs if each.value is not None}
-            for topic in request.topics
-        }
-        described = {
-            each.name: self._describe_settings(overrides[each.name])
-            for each in made
-            if not each.error_code
-        }
+        describe = self._describe_settings
+        # The topics of a large request usually have the same settings.
+        once = cache(lambda configs: describe(dict(configs)))
+        overrides = {topic.name: tuple(topic.configs) for topic in request.topics}
+        described = {each.name: once(overrides[each.name]) for each in made if not each.error_code}
         context.answer(CreatedTopics(made, described))
 
     async def on_delete_topics(self, context: RequestContext, request: DeleteTopicsRequest) -> None:

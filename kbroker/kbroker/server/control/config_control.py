@@ -90,8 +90,6 @@ class ConfigControl:
         """Change the settings of one resource. Raises Error, for example ConfigError."""
         match resource.resource_type:
             case ResourceType.TOPIC:
-                if not await self._has_topic(resource.name):
-                    raise UnknownTopicOrPartitionError(f"topic {resource.name!r} does not exist")
                 owner = znodes.topic_path(resource.name)
                 path = znodes.topic_config_path(resource.name)
                 defaults = self._settings.topic_defaults.as_texts()
@@ -107,9 +105,10 @@ class ConfigControl:
             case _:
                 raise InvalidRequestError(f"Unknown resource type {resource.resource_type}")
         is_topic = resource.resource_type == ResourceType.TOPIC
+        exists = not is_topic or await self._has_topic(resource.name)
         for _ in range(_TRIES):
             _, topics = await self._zk.get(znodes.TOPICS)
-            current, version = await self._read_settings(path)
+            current, version = await self._read_settings(path) if exists else ({}, None)
             changed = changed_settings(
                 current,
                 resource.changes,
@@ -118,9 +117,13 @@ class ConfigControl:
                 defaults=defaults,
             )
             if is_topic:
+                if problem := name_problem(resource.name):
+                    raise BrokerError(problem, KafkaErrorCode.INVALID_TOPIC_EXCEPTION)
                 self._settings.topic_defaults.with_overrides(changed).check_consistency()
             else:
                 check_dynamic(changed)
+            if not exists:  # Kafka checks this last
+                raise UnknownTopicOrPartitionError(f"topic {resource.name!r} does not exist")
             if validate_only:
                 return
             if changed == current or await self._write_settings(

@@ -76,7 +76,9 @@ class PartitionControl:
             refusal = await self._create_partitions(request, validate_only)
             return [failed(request, *refusal) if refusal else TopicResult(request.topic, 0, None)]
 
-        job = Job(requests, work, failed, topics=times_named)
+        job = Job(
+            list({each.topic: each for each in requests}.values()), work, failed, topics=times_named
+        )
         return await self._link.requests.submit(job, timeout_ms, validate_only=validate_only)
 
     async def _create_partitions(

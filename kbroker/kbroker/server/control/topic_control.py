@@ -59,7 +59,7 @@ class TopicControl:
 
         default = int(self._settings.value("num.partitions"))
         job = Job(
-            requests,
+            list({each.name: each for each in requests}.values()),
             work,
             _not_created,
             topics=times_named,
@@ -136,7 +136,7 @@ class TopicControl:
                 await link.publish(decide.apply_deletion(link.image, *deleted))
             return results
 
-        job = Job(names, work, _not_deleted, topics=names, partitions_of=partitions_of)
+        job = Job(list(times_named), work, _not_deleted, topics=names, partitions_of=partitions_of)
         return await link.requests.submit(job, timeout_ms)
 
     async def _delete_znodes(self, name: str) -> DeleteTopicResponse:

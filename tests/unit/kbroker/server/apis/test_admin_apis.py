@@ -77,7 +77,6 @@ async def test_each_topic_of_a_request_has_its_own_error(client: AdminClient) ->
         0,
         KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
         KafkaErrorCode.INVALID_REQUEST,
-        KafkaErrorCode.INVALID_REQUEST,
     ]
     assert (await partitions_of(client, "b"))[1].leader_id == 1002
 

@@ -98,7 +98,6 @@ async def test_a_setting_is_described_with_all_places_where_it_has_a_value(
     assert found.synonyms == (
         ConfigSynonym("retention.ms", "5000", ConfigSource.TOPIC_CONFIG),
         ConfigSynonym("log.retention.ms", "7000", ConfigSource.STATIC_BROKER_CONFIG),
-        ConfigSynonym("log.retention.ms", "604800000", ConfigSource.DEFAULT_CONFIG),
     )
     everything = await describe(client, TOPIC, "t")
     assert {each.name for each in everything.configs} == RULES.keys()
@@ -196,7 +195,6 @@ async def test_defaults_of_topics_change_at_run_time(cluster: Cluster, client: A
         ConfigSource.DYNAMIC_BROKER_CONFIG,
         ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG,
         ConfigSource.STATIC_BROKER_CONFIG,
-        ConfigSource.DEFAULT_CONFIG,
     ]
     defaults = await describe(client, BROKER, "")
     assert [(each.name, each.value) for each in defaults.configs] == [("log.retention.ms", "9000")]
@@ -239,3 +237,26 @@ async def test_settings_that_another_tool_wrote_are_followed_if_they_are_legal(
         (note,) = await zk.get_children(znodes.CONFIG_CHANGES)
         data, _ = await zk.get(f"{znodes.CONFIG_CHANGES}/{note}")
         assert data == b'{"version":2,"entity_path":"topics/t"}'
+
+
+@pytest.mark.one_loop
+async def test_order_and_spelling_of_answers_are_those_of_kafka(client: AdminClient) -> None:
+    names = ["pears", "apples", "pears", "figs"]
+    resources = tuple(ConfigResource(TOPIC, name, None) for name in names)
+    for times, expected in ((1, names), (100, ["pears", "apples", "figs"])):
+        request = DescribeResourcesRequest(resources * times, False, False)
+        response = await client.ask(DESCRIBE_RESOURCES, request)
+        assert [each.name for each in response.resources] == expected
+    for name, text, code in (("a b", None, 42), ("a b", "x", 17), ("t", "x", 40), ("t", "5", 3)):
+        result = await alter(client, TOPIC, name, ConfigChange("segment.ms", SET, text))
+        assert result.error_code == code
+    await client.create("t")
+    for key, given, shown in (
+        ("segment.ms", " +5 ", "5"),
+        ("min.cleanable.dirty.ratio", "1e-5", "1.0E-5"),
+        ("preallocate", "FALSE", "false"),
+        ("cleanup.policy", "compact, delete", "compact,delete"),
+    ):
+        await alter(client, TOPIC, "t", ConfigChange(key, SET, given))
+        found = await value(client, TOPIC, "t", key)
+        assert (found.value, found.synonyms[0].value) == (shown, given)
