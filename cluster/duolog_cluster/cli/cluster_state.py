@@ -108,12 +108,9 @@ async def read_state(admin: Admin, timeout: float) -> ClusterState:
     return ClusterState(cluster, partitions, errors)
 
 
-def _min_isr(topic: str, partition: PartitionDescription, configs: dict[str, ConfigValue]) -> int:
-    """The number of replicas limits the default of the brokers, but not a topic's own value."""
-    setting = configs["min.insync.replicas"]
-    count = int(setting.value)
-    is_limited = setting.is_default or topic == "__transaction_state"  # as in the broker
-    return min(count, len(partition.replicas)) if is_limited else count
+def _min_isr(partition: PartitionDescription, configs: dict[str, ConfigValue]) -> int:
+    """The number of replicas limits the setting, as in the broker."""
+    return min(int(configs["min.insync.replicas"].value), len(partition.replicas))
 
 
 async def _partitions(admin: Admin, timeout: float) -> list[Partition]:
@@ -125,7 +122,7 @@ async def _partitions(admin: Admin, timeout: float) -> list[Partition]:
             Partition(
                 f"{topic.name}-{each.partition}",
                 each,
-                _min_isr(topic.name, each, configs[topic.name]),
+                _min_isr(each, configs[topic.name]),
             )
             for topic in sorted(topics, key=lambda topic: topic.is_internal)
             for each in topic.partitions

@@ -1,6 +1,6 @@
 """Immutable snapshot of the cluster metadata that one broker knows.
 
-The control plane (`server.controller_link`) creates a new image after every change. The replica
+The control plane (`server.control`) creates a new image after every change. The replica
 manager compares it with the previous image to find the partitions whose leader has changed.
 Source: Kafka `MetadataImage`; the fields have the meaning of the znodes of ZooKeeper mode.
 """
@@ -148,6 +148,15 @@ class MetadataImage(NamedTuple):
         """State of a partition, None if it does not exist."""
         found = self.topics.get(topic)
         return None if found is None else found.partitions.get(partition)
+
+    def deleted_since(self, older: MetadataImage) -> frozenset[str]:
+        """Return the topics of an older image that are deleted, also if their name exists again."""
+        return frozenset(
+            name
+            for name, old in older.topics.items()
+            if name not in self.unreadable
+            and (name not in self.topics or self.topics[name].topic_id != old.topic_id)
+        )
 
     def brokers_for(self, topic: str, partition: int) -> Mapping[int, BrokerInfo]:
         """Return the brokers with the `directory_epoch` that applies to one partition."""

@@ -32,7 +32,7 @@ class DynamicTopicDefaults:
         for name, topic in image.topics.items():
             pair = known.get(name)
             if pair is None or pair[0] is not topic:
-                pair = topic, topic._replace(configs={**_limited(defaults, topic), **topic.configs})
+                pair = topic, topic._replace(configs={**defaults, **topic.configs})
             self._passed_on[name] = pair
         topics = {name: passed_on for name, (_, passed_on) in self._passed_on.items()}
         return await self._replicas.apply_image(image._replace(topics=topics))
@@ -44,12 +44,3 @@ class DynamicTopicDefaults:
     def unfence(self, broker_epoch: int) -> None:
         """See DataPlane."""
         self._replicas.unfence(broker_epoch)
-
-
-def _limited(defaults: dict[str, str], topic: TopicImage) -> dict[str, str]:
-    """Limit the default of `min.insync.replicas` to the number of replicas of a topic."""
-    name = "min.insync.replicas"
-    if name not in defaults:
-        return defaults
-    factor = max([len(each.assignment.original) for each in topic.partitions.values()])
-    return {**defaults, name: str(min(int(defaults[name]), factor))}

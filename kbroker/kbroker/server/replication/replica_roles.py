@@ -160,7 +160,7 @@ class ReplicaRoles:
         if not self._strays_checked:
             await self._put_strays_aside(image)
             self._strays_checked = True
-        deleted = frozenset(known.topics.keys() - image.topics.keys() - image.unreadable)
+        deleted = image.deleted_since(known)
         for name in deleted:
             await self._drop_all(known.topics[name])
         if deleted:
@@ -171,8 +171,6 @@ class ReplicaRoles:
             old = known.topics.get(name)
             if old is topic and name not in self._incomplete:
                 continue
-            if old is not None and old.topic_id != topic.topic_id:
-                await self._drop_all(old)
             if await self._apply_topic(topic):
                 self._incomplete.discard(name)
             else:
@@ -227,10 +225,7 @@ class ReplicaRoles:
     ) -> None:
         for key, partition in mine.items():
             own, factor = config, len(partition.replicas) - len(partition.adding_replicas)
-            if factor < config.min_insync_replicas and (
-                topic.name == TRANSACTION_STATE or "min.insync.replicas" not in topic.configs
-            ):
-                # The broker's default must not make topics with few replicas unusable.
+            if factor < config.min_insync_replicas:  # Kafka's `effectiveMinIsr`
                 own = replace(config, min_insync_replicas=factor)
             replica = self._replicas.get(key)
             if replica is not None and replica.config != own:
