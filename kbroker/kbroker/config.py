@@ -13,6 +13,7 @@ from .groups.settings import GroupSettings
 from .partitions.setting_types import INT64_MAX, InvalidSettingError, text_of
 from .partitions.topic_config import TopicConfig
 from .security_config import check_security
+from .setting_ranges import check_ranges
 
 TOPIC_DEFAULTS: Final = {
     "cleanup.policy": "log.cleanup.policy",
@@ -350,59 +351,17 @@ class BrokerConfig:
     def __post_init__(self) -> None:
         if not self.data:
             raise ConfigError("data", self.data, "set a directory for the logs: --data DIR")
-        if not 0 <= self.port <= 65_535:
-            raise ConfigError("port", self.port, "must be in [0, 65535]")
         if self.broker_id < -1:
             rule = "must be at least 0, or -1 for a generated id"
             raise ConfigError("broker_id", self.broker_id, rule)
+        check_ranges(self)
         self._check_listeners()
         check_security(self)
-        for name in ("log_journal_bytes", "log_max_open_files"):
-            if not 0 <= getattr(self, name) <= 2**30:
-                raise ConfigError(name, getattr(self, name), f"must be in [0, {2**30}]")
         selector = self.replica_selector_class
         if selector and selector.rpartition(".")[2] != "RackAwareReplicaSelector":
             raise ConfigError(
                 "replica_selector_class", selector, "must be RackAwareReplicaSelector, or empty"
             )
-        for name in (
-            "zookeeper_session_timeout_ms",
-            "zookeeper_connection_timeout_ms",
-            "broker_session_timeout_ms",
-            "leader_imbalance_check_interval_seconds",
-            "num_partitions",
-            "default_replication_factor",
-            "offsets_commit_timeout_ms",
-            "offsets_retention_check_interval_ms",
-            "offsets_retention_minutes",
-            "offsets_topic_num_partitions",
-            "offsets_topic_replication_factor",
-            "transaction_max_timeout_ms",
-            "transactional_id_expiration_ms",
-            "transaction_remove_expired_transaction_cleanup_interval_ms",
-            "transaction_state_log_min_isr",
-            "transaction_state_log_num_partitions",
-            "transaction_state_log_replication_factor",
-            "max_connections",
-            "max_connections_per_ip",
-            "connections_max_idle_ms",
-            "max_in_flight_requests_per_connection",
-            "max_delayed_operations",
-            "max_producer_ids_per_partition",
-            "log_retention_check_interval_ms",
-            "log_flush_offset_checkpoint_interval_ms",
-            "log_cleaner_backoff_ms",
-            "log_cleaner_dedupe_buffer_size",
-            "replica_fetch_backoff_ms",
-            "replica_fetch_max_bytes",
-            "replica_fetch_response_max_bytes",
-            "replica_fetch_wait_max_ms",
-            "leader_replication_throttled_rate",
-            "follower_replication_throttled_rate",
-            "replica_lag_time_max_ms",
-        ):
-            if getattr(self, name) < 1:
-                raise ConfigError(name, getattr(self, name), "must be at least 1")
         try:
             parse_hosts(self.zookeeper)
         except ConfigError as error:

@@ -15,7 +15,6 @@ from .leader_election import Election, next_election, steady_members
 from .metadata_image import NO_LEADER, MetadataImage, PartitionImage, TopicImage
 from .planning import (
     DEFAULT_RULES,
-    MAX_PARTITIONS_PER_TOPIC,
     NO_STATE,
     ElectionRules,
     Refusal,
@@ -25,7 +24,7 @@ from .planning import (
     state_change,
 )
 from .replica_placement import place_replicas
-from .topic_names import INTERNAL_TOPICS
+from .topic_names import INTERNAL_TOPICS, MAX_PARTITIONS_PER_TOPIC
 
 
 class ElectionType(IntEnum):

@@ -24,9 +24,8 @@ from . import znodes
 from .leader_election import Election, eligible_after, first_leader, next_election, steady_members
 from .metadata_image import NO_LEADER, Assignment, MetadataImage, PartitionImage, TopicImage
 from .replica_placement import place_replicas
-from .topic_names import colliding_name, name_problem
+from .topic_names import MAX_PARTITIONS_PER_TOPIC, colliding_name, name_problem
 
-MAX_PARTITIONS_PER_TOPIC: Final = 10_000
 MULTI_BYTES: Final = 48 * 1024
 """Maximum size of the operations in one transaction, without the data of the znodes.
 

@@ -50,7 +50,7 @@ class ZnodeReader:
         names: list[str] = await self._zk.get_children(znodes.BROKER_IDS, watch=watch)
         ids: list[int] = []
         for name in names:
-            if name.isascii() and name.isdecimal() and len(name) < 10:
+            if name.isascii() and name.isdecimal() and len(name) <= 10 and int(name) < 1 << 31:
                 ids.append(int(name))
             else:
                 self._pass_over(f"{znodes.BROKER_IDS}/{name}", "is not a broker id")

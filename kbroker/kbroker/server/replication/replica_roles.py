@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import partial
+from functools import cache, partial
 from typing import Final, Protocol
 
 from duolog_protocol.errors import (
@@ -161,9 +161,10 @@ class ReplicaRoles:
             await self._put_strays_aside(image)
             self._strays_checked = True
         deleted = image.deleted_since(known)
-        for name in deleted:
-            await self._drop_all(known.topics[name])
         if deleted:
+            await self._drop(
+                [each.key for key, each in self._replicas.items() if key[0] in deleted]
+            )
             for listener in self._listeners.values():
                 listener.on_topics_deleted(deleted)
         complete = True
@@ -210,7 +211,7 @@ class ReplicaRoles:
             await self._pace(len(keys))
             missing = [key for key in keys if key not in self._replicas]
             complete = complete and await self._open(missing, topic.topic_id, config)
-            self._apply_partitions(topic, config, {key: mine[key] for key in keys})
+            self._apply_partitions(config, {key: mine[key] for key in keys})
         return complete
 
     async def _pace(self, count: int) -> None:
@@ -221,12 +222,13 @@ class ReplicaRoles:
             await asyncio.sleep(0)
 
     def _apply_partitions(
-        self, topic: TopicImage, config: TopicConfig, mine: Mapping[TopicPartition, PartitionImage]
+        self, config: TopicConfig, mine: Mapping[TopicPartition, PartitionImage]
     ) -> None:
+        limited = cache(lambda factor: replace(config, min_insync_replicas=factor))
         for key, partition in mine.items():
             own, factor = config, len(partition.replicas) - len(partition.adding_replicas)
             if factor < config.min_insync_replicas:  # Kafka's `effectiveMinIsr`
-                own = replace(config, min_insync_replicas=factor)
+                own = limited(factor)
             replica = self._replicas.get(key)
             if replica is not None and replica.config != own:
                 replica.configure(own)
@@ -389,10 +391,6 @@ class ReplicaRoles:
         self._news.publish([key])
         if has_led and key.topic in self._listeners:
             self._listeners[key.topic].on_lost(key.partition)
-
-    async def _drop_all(self, topic: TopicImage) -> None:
-        keys = [TopicPartition(topic.name, number) for number in topic.partitions]
-        await self._drop([key for key in keys if key in self._replicas])
 
     async def _drop(self, keys: list[TopicPartition]) -> None:
         for some in _slices(keys):
