@@ -304,7 +304,11 @@ def test_all_released_names_still_exist() -> None:
     released = GOLDEN.read_text().splitlines()
     released += GOLDEN.with_stem("public-surface-24301de").read_text().splitlines()
     assert len(released) > 500
-    assert problems(released, [*python_surface(), *command_surface()]) == []
+    assert problems(released, [*python_surface(), *command_surface()]) == [
+        # Kafka's default. It is only a maximum: the table of keys grows as they are found.
+        "kbroker.config.BrokerConfig: the default of log_cleaner_dedupe_buffer_size is 134217728, "
+        "was 33554432"
+    ]
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,7 @@ from duolog_protocol.batches.batch_rewriting import (
     empty_batch,
     retain_in_steps,
 )
-from duolog_protocol.batches.batch_walks import Steps, chunks_of, new_walk, walk_in_steps
+from duolog_protocol.batches.batch_walks import WalkSteps, chunks_of, new_walk, walk_in_steps
 from duolog_protocol.batches.record_decoding import control_type
 from duolog_protocol.batches.records import NO_SEQUENCE, BatchHeader, CorruptBatchError
 from kbroker.storage.offset_map import RECORD_COST_BYTES, OffsetMap
@@ -79,7 +79,7 @@ class BatchFilter:
 
     def apply(
         self, data: bytes, position: int, header: BatchHeader, *, is_last: bool
-    ) -> Steps[bytes | None]:
+    ) -> WalkSteps[bytes | None]:
         """Return what replaces the batch at `position`: itself, a smaller one, or None.
 
         `is_last` marks the last batch of a segment.
@@ -99,7 +99,7 @@ class BatchFilter:
 
     def _apply_to_records(
         self, data: bytes, position: int, header: BatchHeader
-    ) -> Steps[bytes | None]:
+    ) -> WalkSteps[bytes | None]:
         horizon_ms = delete_horizon_ms(header)
         # A tombstone that is not in the map has not removed the older records of its key yet.
         may_expire = header.last_offset < self._end_offset and self.invalid_offset is None
@@ -133,7 +133,7 @@ class BatchFilter:
 
     def _apply_to_marker(
         self, data: bytes, position: int, header: BatchHeader
-    ) -> Steps[bytes | None]:
+    ) -> WalkSteps[bytes | None]:
         marker = control_type(data, position) if header.records_count else None
         if not self._transactions.is_marker_unused(header, marker):
             return _unchanged(data, position, header)

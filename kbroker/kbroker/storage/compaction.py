@@ -19,7 +19,7 @@ from collections.abc import Generator, Mapping, Sequence
 from contextlib import closing
 from typing import Final, NamedTuple, TypeVar
 
-from duolog_protocol.batches.batch_walks import Steps
+from duolog_protocol.batches.batch_walks import WalkSteps
 from duolog_protocol.batches.record_decoding import control_type
 from duolog_protocol.batches.records import BatchHeader, CorruptBatchError, read_header
 from duolog_protocol.errors import CorruptRecordError
@@ -154,7 +154,7 @@ class Compaction:
         self.invalid_offset = batch_filter.invalid_offset
         self.is_done = True
 
-    def _in_slices(self, steps: Steps[T]) -> Generator[Slice, None, T]:
+    def _in_slices(self, steps: WalkSteps[T]) -> Generator[Slice, None, T]:
         """Join steps to slices; return their result."""
         with closing(steps):
             while True:
@@ -174,7 +174,7 @@ class Compaction:
         self._read_bytes = self._written_bytes = 0
         return done
 
-    def _map_keys(self, newest: OffsetMap) -> Steps[None]:
+    def _map_keys(self, newest: OffsetMap) -> WalkSteps[None]:
         """Run the first pass. Reduces `end_offset` if the map is full."""
         plan = self.plan
         transactions: TransactionTracker | None = None
@@ -201,7 +201,7 @@ class Compaction:
                     self.end_offset = missing_offset
                     return
 
-    def _find_aborted(self, first: int) -> Steps[None]:
+    def _find_aborted(self, first: int) -> WalkSteps[None]:
         """Read the transaction markers from segment `first` to the end of the log."""
         scan = TransactionScan()
         for source in self._sources[first:]:
@@ -246,7 +246,7 @@ class Compaction:
 
     def _copy(
         self, group: Sequence[Source], new: Segment, batch_filter: BatchFilter
-    ) -> Steps[bool]:
+    ) -> WalkSteps[bool]:
         """Write what remains of the segments to `new`; return whether anything has changed."""
         has_changed = False
         last_source = [source for source in group if source.size_bytes][-1]

@@ -282,9 +282,12 @@ class Log:
             return LogSlice(start_offset, start_offset, 0, (), ())
         if self.tail.holds(start_offset):
             return self.tail.read(start_offset, max_bytes, end_offset, min_one_batch=min_one_batch)
-        return self.segments.reader.read(
+        found = self.segments.reader.read(
             self.segments.items, start_offset, max_bytes, end_offset, min_one_batch=min_one_batch
         )
+        if self.config.compaction is not None or start_offset < self.checkpoints.cleaned_offset:
+            return found._replace(is_compacted=True)
+        return found
 
     def list_offset(self, timestamp_ms: int, end_offset: int) -> Steps[TimestampAndOffset | None]:
         """Return the result of ListOffsets for a timestamp or a special value from -1 to -5.

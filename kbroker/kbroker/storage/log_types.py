@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
+from duolog_protocol.batches.batch_rewriting import without_empty_markers
 from duolog_protocol.batches.records import BatchHeader
 from duolog_protocol.errors import StorageError
 from duolog_runtime.files import Buffer, File
@@ -111,6 +112,8 @@ class LogSlice(NamedTuple):
     size_bytes: int
     buffers: Sequence[Buffer]
     regions: Sequence[Region]
+    is_compacted: bool = False
+    """Whether the regions can have control batches without a record, which a read replaces."""
 
     @property
     def has_next_segment(self) -> bool:
@@ -138,6 +141,8 @@ class LogSlice(NamedTuple):
         )
 
     def _whole(self, pieces: list[Buffer]) -> Sequence[Buffer]:
+        if self.is_compacted:
+            pieces = [without_empty_markers(piece) for piece in pieces]
         return tuple(pieces) if sum(map(len, pieces)) == self.size_bytes else ()
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from duolog_protocol.batches.batch_walks import Steps, chunks_of, new_walk, walk_in_steps
+from duolog_protocol.batches.batch_walks import WalkSteps, chunks_of, new_walk, walk_in_steps
 from duolog_protocol.batches.record_walk import SLOT_BYTES
 from duolog_protocol.batches.records import BatchHeader
 from duolog_protocol.batches.walk_form import KeyTable, Walk
@@ -32,7 +32,7 @@ class OffsetMap:
         self._table = KeyTable(min(max_keys, 1 << 32))
         self._first_offset = first_offset
 
-    def add(self, data: bytes, position: int, header: BatchHeader) -> Steps[int | None]:
+    def add(self, data: bytes, position: int, header: BatchHeader) -> WalkSteps[int | None]:
         """Add the records of a batch. If the map becomes full, return the first missing offset.
 
         Raises CorruptBatchError before any change: a record that consumers cannot read must not

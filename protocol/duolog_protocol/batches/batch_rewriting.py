@@ -18,7 +18,7 @@ from struct import Struct
 from typing import Final, NamedTuple
 
 from ..checksums import Buffer
-from .batch_walks import Chunks, Steps, finish
+from .batch_walks import Chunks, WalkSteps, finish
 from .compression import Codec, Compressor, decompress
 from .record_decoding import decode_columns
 from .records import (
@@ -93,7 +93,7 @@ def retain_records(
 
 def retain_in_steps(
     header: BatchHeader, chunks: Chunks, flags: bytearray, new_horizon_ms: int | None = None
-) -> Steps[bytes]:
+) -> WalkSteps[bytes]:
     """Return the batch with only the records whose flag is 1. The records must be valid."""
     assert 1 in flags, header.base_offset
     base_timestamp, attributes = header.base_timestamp, header.attributes

@@ -22,7 +22,7 @@ from .records import (
 from .walk_form import Walk
 
 T = TypeVar("T")
-Steps = Generator[int, None, T]
+WalkSteps = Generator[int, None, T]
 """Work in short steps, with a result. A step yields the number of bytes that it has processed."""
 Chunks = Iterable[tuple[bytes, bool]]
 """Uncompressed records in pieces, each with whether it is the last. Iteration raises ValueError."""
@@ -30,7 +30,7 @@ Chunks = Iterable[tuple[bytes, bool]]
 _KEPT_CHUNKS: Final = 64
 
 
-def finish(steps: Steps[T]) -> T:
+def finish(steps: WalkSteps[T]) -> T:
     """Run all steps and return their result."""
     while True:
         try:
@@ -83,7 +83,7 @@ def new_walk(header: BatchHeader, *, has_columns: bool = False) -> Walk:
     return Walk(header.records_count, header.last_offset_delta, header.base_timestamp, has_columns)
 
 
-def walk_in_steps(walk: Walk, chunks: Chunks) -> Steps[None]:
+def walk_in_steps(walk: Walk, chunks: Chunks) -> WalkSteps[None]:
     """Pass one chunk to the walk in each step. Raises CorruptBatchError."""
     try:
         for chunk, is_last in chunks:
@@ -106,7 +106,7 @@ def find_time(
 
 def find_time_in_steps(
     batch: Buffer, position: int, header: BatchHeader, timestamp_ms: int, start_offset: int
-) -> Steps[tuple[int, int] | None]:
+) -> WalkSteps[tuple[int, int] | None]:
     """As `find_time`, in steps."""
     walk = new_walk(header, has_columns=True)
     is_append_time = header.timestamp_type == LOG_APPEND_TIME

@@ -17,16 +17,19 @@ Source: Kafka `LegacyRecord`, `AbstractLegacyRecordBatch`, `LogValidator`, `Reco
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 from zlib import crc32
 
 from ..checksums import Buffer
 from ..errors import InvalidRecordError, UnsupportedCompressionTypeError
+from .batch_walks import WalkSteps, finish
 from .compression import (
+    CHUNK_BYTES,
     Codec,
+    Compressor,
     DecompressionError,
-    decompress,
+    decompress_in_chunks,
     repair_lz4_header,
 )
 from .record_decoding import decode_columns
@@ -37,19 +40,28 @@ from .records import (
     TIMESTAMP_TYPE_BIT,
     BatchBuilder,
     CorruptBatchError,
+    encode_batch_header,
     iter_headers,
 )
 
 MAGIC_AT: Final = 16
 """Position of the magic byte, the same in all formats."""
 MAX_UNPACKED_BYTES: Final = 32 * 1024 * 1024
-"""Maximum uncompressed size of a batch that is converted from or to the old formats."""
+"""Maximum uncompressed size of an old message, and of a batch for an old consumer."""
+MAX_CONVERTED_RECORDS: Final = 1 << 20
+"""Maximum number of records in a batch for an old consumer."""
+_MESSAGE_COST_BYTES: Final = 1024
+"""A walk over so many bytes takes about as long as the conversion of a message."""
 _ENTRY: Final = struct.Struct(">qi")
 _START: Final = struct.Struct(">IBB")
 _TIMESTAMP: Final = struct.Struct(">q")
 _SIZE: Final = struct.Struct(">i")
 _MIN_BYTES: Final = (14, 22)
 """Smallest message, by magic."""
+
+
+class OldMessages(bytes):
+    """A set of messages from a version of Produce that allows them. It is not converted yet."""
 
 
 class _Message(NamedTuple):
@@ -70,21 +82,64 @@ def to_batch(messages: Buffer) -> bytes:
     Raises CorruptBatchError for damage, which a client retries, InvalidRecordError and
     UnsupportedCompressionTypeError.
     """
-    found = list(_read_set(bytes(messages)))
-    if not found:
-        raise CorruptBatchError(f"{len(messages)} bytes do not contain a message")
-    codec = found[0].codec
-    if any([each.codec for each in found]):
-        if len(found) > 1:
+    return finish(to_batch_in_steps(messages))
+
+
+def to_batch_in_steps(messages: Buffer) -> WalkSteps[bytes]:
+    """As `to_batch`, in steps."""
+    first, end = first_message(messages)
+    chunks: Iterable[bytes] = [bytes(messages)]
+    if first.codec:
+        if any(_read_set([bytes(messages[end:])])):
             raise InvalidRecordError("a compressed message must be the only one for its partition")
-        found = _unpack(found[0])
-    magic = found[0].magic
-    builder = BatchBuilder()
-    for message in found:
-        if message.magic != magic:
-            raise InvalidRecordError(f"messages with magic {magic} and {message.magic} in one set")
-        builder.append(message.timestamp, message.key, message.value)
-    return builder.build(Codec(codec))
+        chunks = _unpack(first)
+    has_own_times = not (first.codec and first.attributes & TIMESTAMP_TYPE_BIT)
+    builder, compressor = BatchBuilder(), Compressor(Codec(first.codec))
+    for message in _read_set(chunks):
+        if message is None:
+            records = builder.take_records()
+            for at in range(0, len(records) or 1, CHUNK_BYTES):
+                compressor.add(records[at : at + CHUNK_BYTES])
+                yield CHUNK_BYTES
+            continue
+        if message.codec or message.magic != first.magic:
+            raise InvalidRecordError(_mixture(first, message))
+        timestamp = message.timestamp if has_own_times else first.timestamp
+        if builder.records_count and abs(timestamp - builder.base_timestamp) >> 63:
+            raise InvalidRecordError(f"timestamp {timestamp} is too far from the first one")
+        builder.append(timestamp, message.key, message.value)
+        yield _MESSAGE_COST_BYTES
+    if not builder.records_count:
+        raise InvalidRecordError("a compressed message contains no messages")
+    return encode_batch_header(
+        compressor.finish(),
+        attributes=first.codec,
+        last_offset_delta=builder.records_count - 1,
+        base_timestamp=builder.base_timestamp,
+        max_timestamp=builder.max_timestamp,
+        producer_id=-1,
+        producer_epoch=-1,
+        base_sequence=-1,
+        records_count=builder.records_count,
+    )
+
+
+def first_message(messages: Buffer) -> tuple[_Message, int]:
+    """Return the first message of a set and its end. Raises as `to_batch`."""
+    first = next(_read_set([bytes(messages)]))
+    if first is None:
+        raise CorruptBatchError(f"{len(messages)} bytes do not contain a message")
+    if first.codec >= Codec.ZSTD:
+        raise UnsupportedCompressionTypeError(f"codec {first.codec} needs record batches (magic 2)")
+    return first, _ENTRY.size + _ENTRY.unpack_from(messages)[1]
+
+
+def _mixture(first: _Message, other: _Message) -> str:
+    if first.codec:
+        return "a compressed message contains another format or codec"
+    if other.codec:
+        return "a compressed message must be the only one for its partition"
+    return f"messages with magic {first.magic} and {other.magic} in one set"
 
 
 def from_batches(data: Buffer, magic: int, *, start_offset: int, max_bytes: int) -> bytes:
@@ -98,6 +153,8 @@ def from_batches(data: Buffer, magic: int, *, start_offset: int, max_bytes: int)
     for position, header in iter_headers(data):
         if header.is_control or header.last_offset < start_offset:
             continue
+        if header.records_count > MAX_CONVERTED_RECORDS:
+            raise CorruptBatchError(f"{header.records_count} records are too many to convert")
         columns = decode_columns(
             data, position, header, start_offset=start_offset, max_bytes=MAX_UNPACKED_BYTES
         )
@@ -113,30 +170,35 @@ def from_batches(data: Buffer, magic: int, *, start_offset: int, max_bytes: int)
     return b"".join(pieces)
 
 
-def _read_set(data: bytes) -> Iterator[_Message]:
-    """Yield the messages of a set; one that is cut at the end is ignored."""
-    position = 0
-    while position + _ENTRY.size <= len(data):
-        _, size_bytes = _ENTRY.unpack_from(data, position)
-        position += _ENTRY.size
-        if size_bytes < _MIN_BYTES[0]:
-            raise CorruptBatchError(f"message at {position} has {size_bytes} bytes")
-        end = position + size_bytes
-        if end > len(data):
-            return
-        yield _read_message(data, position, end)
-        position = end
+def _read_set(chunks: Iterable[bytes]) -> Iterator[_Message | None]:
+    """Yield the messages of a set, and None after each chunk. A cut last message is ignored."""
+    rest = bytearray()
+    for chunk in chunks:
+        rest += chunk
+        while len(rest) >= _ENTRY.size:
+            _, size_bytes = _ENTRY.unpack_from(rest)
+            if size_bytes < _MIN_BYTES[0]:
+                raise CorruptBatchError(f"a message has {size_bytes} bytes")
+            end = _ENTRY.size + size_bytes
+            if end > len(rest):
+                break
+            yield _read_message(bytes(rest[:end]), _ENTRY.size, end)
+            del rest[:end]
+        if len(rest) > MAX_UNPACKED_BYTES:
+            raise InvalidRecordError(
+                f"a message has more than {MAX_UNPACKED_BYTES} bytes: use a client for Kafka 0.11 "
+                "or later"
+            )
+        yield None
 
 
 def _read_message(data: bytes, position: int, end: int) -> _Message:
     crc, magic, attributes = _START.unpack_from(data, position)
     found_crc = crc32(memoryview(data)[position + 4 : end])
     if found_crc != crc:
-        raise CorruptBatchError(
-            f"message at {position} has the CRC {found_crc:#010x}, expected {crc:#010x}"
-        )
+        raise CorruptBatchError(f"a message has the CRC {found_crc:#010x}, expected {crc:#010x}")
     if magic > 1 or end - position < _MIN_BYTES[magic]:
-        raise InvalidRecordError(f"message at {position} has magic {magic}, {end - position} bytes")
+        raise InvalidRecordError(f"a message has magic {magic}, {end - position} bytes")
     at = position + _START.size
     timestamp = NO_TIMESTAMP
     if magic:
@@ -145,7 +207,7 @@ def _read_message(data: bytes, position: int, end: int) -> _Message:
     key, at = _read_bytes(data, at, end)
     value, at = _read_bytes(data, at, end)
     if at != end:
-        raise InvalidRecordError(f"message at {position} has {end - at} bytes after its value")
+        raise InvalidRecordError(f"a message has {end - at} bytes after its value")
     return _Message(magic, attributes, timestamp, key, value)
 
 
@@ -161,26 +223,15 @@ def _read_bytes(data: bytes, position: int, end: int) -> tuple[bytes | None, int
     return data[position : position + size], position + size
 
 
-def _unpack(wrapper: _Message) -> list[_Message]:
-    """Return the messages inside a compressed one."""
-    codec = wrapper.codec
-    if codec >= Codec.ZSTD:
-        raise UnsupportedCompressionTypeError(f"codec {codec} needs record batches (magic 2)")
+def _unpack(wrapper: _Message) -> Iterator[bytes]:
+    """Yield the content of a compressed message in chunks."""
     value = wrapper.value or b""
-    if codec == Codec.LZ4 and wrapper.magic == 0:
+    if wrapper.codec == Codec.LZ4 and wrapper.magic == 0:
         value = repair_lz4_header(value)
     try:
-        data = decompress(Codec(codec), value, MAX_UNPACKED_BYTES)
+        yield from decompress_in_chunks(Codec(wrapper.codec), value)
     except DecompressionError as error:
         raise InvalidRecordError(str(error)) from error
-    found = list(_read_set(data))
-    if not found:
-        raise InvalidRecordError("a compressed message contains no messages")
-    if any([each.codec or each.magic != wrapper.magic for each in found]):
-        raise InvalidRecordError("a compressed message contains another format or codec")
-    if wrapper.attributes & TIMESTAMP_TYPE_BIT:
-        return [each._replace(timestamp=wrapper.timestamp) for each in found]
-    return found
 
 
 def _encode(message: _Message) -> bytes:

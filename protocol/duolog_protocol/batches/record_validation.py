@@ -11,18 +11,23 @@ from __future__ import annotations
 
 from typing import Final, NoReturn
 
-from ..checksums import Buffer
+from ..checksums import Buffer, crc32c
 from ..errors import BrokerError, InvalidRecordError, InvalidTimestampError
-from .batch_walks import Steps, chunks_of, finish, new_walk
+from .batch_walks import WalkSteps, chunks_of, finish, new_walk
 from .compression import CHUNK_BYTES, check_portable
-from .old_message_sets import MAGIC_AT, to_batch
+from .old_message_sets import MAGIC_AT, OldMessages, first_message, to_batch_in_steps
 from .records import (
+    BATCH_HEADER,
+    CODEC_AT,
     CODEC_MASK,
+    CRC_START,
     HEADER_BYTES,
     MAGIC,
+    TIMESTAMP_TYPE_BIT,
     BatchHeader,
     CorruptBatchError,
     check_batch,
+    read_header,
     stamp_max_timestamp,
     validate_client_batch,
 )
@@ -37,17 +42,23 @@ class WalkedBatch(bytes):
     """A batch with the result of `walk_ahead`."""
 
     result: Walk | str
-    """The completed walk, or the reason why the records are invalid."""
+    """The completed walk, or the reason why the batch is invalid."""
+    error_class: type[Exception] = InvalidRecordError
 
 
-def walk_ahead(batch: Buffer) -> Steps[Buffer]:
-    """Do the long part of `check_client_records` in steps; return its argument `received`."""
+def walk_ahead(batch: Buffer) -> WalkSteps[WalkedBatch]:
+    """Do the long part of `check_client_records` in steps; return its argument `received`.
+
+    `OldMessages` are converted to a batch.
+    """
     try:
-        header = check_batch(batch)
-        validate_client_batch(header, len(batch))
-    except (CorruptBatchError, BrokerError):
-        return batch
-    result = yield from _walk(batch, header)
+        if type(batch) is OldMessages:
+            batch = yield from to_batch_in_steps(batch)
+        result = yield from _walk(batch, _checked_header(batch))
+    except (CorruptBatchError, BrokerError) as error:
+        walked = WalkedBatch(batch)
+        walked.result, walked.error_class = str(error), type(error)
+        return walked
     walked = WalkedBatch(batch)
     walked.result = result
     return walked
@@ -72,30 +83,20 @@ def check_client_records(
     Raises CorruptBatchError for a damaged batch, which the client sends again, InvalidRecordError,
     InvalidTimestampError and UnsupportedCompressionTypeError.
     """
-    size_bytes = len(batch)
-    if not size_bytes:
-        raise InvalidRecordError("the partition has no record batch: send exactly one")
-    try:
-        header = check_batch(batch, 0, size_bytes)
-    except CorruptBatchError:
-        if size_bytes > MAGIC_AT and batch[MAGIC_AT] < MAGIC:
-            _refuse_old_messages(batch)
-        raise
-    validate_client_batch(header, size_bytes)
-    walk: Walk | str
     if type(received) is WalkedBatch:
-        walk = received.result
-    elif size_bytes > CHUNK_BYTES or header.attributes & CODEC_MASK:
-        walk = finish(_walk(batch, header))
-    else:  # a generator would cost more than the walk of a small batch
-        walk = Walk(header.records_count, header.last_offset_delta, header.base_timestamp, False)
-        try:
-            walk.feed(bytes(batch[HEADER_BYTES:]), True)
-        except ValueError as error:
-            walk = str(error)
-    if isinstance(walk, str):
-        # The checksum is correct, so the producer created invalid records: a retry would not help.
-        raise InvalidRecordError(f"invalid record batch: {walk}")
+        if isinstance(received.result, str):
+            raise received.error_class(received.result)
+        header, walk = read_header(batch), received.result
+    else:
+        header = _checked_header(batch)
+        if len(batch) > CHUNK_BYTES or header.attributes & CODEC_MASK:
+            walk = finish(_walk(batch, header))
+        else:  # a generator would cost more than the walk of a small batch
+            walk = new_walk(header)
+            try:
+                walk.feed(bytes(batch[HEADER_BYTES:]), True)
+            except ValueError as error:
+                raise _invalid(error) from error
     if compacted_partition is not None and walk.lacks_key:
         raise InvalidRecordError(
             "Compacted topic cannot accept message without key in topic partition "
@@ -106,13 +107,38 @@ def check_client_records(
         raise _out_of_range(max_timestamp, wall_ms, before_max_ms, after_max_ms)
     if before_max_ms != NO_LIMIT and wall_ms - walk.min_timestamp > before_max_ms:
         raise _out_of_range(walk.min_timestamp, wall_ms, before_max_ms, after_max_ms)
-    if max_timestamp == header.max_timestamp:
+    if batch[CODEC_AT] & TIMESTAMP_TYPE_BIT:  # the topic decides whose clock counts
+        batch[CODEC_AT] ^= TIMESTAMP_TYPE_BIT
+        header = read_header(batch)
+    elif max_timestamp == header.max_timestamp:
         return header
     return stamp_max_timestamp(batch, header, max_timestamp)
 
 
-def _refuse_old_messages(messages: bytearray) -> NoReturn:
-    to_batch(messages)  # raises CorruptBatchError if the messages are damaged
+def _checked_header(batch: Buffer) -> BatchHeader:
+    size_bytes = len(batch)
+    if not size_bytes:
+        raise InvalidRecordError("the partition has no record batch: send exactly one")
+    try:
+        header = check_batch(batch, 0, size_bytes)
+    except CorruptBatchError as error:
+        if size_bytes > MAGIC_AT and batch[MAGIC_AT] < MAGIC:
+            _refuse_old_messages(batch)
+        if size_bytes >= HEADER_BYTES and batch[MAGIC_AT] == MAGIC:
+            header = BatchHeader._make(BATCH_HEADER.unpack_from(batch))
+            if header.size_bytes == size_bytes and header.crc == crc32c(batch[CRC_START:]):
+                raise _invalid(error) from error
+        raise
+    if header.attributes & TIMESTAMP_TYPE_BIT:  # `check_client_records` clears it
+        header = header._replace(attributes=header.attributes ^ TIMESTAMP_TYPE_BIT)
+    validate_client_batch(header, size_bytes)
+    if header.base_offset:
+        raise InvalidRecordError(f"batch has the base offset {header.base_offset}: send 0")
+    return header
+
+
+def _refuse_old_messages(messages: Buffer) -> NoReturn:
+    first_message(messages)  # raises CorruptBatchError if the messages are damaged
     raise InvalidRecordError(
         f"messages have magic {messages[MAGIC_AT]}, but this version of Produce requires magic "
         f"{MAGIC}"
@@ -128,7 +154,7 @@ def _out_of_range(
     )
 
 
-def _walk(batch: Buffer, header: BatchHeader) -> Steps[Walk | str]:
+def _walk(batch: Buffer, header: BatchHeader) -> WalkSteps[Walk]:
     walk = new_walk(header)
     try:
         check_portable(header.codec, memoryview(batch)[HEADER_BYTES:])
@@ -136,5 +162,10 @@ def _walk(batch: Buffer, header: BatchHeader) -> Steps[Walk | str]:
             walk.feed(chunk, is_last)
             yield len(chunk)
     except ValueError as error:
-        return str(error)
+        raise _invalid(error) from error
     return walk
+
+
+def _invalid(error: ValueError) -> InvalidRecordError:
+    # The checksum is correct, so the producer created invalid records: a retry would not help.
+    return InvalidRecordError(f"invalid record batch: {error}")

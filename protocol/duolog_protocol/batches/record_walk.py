@@ -12,7 +12,6 @@ Source: Kafka `DefaultRecord.readPartiallyFrom`, `MemoryRecords.filterTo`, `Skim
 
 from __future__ import annotations
 
-from array import array
 from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
@@ -28,6 +27,7 @@ _INT64_MAX: Final = 0x7FFF_FFFF_FFFF_FFFF
 _START_BYTES: Final = 48
 """More than the varints before the key of a record can take."""
 _PARTS_COUNT: Final = 256
+_MARKED_END: Final = 1 << 26
 _CHECK_MASK: Final = 0x0FFF_FFFF_0000_0000
 _HASH_MASK: Final = 0x0FFF_FFFF_FFFF_FFFF
 
@@ -290,10 +290,10 @@ class KeyTable:
     def __init__(self, max_keys: i64) -> None:
         self.keys_count: i64 = 0
         self._max_keys = max_keys
-        self._parts: list[Any] = [
-            array("q", bytes(SLOT_BYTES * (8 + index // 11))) for index in range(_PARTS_COUNT)
-        ]
+        self._parts = [_new_part(8 + index // 11) for index in range(_PARTS_COUNT)]
         self._counts = [0] * _PARTS_COUNT
+        self._replaced: Any = bytearray()
+        """A bit for each offset below `_MARKED_END` that `put` has replaced. It saves a lookup."""
 
     def put(self, keys: list[bytes | None], deltas: list[int], base: i64) -> i64:
         """Map each key to `base` plus its delta; return the index of the first that does not fit.
@@ -318,32 +318,56 @@ class KeyTable:
                 self._counts[number] += 1
                 if 8 * self._counts[number] > 3 * len(part):
                     self._parts[number] = self._grown(part)
+            elif found < _MARKED_END:
+                self._mark(found)
         return index + 1
 
     def newest(self, keys: list[bytes | None], deltas: list[int], base: i64) -> bytearray:
-        """Return a byte for each key: 0 if it is null or has a larger offset here, else 1."""
+        """Return a byte for each key: 0 if it is null or has a larger offset here, else 1.
+
+        The keys with offsets from 0 to the largest one in the table must have been `put`, in order.
+        """
         flags: list[int] = []
+        marks_count: i64 = 8 * len(self._replaced)
         for key in keys:
+            offset: i64 = base + deltas[len(flags)]
             if key is None:
                 flags.append(0)
-                continue
-            number, first, check = _hashes(key)
-            _, found = _find(self._parts[number], first, check)
-            flags.append(1 if found < 0 or found <= base + deltas[len(flags)] else 0)
+            elif 0 <= offset < _MARKED_END:
+                marks: i64 = self._replaced[offset >> 3] if offset < marks_count else 0
+                flags.append(marks >> (offset & 7) & 1 ^ 1)
+            else:
+                number, first, check = _hashes(key)
+                _, found = _find(self._parts[number], first, check)
+                flags.append(1 if found < 0 or found <= offset else 0)
         return bytearray(flags)
+
+    def _mark(self, offset: i64) -> None:
+        at = offset >> 3
+        if at >= len(self._replaced):
+            self._replaced += bytes(at - len(self._replaced) + 1024)
+        marks: i64 = self._replaced[at]
+        self._replaced[at] = marks | 1 << (offset & 7)
 
     def _grown(self, part: Any) -> Any:
         slots_count: i64 = len(part) // 2
         share: i64 = self._max_keys // _PARTS_COUNT * 3 // 2
         slots_count = min(4 * slots_count, share) if slots_count < share else slots_count * 5 // 4
-        grown: Any = array("q", bytes(SLOT_BYTES)) * slots_count
-        words: list[int] = part.tolist()
-        for index in range(0, len(words), 2):
-            if words[index]:
-                at, _ = _find(grown, words[index], -1)
+        grown = _new_part(slots_count)
+        words: list[Any] = part.tolist()
+        index: i64 = 0
+        while index < len(words):
+            first: i64 = words[index]
+            if first:
+                at, _ = _find(grown, first, -1)
                 grown[at] = words[index]
                 grown[at + 1] = words[index + 1]
+            index += 2
         return grown
+
+
+def _new_part(slots_count: i64) -> Any:
+    return memoryview(bytearray(SLOT_BYTES * slots_count)).cast("q")
 
 
 def _hashes(key: bytes) -> tuple[i64, i64, i64]:

@@ -348,6 +348,11 @@ class BatchBuilder:
         self.size_bytes += size + len(length)
         return delta
 
+    def take_records(self) -> bytes:
+        """Return the encoded records since the last call, and forget them; instead of `build`."""
+        pieces, self._pieces = self._pieces, []
+        return b"".join(pieces)
+
     def build(
         self,
         codec: Codec = Codec.NONE,

@@ -39,7 +39,7 @@ MAX_TOPICS_PER_REQUEST: Final = 10_000
 INLINE_COUNT: Final = 16
 """Maximum number of list elements that are encoded in the header; a longer list is an attachment.
 
-So many elements fit into a header whatever their size.
+A list that does not fit into the header is an attachment too.
 """
 MAX_LIST_BYTES: Final = 64 * 1024 * 1024
 MAX_LIST_ENTRIES: Final = 1_000_000
@@ -51,7 +51,9 @@ MAX_TIMESTAMP: Final = -3
 # The bound is above MAX_TOPIC_NAME_BYTES, so that a topic name that is too long gets the error
 # INVALID_TOPIC_EXCEPTION and not a closed connection.
 _TOPIC: Final = string(1024)
-_TEXT: Final = string(1024, nullable=True)
+_NAME: Final = string(0x7FFF)
+"""As long as a string in Kafka's protocol."""
+_TEXT: Final = string(0x7FFF, nullable=True)
 _BATCHES: Final = records(MAX_RESPONSE_BYTES)
 
 
@@ -422,7 +424,7 @@ FETCH: Final = Api(
     "Fetch",
     Schema(
         FetchRequest,
-        *(INT32, INT64, INT32, INT32, INT32, INT8, INT32, INT32, string(256)),
+        *(INT32, INT64, INT32, INT32, INT32, INT8, INT32, INT32, _NAME),
         _short_or_long_list(
             structure(FetchPartition, _TOPIC, INT32, INT32, INT64, INT32, INT64, INT32),
             MAX_PARTITIONS_PER_REQUEST,
@@ -526,7 +528,11 @@ CREATE_TOPICS: Final = Api(
                 _TOPIC,
                 INT32,
                 INT16,
-                array(structure(ReplicaAssignment, INT32, _BROKER_IDS)),
+                long_list(
+                    structure(ReplicaAssignment, INT32, _BROKER_IDS),
+                    *(MAX_LIST_ENTRIES, MAX_LIST_BYTES),
+                    inline_count=MAX_ARRAY_COUNT,
+                ),
                 array(structure(TopicConfig, string(256), _TEXT), 128),
             ),
             *(128, MAX_LIST_BYTES),
@@ -568,7 +574,7 @@ DESCRIBE_CONFIGS: Final = Api(
                 _TOPIC,
                 INT16,
                 _TEXT,
-                array(structure(ConfigEntry, string(256), string(1024), BOOL, string(1024))),
+                array(structure(ConfigEntry, string(256), _NAME, BOOL, _NAME)),
             ),
             *(128, MAX_LIST_BYTES),
         ),

@@ -33,6 +33,7 @@ from .conversions import (
     RefusedError,
     old_fencing_code,
     refuse_fetch,
+    with_batch,
 )
 from .error_responses import ERROR_RESPONSES, retriable_code
 from .layout import parse
@@ -100,13 +101,18 @@ class KafkaCodec:
         served: Collection[int],
         topic_name: Callable[[str], str | None],
         fetch_problem: Callable[[str, int, int], int] | None = None,
+        *,
+        keeps_old_messages: bool = False,
     ) -> None:
         """Support the APIs of Kafka whose native API key is in `served`.
 
         `topic_name` returns the name of the topic with an id of 22 characters, None if it is
         unknown. `fetch_problem` returns the error code for a topic, a partition and a version of
-        Fetch before 10, or 0 if the consumer can read the records of the partition.
+        Fetch before 10, or 0 if the consumer can read the records of the partition. With
+        `keeps_old_messages`, the caller converts the `OldMessages` of a Produce request, which can
+        take long.
         """
+        self._keeps_old_messages = keeps_old_messages
         self._topic_name = topic_name
         self._fetch_problem = fetch_problem
         self._layouts = {
@@ -171,6 +177,8 @@ class KafkaCodec:
                 return _write(
                     (plan, correlation_id, request, topics), error.response, error.code, 0
                 )
+            if not self._keeps_old_messages and plan.key == PRODUCE.key:
+                message = message._replace(partitions=tuple(map(with_batch, message.partitions)))
         header = (plan, correlation_id, request, topics)
         return _new(KafkaCall, (plan.key, plan.name, message, client_id, header))
 

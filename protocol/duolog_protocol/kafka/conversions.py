@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from ..apis import ApiVersionRange
 from ..batches.compression import Codec
-from ..batches.old_message_sets import MAGIC_AT, from_batches, to_batch
+from ..batches.old_message_sets import MAGIC_AT, OldMessages, from_batches, to_batch
 from ..batches.records import CODEC_MASK, MAGIC, CorruptBatchError, iter_headers
 from ..broker import admin_messages as admin
 from ..broker import broker_messages as broker
@@ -132,7 +132,7 @@ def _read_produce(
     if len(partitions) < len(request.partitions) and request.acks == 0:
         raise DecodeError(f"Produce request, version {version}, has zstd batches and acks=0")
     if version < FIRST_PRODUCE_WITH_BATCHES:
-        partitions = tuple([_with_batch(each) for each in partitions])
+        partitions = tuple([_marked_if_old(each) for each in partitions])
     return request._replace(partitions=partitions)
 
 
@@ -142,12 +142,19 @@ def _has_zstd(records: Piece) -> bool:
     return records[_CODEC_AT] & CODEC_MASK == Codec.ZSTD
 
 
-def _with_batch(partition: broker.ProducePartition) -> broker.ProducePartition:
+def _marked_if_old(partition: broker.ProducePartition) -> broker.ProducePartition:
     records = partition.records
     if len(records) <= MAGIC_AT or records[MAGIC_AT] == MAGIC:
         return partition
+    return partition._replace(records=OldMessages(records))
+
+
+def with_batch(partition: broker.ProducePartition) -> broker.ProducePartition:
+    """Convert the records of a partition if they are `OldMessages`."""
+    if type(partition.records) is not OldMessages:
+        return partition
     try:
-        return partition._replace(records=to_batch(records))
+        return partition._replace(records=to_batch(partition.records))
     except (CorruptBatchError, BrokerError):
         return partition  # the broker detects the same error and reports it for this partition
 

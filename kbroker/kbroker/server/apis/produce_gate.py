@@ -3,7 +3,7 @@
 An append checks all records of its batch at once. That is fast for a small, uncompressed request.
 For other requests, the gate walks the records first, if necessary over many turns of the loop, and
 passes the result on with the batch. Later requests of the same connection wait, so that the order
-of appends stays that of the requests.
+of appends stays that of the requests. Messages in the old formats are converted in the same way.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from duolog_protocol.batches.batch_walks import Steps
+from duolog_protocol.batches.batch_walks import WalkSteps
+from duolog_protocol.batches.old_message_sets import OldMessages
 from duolog_protocol.batches.record_validation import walk_ahead
 from duolog_protocol.batches.records import CODEC_AT, CODEC_MASK
 from duolog_protocol.batches.walk_form import IS_COMPILED
@@ -76,14 +77,17 @@ class ProduceGate:
 
         return later()
 
-    def _walk(self, request: ProduceRequest, walked: list[ProducePartition]) -> Steps[None]:
+    def _walk(self, request: ProduceRequest, walked: list[ProducePartition]) -> WalkSteps[None]:
         for each in request.partitions:
             topic, partition, records = each
-            if len(records) <= self._max_batch_bytes(topic, partition):
+            # The limit applies to the converted batch, which can be smaller.
+            if type(records) is OldMessages or len(records) <= self._max_batch_bytes(
+                topic, partition
+            ):
                 records = yield from walk_ahead(records)
             walked.append(ProducePartition(topic, partition, records))
 
-    def _run_in_this_turn(self, steps: Steps[None]) -> bool:
+    def _run_in_this_turn(self, steps: WalkSteps[None]) -> bool:
         """Run steps while this turn of the loop has time; return whether all have run."""
         while self._turn_bytes < TURN_BYTES:
             size_bytes = next(steps, None)
@@ -102,13 +106,15 @@ def _is_light(request: ProduceRequest) -> bool:
     total_bytes = 0
     for _, _, records in request.partitions:
         size_bytes = len(records)
-        if size_bytes > CODEC_AT and records[CODEC_AT] & CODEC_MASK:
+        if type(records) is OldMessages or (
+            size_bytes > CODEC_AT and records[CODEC_AT] & CODEC_MASK
+        ):
             return False
         total_bytes += size_bytes
     return total_bytes <= TURN_BYTES
 
 
-async def _run_in_turns(steps: Steps[None], max_bytes: float) -> bool:
+async def _run_in_turns(steps: WalkSteps[None], max_bytes: float) -> bool:
     """Run steps for up to `max_bytes`; return whether all have run."""
     total_bytes, pause_bytes = 0, _SHARE_BYTES
     for size_bytes in steps:
