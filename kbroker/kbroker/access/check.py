@@ -12,6 +12,11 @@ from typing import Any, Final, NamedTuple
 from duolog_protocol.broker.acl_types import CLUSTER_NAME, AclOperation, AclResourceType, Needs
 from duolog_protocol.broker.broker_messages import DESCRIBE_CONFIGS, DescribeConfigsResult
 from duolog_protocol.broker.broker_messages import DescribeConfigsResponse as TopicSettings
+from duolog_protocol.broker.group_messages import (
+    OFFSET_DELETE,
+    OffsetDeleteResponse,
+    PartitionResult,
+)
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
 from duolog_protocol.kafka.codec import Amend, refusal
@@ -125,6 +130,9 @@ class Check:
     def _refusal(self, request: Any, code: int, text: str) -> Any:
         if self.key == DESCRIBE_CONFIGS.key:  # Kafka's protocol does not have this form
             return TopicSettings([DescribeConfigsResult(x, code, text, ()) for x in request.topics])
+        if self.key == OFFSET_DELETE.key:  # its refusal concerns the group
+            results = [PartitionResult(x.topic, x.partition, code) for x in request.partitions]
+            return OffsetDeleteResponse(0, tuple(results))
         return refusal(self.key, request, code, text)
 
 

@@ -65,6 +65,8 @@ class Quotas:
 
     def __init__(self, burst_seconds: int = 1, mutation_burst_seconds: int = 11) -> None:
         self.by_entity: dict[Entity, Mapping[str, float]] = {}
+        self.version = 0
+        """Number of changes so far."""
         self._seconds = dict.fromkeys(KEYS, burst_seconds) | {MUTATION_RATE: mutation_burst_seconds}
         self._buckets: dict[tuple[str, ...], Bucket] = {}
         self._older: dict[tuple[str, ...], Bucket] = {}
@@ -72,6 +74,7 @@ class Quotas:
 
     def set(self, entity: Entity, values: Mapping[str, float]) -> None:
         """Replace the quotas of an entity."""
+        self.version += values != self.by_entity.get(entity, {})
         if values:
             self.by_entity[entity] = values
         else:

@@ -224,8 +224,8 @@ class Connections:
         for link, client in self._links.items():
             if client.guard is None:
                 self._add_guard(link, client)
-            elif client.guard.rights is not None:
-                client.guard.rights.forget()
+            else:
+                client.guard.on_rules_changed()
             if self.gate.rules.acls is not None:
                 client.detach()
             if client.backlog:

@@ -56,7 +56,7 @@ class Guard:
         self._is_logging_in = False
         self._early_count = 0
         self._unmute: asyncio.TimerHandle | None = None
-        self._unmute_ms = 0
+        self._unmute_ms = self._muted_version = 0
         if listener.protocol == "PLAINTEXT":
             self._admit(ANONYMOUS)
         else:
@@ -100,6 +100,14 @@ class Guard:
                 self._link.abort(RemoteProtocolError("too many requests before the login"))
         return not self._link.closed
 
+    def on_rules_changed(self) -> None:
+        """Forget the decisions. A change of quotas ends a pause, which may be far too long now."""
+        if self.rights is not None:
+            self.rights.forget()
+        if self._unmute is not None and self._muted_version != self._gate.rules.quotas.version:
+            self._unmute.cancel()
+            self._unmute, self._unmute_ms = None, 0
+
     def on_closed(self, reason: BaseException | None) -> None:
         """Cancel the timers."""
         self._gate.end_login(self._address, self._link)
@@ -123,7 +131,7 @@ class Guard:
         if delay_ms and end_ms > self._unmute_ms and not self._link.closed:
             if self._unmute is not None:
                 self._unmute.cancel()
-            self._unmute_ms = end_ms
+            self._unmute_ms, self._muted_version = end_ms, self._gate.rules.quotas.version
             self._unmute = self._gate.loop.call_later(delay_ms / 1000, self._on_unmuted)
             self._gate.counts.update(throttled=1, throttle_ms=delay_ms)
 

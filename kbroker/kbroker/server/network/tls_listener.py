@@ -16,12 +16,12 @@ from duolog_runtime.clocks import Clock
 from duolog_runtime.connection import ServerLink
 from duolog_runtime.logs import Logger
 from duolog_runtime.tls import TlsLayer, TlsState
-from duolog_runtime.tls_context import FollowedFiles
+from duolog_runtime.tls_context import ServerTls
 
 from ...access.principal_mapping import PrincipalMapping
 from ...access.rules import ANONYMOUS
 from ...security_config import ListenerSecurity
-from ...security_files import listener_context, tls_files
+from ...security_files import tls_files
 
 _HANDSHAKE_READ_BYTES: Final = 8 * 1024
 
@@ -31,7 +31,7 @@ class TlsListener:
 
     def __init__(self, listener: ListenerSecurity, mapping: str, clock: Clock, log: Logger) -> None:
         """Raises ConfigError."""
-        self._files = FollowedFiles(tls_files(listener), clock, log, listener_context)
+        self._files = ServerTls(tls_files(listener), clock, log)
         self._mapping = None if listener.mechanisms else PrincipalMapping(mapping)
         self._clock = clock
         self._loop = asyncio.get_running_loop()

@@ -1,0 +1,201 @@
+"""ACLs and quotas through connections, and their znodes."""
+
+import asyncio
+import json
+
+import pytest
+from aiokafka.record.default_records import DefaultRecordBatchBuilder
+
+from duolog.zk import ZkClient
+from duolog_protocol.broker import broker_messages as kb
+from duolog_protocol.broker import security_messages as m
+from duolog_protocol.errors import BrokerError, ConnectionLostError, broker_error
+from duolog_protocol.kafka.wire import topic_id_bytes
+from kbroker.server.control.access_store import AccessStore
+from tests.support import until
+from tests.unit.protocol.kafka.oracle import MESSAGES, leaves
+
+from .support import acl, ask, new_topics, secured
+from .test_every_api import VALUES, body_of
+
+pytestmark = pytest.mark.one_loop
+ALL_TOPICS = kb.MetadataRequest(None, False, False)
+
+
+def produce(*topics, acks=-1, size=1, transactional_id=None):
+    producer = (1, 7, 0, 0) if transactional_id else (0, -1, -1, -1)
+    builder = DefaultRecordBatchBuilder(2, 0, *producer, 1 << 30)
+    builder.append(0, None, None, bytes(size), [])
+    batch = bytes(builder.build())
+    partitions = tuple(kb.ProducePartition(each, 0, batch) for each in topics)
+    return kb.ProduceRequest(transactional_id, acks, 5000, partitions)
+
+
+def fetch(*topics):
+    partitions = tuple(kb.FetchPartition(each, 0, -1, 0, -1, -1, 1 << 20) for each in topics)
+    return kb.FetchRequest(-1, -1, 0, 1, 1 << 20, 0, 0, -1, "", partitions)
+
+
+async def ask_kafka(link, key, version, **values):
+    body = body_of(MESSAGES[key]["request"], version, VALUES | values)
+    return await link.ask(key, version, **body)
+
+
+async def set_quotas(world, entity, **values):
+    changes = [(key, value or 0, value is None) for key, value in values.items()]
+    request = m.AlterClientQuotasRequest([(list(entity.items()), changes)], False)
+    assert (await ask(world.admin, m.ALTER_CLIENT_QUOTAS, request)).entries[0].error_code == 0
+
+
+async def visible(link):
+    return sorted(each.name for each in (await ask(link, kb.METADATA, ALL_TOPICS)).topics)
+
+
+async def test_the_permitted_part_of_a_request_is_served(tmp_path):
+    async with secured(tmp_path) as world:
+        await ask(world.admin, kb.CREATE_TOPICS, new_topics("a", "b", "c"))
+        await world.set_acls(acl("ALLOW ALL TOPIC *"), acl("DENY ALL TOPIC b"))
+        alice = await world.native("alice")
+        for api, request in ((kb.PRODUCE, produce(*"abc")), (kb.FETCH, fetch(*"abc"))):
+            found = (await ask(alice, api, request)).partitions
+            assert [(x.topic, x.error_code) for x in found] == [("a", 0), ("b", 29), ("c", 0)]
+        metadata = await ask(alice, kb.METADATA, ALL_TOPICS)
+        assert [metadata.topics[x.topic_index].name for x in metadata.partitions] == ["a", "c"]
+        idempotent = kb.InitProducerIdRequest(None, 0, -1, -1)
+        await ask(alice, kb.INIT_PRODUCER_ID, idempotent)
+        with pytest.raises(BrokerError, match="User:bob needs IDEMPOTENT_WRITE"):
+            await ask(await world.native("bob"), kb.INIT_PRODUCER_ID, idempotent)
+        with pytest.raises(BrokerError, match="User:alice needs WRITE on 'id'"):
+            await ask(alice, kb.PRODUCE, produce("a", transactional_id="id"))
+        with pytest.raises(ConnectionLostError):
+            await ask(alice, kb.PRODUCE, produce("a", "b", acks=0))
+        ends = (await ask(world.admin, kb.PRODUCE, produce(*"abc"))).partitions
+        assert [each.base_offset for each in ends] == [2, 0, 1]
+
+
+async def test_a_fetch_session_does_not_outlive_its_permission(tmp_path):
+    async with secured(tmp_path) as world:
+        await ask(world.admin, kb.CREATE_TOPICS, new_topics("x"))
+        await world.set_acls(acl("ALLOW READ TOPIC x"))
+        alice, sizes = await world.kafka("alice"), {"MaxBytes": 999, "PartitionMaxBytes": 999}
+        first = await ask_kafka(alice, 1, 11, SessionEpoch=0, CurrentLeaderEpoch=-1, **sizes)
+        await world.set_acls()
+        await ask(world.admin, kb.PRODUCE, produce("x"))
+        session = {"SessionId": first["SessionId"], "SessionEpoch": 1}
+        found = await ask_kafka(alice, 1, 11, Topics=[], **session, **sizes)
+        assert (found["ErrorCode"], found["Responses"]) == (70, [])
+
+
+async def test_hidden_topics_stay_hidden_and_are_not_created(tmp_path):
+    async with secured(tmp_path) as world:
+        (hidden,) = (await ask(world.admin, kb.CREATE_TOPICS, new_topics("hidden"))).topics
+        await world.set_acls(acl("ALLOW READ TOPIC x..."), acl("ALLOW CREATE TOPIC x1..."))
+        alice, raw_id = await world.kafka("alice"), topic_id_bytes(hidden.topic_id)
+        for key, version in ((3, 12), (20, 6)):
+            found = await ask_kafka(alice, key, version, TopicId=raw_id, Name=None)
+            values = [value for _, value in leaves(found)]
+            assert 29 in values and raw_id in values and "hidden" not in repr(found)
+        wanted = {"AllowAutoTopicCreation": True, "IncludeTopicAuthorizedOperations": True}
+        found = await ask_kafka(alice, 3, 9, Topics=[{"Name": "x1"}, {"Name": "x2"}], **wanted)
+        created, refused = found["Topics"]
+        assert created["TopicAuthorizedOperations"] == 1 << 3 | 1 << 5 | 1 << 8
+        assert refused["ErrorCode"] == 29
+        new = {"NumPartitions": 1, "ReplicationFactor": 1, "Assignments": [], "Configs": []}
+        (made,) = (await ask_kafka(alice, 19, 7, Name="x11", **new))["Topics"]
+        assert (made["ErrorCode"], made["TopicConfigErrorCode"], made["Configs"]) == (0, 29, [])
+        assert await visible(world.admin) == ["hidden", "x1", "x11"]
+
+
+async def test_concurrent_changes_reach_all_brokers_and_survive_failures(tmp_path):
+    async with secured(tmp_path, brokers=2) as world:
+        cluster, other = world.cluster, world.cluster.brokers[1]
+        links = world.admin, await world.native("admin", port=other.port)
+        names = ("*", "a/b", "..", "50%2F", "\N{GRINNING FACE}", "p...")
+        acls = [[acl(f"ALLOW READ GROUP {x}", f"u{n}") for x in names] for n in range(4)]
+        await asyncio.gather(*[ask(links[n % 2], m.CREATE_ACLS, (acls[n],)) for n in range(4)])
+        await cluster.restart(other)
+        link = await world.native("admin", port=other.port)
+        found = (await ask(link, m.DESCRIBE_ACLS, m.AclFilter())).resources
+        assert {x[:3] + each for x in found for each in x.acls} == {x for y in acls for x in y}
+        await cluster.expire_session(other.server._zk.client_id)
+        await world.set_acls(acl("DENY ALL TOPIC t"))
+        await until(lambda: other.server.connections.gate.rules.acls.count == 1)
+
+
+async def test_znodes_have_kafkas_layout_and_invalid_ones_grant_nothing(tmp_path):
+    async with (
+        secured(tmp_path, allow_everyone_if_no_acl_found=True) as world,
+        ZkClient(world.cluster.zookeeper) as zk,
+    ):
+        await ask(world.admin, kb.CREATE_TOPICS, new_topics("a", "b"))
+        await world.set_acls(acl("ALLOW DESCRIBE_CONFIGS TRANSACTIONAL_ID p..."))
+        await set_quotas(world, {"client-id": None, "user": "a b"}, producer_byte_rate=1024)
+        data, _ = await zk.get("/kafka-acl-extended/prefixed/TransactionalId/p")
+        entry = {"principal": "User:alice", "permissionType": "Allow", "host": "*"}
+        assert json.loads(data) == {
+            "version": 1,
+            "acls": [entry | {"operation": "DescribeConfigs"}],
+        }
+        data, _ = await zk.get("/config/users/a%20b/clients/<default>")
+        assert json.loads(data) == {"version": 1, "config": {"producer_byte_rate": "1024"}}
+        await zk.create("/kafka-acl/Topic/b", b"{", makepath=True)
+        await zk.create("/config/users/bob", b"[]")
+        await ask(world.admin, m.DESCRIBE_ACLS, m.AclFilter())
+        assert await visible(await world.native("alice")) == ["a"]
+        assert (await (await world.kafka()).log_in("bob"))["ErrorCode"] == 58
+        assert len(set(world.logged("access_znode_invalid", "path"))) == 2
+
+
+async def test_requests_wait_until_the_acls_are_loaded(tmp_path, monkeypatch):
+    async def late_run(store, run=AccessStore.run):
+        await may_load.wait()
+        await run(store)
+
+    async with secured(tmp_path, allow_everyone_if_no_acl_found=True) as world:
+        await ask(world.admin, kb.CREATE_TOPICS, new_topics("a", "b"))
+        await world.set_acls(acl("DENY ALL TOPIC b"))
+        may_load = asyncio.Event()
+        monkeypatch.setattr(AccessStore, "run", late_run)
+        await world.cluster.restart(world.broker)
+        login = asyncio.create_task(world.native("alice"))
+        clients = world.broker.server.connections._links.values()
+        await until(lambda: any(each.backlog for each in clients))
+        assert not world.broker.server.connections.requests_count
+        may_load.set()
+        assert await visible(await login) == ["a"]
+
+
+async def test_a_client_above_its_quota_gets_the_delay_and_must_wait(tmp_path):
+    listeners = "SASL_PLAINTEXT://127.0.0.1:0,PLAINTEXT://127.0.0.1:0"
+    async with secured(tmp_path, authorizer_class_name="", listeners=listeners) as world:
+        with pytest.raises(BrokerError, match="No Authorizer"):
+            await ask(world.admin, m.DESCRIBE_ACLS, m.AclFilter())
+        await ask(world.admin, kb.CREATE_TOPICS, new_topics("t"))
+        (registered,) = world.broker.server.control.image.brokers.values()
+        writer, reader = [await world.native(port=registered.listeners[1].port) for _ in range(2)]
+        rates = {"producer_byte_rate": 1000, "consumer_byte_rate": 500}
+        await set_quotas(world, {"user": "ANONYMOUS"}, **rates)
+        request = produce("t", size=99_928)
+        assert len(request.partitions[0].records) == 100_000
+        assert (await writer.call(kb.PRODUCE, request, broker_error, 0)).header.context == 99_000
+        assert (await reader.call(kb.FETCH, fetch("t"), broker_error, 0)).header.context == 199_000
+        waiting = asyncio.create_task(ask(writer, kb.PRODUCE, request))
+        clients = world.broker.server.connections._links.values()
+        await until(lambda: any(each.backlog for each in clients))
+        assert (await ask(world.admin, kb.PRODUCE, request)).partitions[0].base_offset == 1
+        await set_quotas(world, {"user": "ANONYMOUS"}, **dict.fromkeys(rates))
+        assert (await waiting).partitions[0].base_offset == 2
+
+
+async def test_topic_changes_and_new_connections_have_quotas(tmp_path):
+    async with secured(tmp_path, authorizer_class_name="") as world:
+        await set_quotas(world, {"client-id": None}, controller_mutation_rate=0.1)
+        new = {"NumPartitions": 2, "ReplicationFactor": 1, "Assignments": [], "Configs": []}
+        alice = await world.kafka("alice")
+        assert (await ask_kafka(alice, 19, 7, Name="not valid", **new))["ThrottleTimeMs"] == 0
+        found = await ask_kafka(alice, 19, 7, Topics=[{"Name": x, **new} for x in "ab"])
+        assert [each["ErrorCode"] for each in found["Topics"]] == [0, 89]
+        assert 0 < found["ThrottleTimeMs"] <= 9000
+        await set_quotas(world, {"ip": "127.0.0.1"}, connection_creation_rate=1)
+        await asyncio.gather(*[world.kafka() for _ in range(6)])
+        await until(lambda: "creation_rate" in str(world.logged("connection_dropped", "reason")))
