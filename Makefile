@@ -86,7 +86,7 @@ compose-check: $(VENV)/ready
 	$(PY) deploy/check_compose.py $(ARGS)
 
 first-use: $(VENV)/ready
-	for check in speed leaks install; do $(PY) -m tests.first_use $$check || exit; done
+	for check in speed leaks install forms; do $(PY) -m tests.first_use $$check || exit; done
 
 kazoo: $(VENV)/ready
 	$(PY) -m tests.compat.kazoo $(ARGS)

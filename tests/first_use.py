@@ -1,9 +1,11 @@
-"""Check what a new user relies on: `python -m tests.first_use speed|leaks|install`.
+"""Check what a new user relies on: `python -m tests.first_use speed|leaks|install|forms`.
 
 speed    pytest runs 100 tests, each with a fresh broker and zkserver, in under 10 s
 leaks    100 pairs in one process leave no thread, file or growing memory behind
 install  a wheel, a source distribution and a git URL (the last commit) each give working daemons
          and fixtures in a new environment; pip needs its package index for this
+forms    `pip install .` works with and without a C compiler, and both installations pass the tests
+         of record batches; needs the package index and a compiler
 """
 
 from __future__ import annotations
@@ -116,8 +118,26 @@ def install(directory: Path) -> bool:
     return True
 
 
+def forms(directory: Path) -> bool:
+    run(sys.executable, "-m", "venv", "environment", directory=directory)
+    commands = directory / "environment" / "bin"
+    pip = commands / "pip"
+    run(pip, "install", "pytest", "pytest-asyncio", "aiokafka", directory=directory)
+    for form, variables in (("interpreted", {"CC": "no-such-compiler"}), ("compiled", {})):
+        run(pip, "install", ROOT, directory=directory, environment=os.environ | variables)
+        version = run(commands / "kbroker", "--version", directory=directory).strip()
+        # Without the source roots in `pythonpath`, the tests import the installed packages.
+        options = ("-o", "pythonpath=.", "-p", "no:cacheprovider")
+        tests = ("tests/unit/protocol/batches", "tests/integration/test_stored_records.py")
+        printed = run(commands / "pytest", *options, *tests, directory=ROOT)
+        print(f"{version}, wanted {form}: {printed.splitlines()[-1]}", flush=True)
+        if form not in version:
+            return False
+    return True
+
+
 def main() -> int:
-    checks = {each.__name__: each for each in (speed, leaks, install)}
+    checks = {each.__name__: each for each in (speed, leaks, install, forms)}
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

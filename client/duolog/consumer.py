@@ -158,7 +158,7 @@ class Consumer(ConsumerRecords):
         ):
             at_least(name, value, bound)
         if client_rack not in (None, ""):
-            short_text("client_rack", client_rack, 255)
+            short_text("client_rack", client_rack, 32_767)
         if max_poll_records is not None:
             at_least("max_poll_records", max_poll_records, 1)
         self._addresses = addresses(bootstrap_servers, security_protocol)

@@ -631,7 +631,7 @@ class Producer(ProducerTransactions):
 
 
 def _check_transactional(transactional_id: str, timeout_ms: int, *, idempotent: bool) -> None:
-    short_text("transactional_id", transactional_id, 1024)
+    short_text("transactional_id", transactional_id, 32_767)
     if type(timeout_ms) is not int or not 0 < timeout_ms < 1 << 31:
         raise ConfigError(
             "transaction_timeout_ms", timeout_ms, "must be an integer from 1 to 2**31 - 1"

@@ -77,7 +77,7 @@ def _broker(broker: BrokerView) -> Iterator[Row]:
     yield gauge("leader_count", "Partitions that this broker leads", replicas.led_count)
     yield gauge("partition_count", "Partitions with a replica on this broker", replicas.count)
     uncleanable = broker.cleaner.uncleanable_count
-    text = "Partitions that are not compacted because a segment is damaged"
+    text = "Partitions that are not compacted because of an error"
     yield gauge("uncleanable_partitions_count", text, uncleanable)
     yield gauge("kafka_log_logcleanermanager_uncleanable_partitions_count", text, uncleanable)
     text = "Partitions whose last retention check ended with an unexpected error"

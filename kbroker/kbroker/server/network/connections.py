@@ -201,7 +201,9 @@ class Connections:
             key: ApiCounters(api.name, reads_responses=key not in (PRODUCE.key, FETCH.key))
             for key, api in apis.served.items()
         }
-        self._kafka_codec = KafkaCodec(apis.served, topic_name, fetch_problem)
+        self._kafka_codec = KafkaCodec(
+            apis.served, topic_name, fetch_problem, keeps_old_messages=True
+        )
 
     def hold_kafka_clients(self) -> None:
         """Process no requests in Kafka's protocol until `release_kafka_clients`.

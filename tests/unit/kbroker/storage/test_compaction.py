@@ -219,3 +219,43 @@ def test_retention_waits_for_a_running_compaction() -> None:
             break
     assert log.apply_retention(high_watermark=log.log_end_offset, wall_ms=10**6)
     assert log.log_start_offset == log.log_end_offset
+
+
+def test_a_map_that_fills_inside_a_batch_loses_no_tombstone() -> None:
+    store = Store(config=compacted_config(delete_retention_ms=0))
+    log = store.create()
+    append(log, keyed(0, [(b"a", b"1")]))
+    append(log, keyed(1, [(b"b", b"1"), (b"c", b"1"), (b"d", b"1"), (b"b", b"2"), (b"a", None)]))
+    log.roll(0)
+    for end_offset in range(1, 7):
+        compact(log, memory_bytes=BYTES_PER_KEY)
+        store.checkpoint(log)
+        assert log.checkpoints.cleaned_offset == end_offset
+        assert pairs_of(log)[-1] == (5, b"a", None)
+    compact(log)
+    assert pairs_of(log) == [(2, b"c", b"1"), (3, b"d", b"1"), (4, b"b", b"2")]
+
+
+@pytest.mark.parametrize("value_bytes", [1, 100_000])
+def test_an_invalid_batch_replaces_nothing_and_keeps_later_tombstones(value_bytes: int) -> None:
+    log = Store(config=compacted_config(segment_bytes=1 << 20, delete_retention_ms=0)).create()
+    damaged = bytearray(keyed(1, [(b"a", b"2"), (b"b", b"2"), (b"c", bytes(value_bytes))]))
+    damaged[-1] = 2  # a header that is missing
+    damaged[17:21] = crc32c(damaged[21:]).to_bytes(4, "big")
+    for batch in (keyed(0, [(b"a", b"1")]), bytes(damaged), keyed(4, [(b"b", None)])):
+        append(log, batch)
+    log.roll(0)
+    before = content(log)
+    compact(log)
+    compact(log)
+    assert content(log) == before
+
+
+@pytest.mark.parametrize(("retention_ms", "timestamp"), [((1 << 63) - 1, 5), (9, -(1 << 63))])
+def test_a_tombstone_stays_if_its_horizon_would_overflow(retention_ms: int, timestamp: int) -> None:
+    log = Store(config=compacted_config(delete_retention_ms=retention_ms)).create()
+    append(log, keyed(0, [(b"a", b"1"), (b"a", None)], timestamp=timestamp))
+    log.roll(0)
+    compact(log, wall_ms=1000)
+    compact(log, wall_ms=1 << 50)
+    assert [(each.offset, each.timestamp) for each in records(log)] == [(1, timestamp)]

@@ -10,9 +10,16 @@ import tracemalloc
 from pathlib import Path
 
 import cramjam
+import lz4.frame
 import pytest
 
-from duolog_protocol.batches.compression import Codec, DecompressionError, compress, decompress
+from duolog_protocol.batches.compression import (
+    Codec,
+    DecompressionError,
+    compress,
+    decompress,
+    decompress_in_chunks,
+)
 
 CODECS = [codec for codec in Codec if codec is not Codec.NONE]
 TEXT = b"to be or not to be, that is the question. " * 60
@@ -189,3 +196,23 @@ def test_damaged_input_raises_only_decompression_errors(codec: Codec) -> None:
             assert len(decompress(codec, damaged, MIB)) <= MIB
         except DecompressionError:
             continue
+
+
+def test_frames_with_large_blocks_checksums_and_several_parts_are_streamed() -> None:
+    rng = random.Random(3)
+    data = b"".join(rng.randbytes(70_000) + bytes(192_144) for _ in range(6))
+    checksums = {"content_checksum": True, "block_checksum": True}
+    for codec, packed in (
+        *[
+            (Codec.LZ4, lz4.frame.compress(data, block_size=each, **checksums))
+            for each in (4, 5, 7)
+        ],
+        (
+            Codec.ZSTD,
+            b"".join(compress(Codec.ZSTD, each) for each in (data[:MIB], b"", data[MIB:])),
+        ),
+        (Codec.GZIP, gzip.compress(data)),
+    ):
+        chunks = list(decompress_in_chunks(codec, packed))
+        assert b"".join(chunks) == data
+        assert max(map(len, chunks)) == 64 * 1024

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 import pytest
 
+from duolog_protocol.batches.batch_walks import finish
 from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.record_validation import PLAUSIBLE_AHEAD_MS, check_client_records
+from duolog_protocol.batches.record_validation import (
+    PLAUSIBLE_AHEAD_MS,
+    check_client_records,
+    walk_ahead,
+)
 from duolog_protocol.batches.records import (
     BatchBuilder,
     CorruptBatchError,
@@ -14,8 +19,9 @@ from duolog_protocol.batches.records import (
     encode_batch_header,
 )
 from duolog_protocol.errors import InvalidRecordError, InvalidTimestampError
-from tests.unit.protocol.batches.batch_samples import START_MS
+from tests.unit.protocol.batches.batch_samples import GOLDEN_RECORDS, START_MS, build
 from tests.unit.protocol.batches.test_old_message_sets import MAGIC_1
+from tests.unit.protocol.batches.test_record_decoding import around
 
 
 def batch_of(*records: tuple[int, bytes | None], codec: Codec = Codec.NONE) -> bytearray:
@@ -45,11 +51,17 @@ def claiming(batch: bytearray, max_timestamp: int, records: bytes | None = None)
 
 @pytest.mark.parametrize("codec", list(Codec))
 @pytest.mark.parametrize(
-    "claimed", [-1, START_MS - 1, START_MS + PLAUSIBLE_AHEAD_MS + 10, (1 << 63) - 1]
+    "claimed",
+    [
+        -1,
+        START_MS - 1,
+        START_MS + 3,
+        START_MS + 8,
+        START_MS + PLAUSIBLE_AHEAD_MS + 10,
+        (1 << 63) - 1,
+    ],
 )
-def test_an_impossible_largest_timestamp_is_computed_from_the_records(
-    claimed: int, codec: Codec
-) -> None:
+def test_a_wrong_largest_timestamp_is_computed_from_the_records(claimed: int, codec: Codec) -> None:
     honest = batch_of((START_MS, b"a"), (START_MS + 7, b"b"), (START_MS + 3, b"c"), codec=codec)
     batch = claiming(honest, claimed)
     header = check_client_records(batch, wall_ms=START_MS)
@@ -114,3 +126,35 @@ def test_sealed_damage_is_no_reason_to_retry() -> None:
     records[0] ^= 2  # the record's length
     with pytest.raises(InvalidRecordError, match="length of record 0 does not match"):
         check_client_records(claiming(batch, -1, bytes(records)), wall_ms=START_MS)
+
+
+RECORD = b"\x0e\0\0\0\1\2x\0"
+
+
+@pytest.mark.parametrize(
+    ("records", "count", "codec", "problem"),
+    [
+        (RECORD, 1, Codec.GZIP, "gzip data is damaged"),
+        (RECORD[:-2], 1, Codec.NONE, "ends inside a record"),
+        (RECORD, 2, Codec.NONE, "1 records, not 2"),
+        (RECORD * 2, 1, Codec.NONE, "bytes follow"),
+        (RECORD * 2, 2, Codec.NONE, "offset delta 0 of record 1"),
+        (b"\x0e\0\0\x0e\1\2x\0", 1, Codec.NONE, "offset delta 7 of record 0"),
+        (b"", 0, Codec.NONE, "delta"),
+        (bytes.fromhex("04224d18 4040c0 08000080") + RECORD + bytes(4), 1, Codec.LZ4, "linked"),
+        (b"\x82SNAPPY" + bytes(12) + b"\x0a\x08\x1c" + RECORD, 1, Codec.SNAPPY, "version 0"),
+    ],
+)
+def test_records_that_a_consumer_cannot_read_are_refused(records, count, codec, problem) -> None:
+    batch = bytearray(around(records, count, codec))
+    for received in (None, finish(walk_ahead(batch))):
+        with pytest.raises(InvalidRecordError, match=problem):
+            check_client_records(batch, wall_ms=START_MS, received=received)
+
+
+def test_a_producer_chooses_neither_the_offset_nor_the_clock() -> None:
+    with pytest.raises(InvalidRecordError, match="base offset 7"):
+        check_client_records(bytearray(build(GOLDEN_RECORDS, base_offset=7)), wall_ms=0)
+    batch, expected = bytearray(build(GOLDEN_RECORDS, attributes=8)), build(GOLDEN_RECORDS)
+    assert check_client_records(batch, wall_ms=0) == check_batch(expected)
+    assert batch == expected

@@ -232,3 +232,30 @@ def test_a_simulated_broker_loses_power_while_it_compacts(seed: int) -> None:
 
     with SimWorld(seed) as world:
         assert world.run(story(world)) < 75, "as many as were sent"
+
+
+@pytest.mark.parametrize(
+    "place",
+    [
+        "log_compactor.LogCompactor.plan",
+        "log_compactor.LogCompactor.start",
+        "batch_filter.BatchFilter.apply",
+        "log_compactor.LogCompactor._install",
+    ],
+)
+async def test_an_unexpected_error_only_marks_the_log(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: str
+) -> None:
+    world = CleanedWorld(tmp_path)
+    await world.lead(0, **COMPACTED)
+    for number in range(9):
+        world.put((b"a", b"%d" % number))
+    monkeypatch.setattr(f"kbroker.storage.{place}", lambda *_, **__: 1 / 0)
+    for _ in range(2):
+        world.cleaner.start()
+        world.run_cleaner()
+    assert world.cleaner.uncleanable_count == world.log.events.count("log_uncleanable") == 1
+    assert not world.halted
+    assert not [*tmp_path.glob("t-0/*.cleaned"), *tmp_path.glob("t-0/*.swap")]
+    world.put((b"a", b"9"))
+    assert len(world.read()) == 10
