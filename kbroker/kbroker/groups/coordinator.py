@@ -32,6 +32,7 @@ from duolog_protocol.broker.group_messages import (
     OffsetFetchGroupResponse,
     PartitionResult,
     SyncGroupRequest,
+    UnknownGroupCommit,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 
@@ -128,6 +129,9 @@ class PartitionCoordinator:
                 group = self._create(key.group_id)
             if group is not None:
                 group.offsets.apply((key.topic, key.partition), value)
+                if value is None:
+                    count = self._in_transactions.delete(key)
+                    group.offsets.remove_pending([(key.topic, key.partition)] * count)
         else:
             assert value is None or isinstance(value, GroupValue)
             if group is None and value is not None:
@@ -151,7 +155,6 @@ class PartitionCoordinator:
             if key in committed:
                 group.offsets.apply(partition, committed[key])
             group.offsets.remove_pending([partition])
-            self._forget_if_unused(group)
 
     def _create(self, group_id: str) -> Group:
         group = self.groups[group_id] = Group(group_id, self._around)
@@ -208,7 +211,6 @@ class PartitionCoordinator:
             if group is None:
                 group = self._create(request.group_id)
             group.membership.join(request, client, reply)
-            self._forget_if_unused(group)
 
     def sync(self, request: SyncGroupRequest, reply: SyncReply) -> None:
         """Reply with the assignment of a member once it is stored."""
@@ -258,10 +260,11 @@ class PartitionCoordinator:
                 member == (-1, "", None) or problem is KafkaErrorCode.REBALANCE_IN_PROGRESS
             ):
                 problem = OK
-            elif producer is not None and request.member_id and group.is_empty:
-                problem = KafkaErrorCode.UNKNOWN_MEMBER_ID
+        elif request.generation_id < 0:
+            group, problem = self._create(request.group_id), OK
         else:
-            problem = OK if request.generation_id < 0 else KafkaErrorCode.ILLEGAL_GENERATION
+            reply(UnknownGroupCommit(*self._committed(request, KafkaErrorCode.ILLEGAL_GENERATION)))
+            return
         accepted = [
             each
             for each in request.partitions
@@ -270,8 +273,6 @@ class PartitionCoordinator:
         if problem is not OK or not accepted:
             reply(self._committed(request, problem))
             return
-        if group is None:
-            group = self._create(request.group_id)
         now_ms = self._around.clock.wall_ms()
         expire_ms = NO_TIMESTAMP if request.retention_ms < 0 else now_ms + request.retention_ms
         offsets = group.offsets
@@ -353,7 +354,8 @@ class PartitionCoordinator:
         elif not group.is_empty:
             reply(KafkaErrorCode.NON_EMPTY_GROUP)
         else:
-            self._delete_offsets(group, group.offsets.partitions(), reply)
+            group.membership.forget_pending_members()
+            self._delete_offsets(group, group.offsets.partitions(), reply, with_group=True)
 
     def delete_offsets(
         self, request: OffsetDeleteRequest, reply: Callable[[OffsetDeleteResponse], None]
@@ -381,15 +383,16 @@ class PartitionCoordinator:
 
         unused = [(each.topic, each.partition) for each in results if not each.error_code]
         if unused:
-            self._delete_offsets(group, unused, on_deleted)
+            self._delete_offsets(group, unused, on_deleted, with_group=False)
         else:
             on_deleted(OK)
 
     def clean_up(self, group_id: str, deleted_topics: frozenset[str] = frozenset()) -> None:
         """Delete the expired offsets of a group and those of deleted topics.
 
-        An empty group is deleted with its last offset. The owner calls this regularly for every
-        group. `deleted_topics` identifies the offsets that were stored without a topic id.
+        The owner calls this regularly for every group, which also deletes a group without members
+        and offsets. A call with `deleted_topics` keeps such a group, as Kafka does. The names
+        identify the offsets that were stored without a topic id.
         """
 
         def is_gone(topic: str, value: OffsetValue) -> bool:
@@ -405,20 +408,23 @@ class PartitionCoordinator:
         partitions = list(dict.fromkeys(partitions + group.offsets.select(is_gone)))
         if partitions or (group.is_empty and not group.offsets):
             # After a failure, the next call tries again.
-            self._delete_offsets(group, partitions, lambda _error_code: None)
+            self._delete_offsets(group, partitions, lambda _: None, with_group=not deleted_topics)
 
     def _delete_offsets(
         self,
         group: Group,
         partitions: Sequence[PartitionName],
         reply: Callable[[KafkaErrorCode], None],
+        *,
+        with_group: bool,
     ) -> None:
         def on_written(error_code: KafkaErrorCode) -> None:
-            self._forget_if_unused(group)
+            if with_group:
+                self._forget_if_unused(group)
             reply(commit_error(next(filter(None, earlier), error_code)))
 
         earlier: list[KafkaErrorCode] = []
-        if records := group.tombstones(partitions):
+        if records := group.tombstones(partitions, with_group=with_group):
             for start in range(0, len(records), TOMBSTONES_AT_ONCE):
                 end = start + TOMBSTONES_AT_ONCE
                 self.writer.write(

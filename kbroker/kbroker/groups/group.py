@@ -42,8 +42,8 @@ class Group:
             and not self.offsets
         )
 
-    def tombstones(self, partitions: Sequence[PartitionName]) -> list[Record]:
-        """Return the records that delete these offsets, and the group if it is then empty."""
+    def tombstones(self, partitions: Sequence[PartitionName], *, with_group: bool) -> list[Record]:
+        """Return the records that delete these offsets, and optionally a then empty group."""
         records: list[Record] = [
             (OffsetKey(self.group_id, *partition), None)
             for partition in partitions
@@ -51,7 +51,8 @@ class Group:
         ]
         # A group that never had members has no record besides its offsets.
         if (
-            self.is_empty
+            with_group
+            and self.is_empty
             and self.membership.generation_id > 0
             and self.offsets.are_all_among(partitions)
         ):
@@ -90,7 +91,7 @@ class Group:
         return self.offsets.select(is_expired)
 
     def describe(self) -> DescribedGroup:
-        """Describe the group. Only a stable group has subscriptions and assignments."""
+        """Describe the group. Only a stable group has a protocol and subscriptions."""
         membership = self.membership
         name = membership.protocol_name or ""
         is_stable = membership.state is GroupState.STABLE
@@ -100,7 +101,7 @@ class Group:
                 each.group_instance_id,
                 *each.client,
                 each.metadata(name) if is_stable else b"",
-                each.assignment if is_stable else b"",
+                each.assignment,
             )
             for each in membership.members.by_id.values()
         ]

@@ -523,6 +523,7 @@ class Membership:
         is_waiting = member.join_reply is not None or member.sync_reply is not None
         if member.is_new or not is_waiting:
             self._drop(member, "its session expired")
+            self._on_removed(f"member {member.member_id} was removed")
 
     def _on_pending_expired(self, member_id: str) -> None:
         self._forget_pending(member_id)
@@ -550,6 +551,8 @@ class Membership:
             LeftMember(each.member_id, each.group_instance_id, int(self._leave(each)))
             for each in request.members
         ]
+        if not all(each.error_code for each in left):
+            self._on_removed("members left")
         return LeaveGroupResponse(int(OK), tuple(left))
 
     def _leave(self, leaving: LeavingMember) -> KafkaErrorCode:
@@ -557,7 +560,7 @@ class Membership:
         if not member_id and instance_id is not None:  # sent by an administrator
             member_id = self.members.static_ids.get(instance_id, "")
         if member_id in self.members.pending:
-            self._on_pending_expired(member_id)
+            self._forget_pending(member_id)
             return OK
         problem = self._member_problem(member_id, instance_id)
         if problem is OK:
@@ -565,7 +568,6 @@ class Membership:
         return problem
 
     def _drop(self, member: Member, reason: str) -> None:
-        """Remove a member and start a rebalance."""
         self._answer_join(member, join_error(KafkaErrorCode.UNKNOWN_MEMBER_ID))
         self._remove(member.member_id)
         self._around.log.info(
@@ -574,10 +576,12 @@ class Membership:
             member_id=member.member_id,
             reason=reason,
         )
+
+    def _on_removed(self, reason: str) -> None:
         if self.state is GroupState.PREPARING:
             self._try_complete_join()
-        else:
-            self._prepare_rebalance(f"member {member.member_id} was removed")
+        elif self.state is not GroupState.EMPTY:
+            self._prepare_rebalance(reason)
 
     def _remove(self, member_id: str) -> None:
         member = self.members.remove(member_id)
@@ -586,6 +590,11 @@ class Membership:
         if member is not None:
             member.answer_sync(sync_error(KafkaErrorCode.UNKNOWN_MEMBER_ID))
             self._around.timers.discard(member.session_timer)
+
+    def forget_pending_members(self) -> None:
+        """Invalidate the member ids with which no client has joined yet."""
+        for member_id in list(self.members.pending):
+            self._forget_pending(member_id)
 
     def _forget_pending(self, member_id: str) -> None:
         timer = self.members.pending.pop(member_id, None)
@@ -657,8 +666,7 @@ class Membership:
             code = KafkaErrorCode.NOT_COORDINATOR
             self._answer_join(member, join_error(code, member.member_id))
             member.answer_sync(sync_error(code))
-        for member_id in list(self.members.pending):
-            self._forget_pending(member_id)
+        self.forget_pending_members()
         self._around.timers.discard(self._phase_timer)
         self.state = GroupState.DEAD
 

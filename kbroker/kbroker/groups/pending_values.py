@@ -49,6 +49,14 @@ class PendingValues(Generic[K, V]):
         """Discard the values of a key, because a record outside of transactions follows them."""
         self._values.pop(key, None)
 
+    def delete(self, key: K) -> int:
+        """Remove a key from all transactions. Returns the number of transactions that had it."""
+        self.supersede(key)
+        having = [keys for keys in self._keys.values() if key in keys]
+        for keys in having:
+            del keys[key]
+        return len(having)
+
     def end(self, producer_id: int, is_committed: bool) -> tuple[list[K], dict[K, V]]:
         """End a transaction. Returns all its keys, and the values that take effect."""
         keys = list(self._keys.pop(producer_id, ()))

@@ -61,6 +61,7 @@ class _Producer:
         "current_txn_first_offset",
         "epoch",
         "idle_since_ms",
+        "last_marker_ms",
         "last_marker_offset",
         "was_active",
     )
@@ -72,6 +73,7 @@ class _Producer:
         self.coordinator_epoch = -1
         """That of the last marker."""
         self.last_marker_offset = NO_OFFSET
+        self.last_marker_ms = -1
         self.current_txn_first_offset = NO_OFFSET
         self.idle_since_ms = 0
         """Time of the first `expire` after the last append; valid if `was_active` is false."""
@@ -208,6 +210,7 @@ class ProducerStates:
         first_offset = producer.current_txn_first_offset
         if header.is_control:
             producer.last_marker_offset = header.base_offset
+            producer.last_marker_ms = header.max_timestamp
             producer.current_txn_first_offset = NO_OFFSET
             if first_offset != NO_OFFSET:
                 del self._open[first_offset]
@@ -280,6 +283,13 @@ class ProducerStates:
         """Return the offset of the producer's last marker; -1 if it has none since `load`."""
         producer = self._producers.get(producer_id)
         return NO_OFFSET if producer is None else producer.last_marker_offset
+
+    def last_timestamp_ms(self, producer_id: int) -> int:
+        """Return the time of a known producer's last batch, or of a later marker since `load`."""
+        producer = self._producers[producer_id]
+        if producer.batches and producer.batches[-1].last_offset > producer.last_marker_offset:
+            return producer.batches[-1].timestamp_ms
+        return producer.last_marker_ms
 
     # ---- for compaction ------------------------------------------------------------------------
 

@@ -210,6 +210,10 @@ class OffsetCommitResponse(NamedTuple):
     partitions: tuple[PartitionResult, ...]
 
 
+class UnknownGroupCommit(OffsetCommitResponse):
+    """Refuses a member of an unknown group. Kafka's protocol has its own error code for that."""
+
+
 class TopicPartitionName(NamedTuple):
     """A partition."""
 

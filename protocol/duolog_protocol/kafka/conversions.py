@@ -16,23 +16,26 @@ from ..batches.records import CODEC_MASK, MAGIC, CorruptBatchError, iter_headers
 from ..broker import admin_messages as admin
 from ..broker import broker_messages as broker
 from ..broker import group_messages as group
-from ..broker import transaction_messages as txn
 from ..codec import Piece
 from ..error_codes import KafkaErrorCode
 from ..errors import BrokerError, DecodeError
+from . import versions
 from .error_responses import retriable_code
 from .layout import LAST_VERSION
+from .versions import RefusedError as RefusedError  # noqa: PLC0414
+from .versions import old_fencing_code as old_fencing_code  # noqa: PLC0414
 from .wire import UNKNOWN_ID_MARK, RequestTopics, topic_id_bytes
 
 NO_OPERATIONS: Final = -(1 << 31)
 """Value of `authorizedOperations` if the client has not requested them."""
 TOPIC_OPERATIONS: Final = sum(1 << operation for operation in (3, 4, 5, 6, 7, 8, 10, 11))
 """All operations on a topic. The bit numbers are the codes of Kafka's `AclOperation`."""
-GROUP_OPERATIONS: Final = sum(1 << operation for operation in (3, 6, 8))
+GROUP_OPERATIONS: Final = sum(1 << operation for operation in (3, 6, 8, 10, 11))
 CLUSTER_OPERATIONS: Final = sum(1 << operation for operation in (5, 7, 8, 9, 10, 11, 12))
 FIRST_PRODUCE_WITH_BATCHES: Final = 3
 """First version of Produce with record batches (magic 2)."""
 FIRST_PRODUCE_WITH_ZSTD: Final = 7
+FIRST_PRODUCE_WITH_ABORTABLE: Final = 11
 FIRST_FETCH_WITH_BATCHES: Final = 4
 """First version of Fetch with record batches (magic 2)."""
 FIRST_FETCH_WITH_ZSTD: Final = 10
@@ -41,16 +44,6 @@ MAX_CONVERTED_BYTES: Final = 1024 * 1024
 """Maximum size of the records in one response after a conversion to an old format."""
 _CODEC_AT: Final = 22
 """Position of the byte of a record batch that contains the codec."""
-
-
-class RefusedError(Exception):
-    """Raised for a request that the codec answers with an error, without calling the handler."""
-
-    def __init__(self, code: int, response: Any) -> None:
-        super().__init__(code)
-        self.code = code
-        self.response = response
-        """The native response; `code` is its error code if the message has no such field."""
 
 
 class Conversion(NamedTuple):
@@ -181,6 +174,9 @@ def _write_produce(
             found.append(each + _NO_RECORD_ERRORS)
             continue
         code = retriable_code(broker.PRODUCE.key, each.error_code)
+        is_unverified = code == KafkaErrorCode.INVALID_TXN_STATE and request.transactional_id
+        if is_unverified and version >= FIRST_PRODUCE_WITH_ABORTABLE:
+            code = KafkaErrorCode.TRANSACTION_ABORTABLE
         errors: tuple[RecordError, ...] = ()
         if isinstance(response, RejectedRecords):
             errors = response.record_errors.get((each.topic, each.partition), ())
@@ -297,24 +293,6 @@ def refuse_fetch(
     return response._replace(partitions=tuple(partitions))
 
 
-# ---- ListOffsets -------------------------------------------------------------------------------
-
-
-def _write_list_offsets(
-    _request: broker.ListOffsetsRequest,
-    response: broker.ListOffsetsResponse,
-    _version: int,
-    _topics: RequestTopics | None,
-) -> Any:
-    """Convert to version 0, which has a list of offsets, with one offset or none."""
-    return (
-        [
-            each._replace(offset=() if each.offset < 0 else (each.offset,))  # type: ignore[arg-type]
-            for each in response.partitions
-        ],
-    )
-
-
 # ---- Metadata ----------------------------------------------------------------------------------
 
 
@@ -396,7 +374,7 @@ def _with_partitions(
     topic_id = topic.name[len(UNKNOWN_ID_MARK) :]
     name = None if version >= 12 else ""
     code = KafkaErrorCode.UNKNOWN_TOPIC_ID
-    return KafkaTopicMetadata(code, name, topic_id, False, [], operations)
+    return KafkaTopicMetadata(code, name, topic_id, False, [], NO_OPERATIONS)
 
 
 def _names(references: tuple[TopicReference, ...], topics: RequestTopics | None) -> tuple[str, ...]:
@@ -510,47 +488,6 @@ def _write_delete_topics(
 # ---- Groups ------------------------------------------------------------------------------------
 
 
-def _write_offset_fetch(
-    request: group.OffsetFetchRequest,
-    response: group.OffsetFetchResponse,
-    _version: int,
-    _topics: RequestTopics | None,
-) -> group.OffsetFetchResponse:
-    """Report an error of the group for each partition: versions 0 and 1 have no group error."""
-    answer = response.groups[0]
-    if not answer.error_code:
-        return response
-    failed = [
-        group.CommittedOffset(*each, group.UNKNOWN_OFFSET, -1, "", answer.error_code)
-        for each in request.groups[0].partitions or ()
-    ]
-    return group.OffsetFetchResponse((answer._replace(partitions=tuple(failed)),))
-
-
-def _write_join_group(
-    _request: group.JoinGroupRequest,
-    response: group.JoinGroupResponse,
-    _version: int,
-    _topics: RequestTopics | None,
-) -> group.JoinGroupResponse:
-    """Replace a null protocol name by an empty one: before version 7 it must not be null."""
-    if response.protocol_name is None:
-        return response._replace(protocol_name="")
-    return response
-
-
-def _write_leave_group(
-    _request: group.LeaveGroupRequest,
-    response: group.LeaveGroupResponse,
-    _version: int,
-    _topics: RequestTopics | None,
-) -> group.LeaveGroupResponse:
-    """Move the member's error to the response: before version 3, requests have one member."""
-    if not response.error_code and response.members:
-        return response._replace(error_code=response.members[0].error_code)
-    return response
-
-
 class KafkaDescribedGroup(NamedTuple):
     """`DescribedGroup` with the operations that the client may use on the group."""
 
@@ -580,31 +517,6 @@ def _write_describe_groups(
     return KafkaDescribeGroupsResponse(
         [KafkaDescribedGroup(*each, operations) for each in response.groups]
     )
-
-
-# ---- Transactions ------------------------------------------------------------------------------
-
-
-def old_fencing_code(code: int) -> int:
-    """Replace PRODUCER_FENCED for the versions of requests before KIP-588."""
-    return KafkaErrorCode.INVALID_PRODUCER_EPOCH if code == KafkaErrorCode.PRODUCER_FENCED else code
-
-
-def _write_old_fencing(
-    _request: Any, response: Any, _version: int, _topics: RequestTopics | None
-) -> Any:
-    return (old_fencing_code(response.error_code),)
-
-
-def _write_add_partitions(
-    _request: txn.AddPartitionsToTxnRequest,
-    response: txn.AddPartitionsToTxnResponse,
-    _version: int,
-    _topics: RequestTopics | None,
-) -> Any:
-    transactional_id, partitions = response.transactions[0]
-    results = [(topic, number, old_fencing_code(code)) for topic, number, code in partitions]
-    return response.error_code, [(transactional_id, results)]
 
 
 # ---- Administration ----------------------------------------------------------------------------
@@ -658,7 +570,8 @@ def _write_describe_cluster(
     _version: int,
     _topics: RequestTopics | None,
 ) -> KafkaDescribeClusterResponse:
-    operations = CLUSTER_OPERATIONS if request.include_authorized_operations else NO_OPERATIONS
+    has_operations = request.include_authorized_operations and not response.error_code
+    operations = CLUSTER_OPERATIONS if has_operations else NO_OPERATIONS
     return KafkaDescribeClusterResponse(*response, operations)
 
 
@@ -674,18 +587,21 @@ class KafkaApiVersionsResponse(NamedTuple):
 CONVERSIONS: Final[dict[int, Conversion]] = {
     0: Conversion(response=KafkaProduceResponse, read=_read_produce, write=_write_produce),
     1: Conversion(write=_write_fetch),
-    2: Conversion(write=_write_list_offsets, last_version=0),
+    2: Conversion(write=versions.write_list_offsets),
     3: Conversion(KafkaMetadataRequest, KafkaMetadataResponse, _read_metadata, _write_metadata),
-    9: Conversion(write=_write_offset_fetch, last_version=1),
-    11: Conversion(write=_write_join_group, last_version=6),
-    13: Conversion(write=_write_leave_group, last_version=2),
+    8: Conversion(write=versions.write_offset_commit),
+    9: Conversion(write=versions.write_offset_fetch, last_version=1),
+    11: Conversion(write=versions.write_join_group, last_version=6),
+    13: Conversion(write=versions.write_leave_group, last_version=2),
+    14: Conversion(read=versions.read_sync_group),
     15: Conversion(response=KafkaDescribeGroupsResponse, write=_write_describe_groups),
-    18: Conversion(response=KafkaApiVersionsResponse),
+    18: Conversion(response=KafkaApiVersionsResponse, read=versions.read_api_versions),
     19: Conversion(response=KafkaCreateTopicsResponse, write=_write_create_topics),
     20: Conversion(KafkaDeleteTopicsRequest, None, _read_delete_topics, _write_delete_topics),
-    24: Conversion(write=_write_add_partitions, last_version=1),
-    25: Conversion(write=_write_old_fencing, last_version=1),
-    26: Conversion(write=_write_old_fencing, last_version=1),
+    24: Conversion(write=versions.write_add_partitions),
+    25: Conversion(write=versions.write_old_fencing, last_version=1),
+    26: Conversion(write=versions.write_old_fencing, last_version=1),
+    28: Conversion(write=versions.write_txn_offset_commit),
     32: Conversion(write=_write_describe_configs, last_version=0),
     60: Conversion(
         KafkaDescribeClusterRequest,

@@ -95,8 +95,10 @@ class DataApis:
         if len(partitions) > 1 and len({each[:2] for each in partitions}) != len(partitions):
             raise InvalidRequestError("a produce request may contain each partition only once")
         if request.transactional_id is not None:
-            if acks != -1:
-                raise InvalidRequiredAcksError(f"acks is {acks}, must be -1 (all) in a transaction")
+            if acks == 0:
+                raise InvalidRequiredAcksError("acks is 0, must be -1 (all) in a transaction")
+            if acks == 1:  # a commit must not include records that a new leader can lack
+                request = request._replace(acks=-1)
             return self._transactions.verifier.produce(
                 request, partial(self._acknowledge, context, request)
             )

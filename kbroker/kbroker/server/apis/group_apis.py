@@ -212,7 +212,7 @@ class GroupApis:
 
             def reply(response: OffsetCommitResponse) -> None:
                 results = with_unknown(all_partitions, response.partitions)
-                context.answer(OffsetCommitResponse(results))
+                context.answer(type(response)(results))
 
             if not known:
                 reply(OffsetCommitResponse(()))

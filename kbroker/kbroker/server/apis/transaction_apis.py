@@ -25,7 +25,7 @@ from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
 
 from ...config import BrokerConfig
-from ...controller.topic_names import CONSUMER_OFFSETS
+from ...controller.topic_names import CONSUMER_OFFSETS, name_problem
 from ...groups.coordinator import MAX_NAME_LENGTH
 from ...transactions.state_records import State, Transaction
 from ...transactions.transitions import OPEN
@@ -157,18 +157,18 @@ class TransactionApis:
         producer = (wanted.producer_id, wanted.producer_epoch)
         image = self._replicas.image
         coordinator = self.coordinator.find(transactional_id)
-        if isinstance(coordinator, KafkaErrorCode):
-            reply([coordinator] * len(partitions))
-        elif wanted.verify_only:
-            coordinator.verify_all(transactional_id, producer, partitions, reply)
-        elif all(image.partition(*each) for each in partitions):
-            coordinator.add_partitions(
-                transactional_id, producer, partitions, lambda code: reply([code] * len(partitions))
-            )
-        else:
+        if not all(image.partition(*each) for each in partitions):
             skipped = KafkaErrorCode.OPERATION_NOT_ATTEMPTED
             unknown = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             reply([skipped if image.partition(*each) else unknown for each in partitions])
+        elif isinstance(coordinator, KafkaErrorCode):
+            reply([coordinator] * len(partitions))
+        elif wanted.verify_only:
+            coordinator.verify_all(transactional_id, producer, partitions, reply)
+        else:
+            coordinator.add_partitions(
+                transactional_id, producer, partitions, lambda code: reply([code] * len(partitions))
+            )
 
     def on_add_offsets(self, context: RequestContext, request: txn.AddOffsetsToTxnRequest) -> None:
         """Add the partition of `__consumer_offsets` that stores a group to a transaction."""
@@ -254,13 +254,17 @@ class TransactionApis:
         replica = self._replicas.get(key)
         if replica is None:
             code, text = KafkaErrorCode.NOT_LEADER_OR_FOLLOWER, "has no replica on this broker"
-            if self._replicas.image.partition(*key) is None:
+            if name_problem(key.topic):
+                code, text = KafkaErrorCode.INVALID_TOPIC_EXCEPTION, "has an invalid topic name"
+            elif self._replicas.image.partition(*key) is None:
                 code, text = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "does not exist"
             return txn.PartitionProducers(
                 *key, int(code), f"{key.topic[:249]}-{key.partition} {text}", ()
             )
+        producers = replica.producers
         newest = {
-            row[0]: txn.ActiveProducer(*row[:3], *row[5:]) for row in replica.producers.snapshot()
+            row[0]: txn.ActiveProducer(*row[:3], producers.last_timestamp_ms(row[0]), *row[6:])
+            for row in producers.snapshot()
         }
         return txn.PartitionProducers(*key, 0, None, tuple(newest.values()))
 

@@ -117,8 +117,7 @@ def test_offsets_of_subscribed_topics_are_not_deleted() -> None:
     assert groups.offsets() == {"a0": 1}
     groups.leave(member)
     assert delete_offsets(groups, "a") == (0, {"a": 0})
-    assert not groups.coordinator.groups  # an empty group goes with its last offset
-    assert not groups.restarted().coordinator.groups
+    assert groups.offsets() == groups.restarted().offsets() == {}
 
 
 def test_offsets_that_do_not_exist_are_deleted_without_a_record() -> None:

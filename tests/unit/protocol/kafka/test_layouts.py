@@ -162,6 +162,8 @@ def native_name(key: int, path: str, renamed: dict[str, str] | None = None) -> s
 
 def sample_call(key: int, version: int) -> tuple[dict[str, Any], KafkaCall]:
     body = sample_request(key, version)
+    if "ClientSoftwareName" in body:
+        body |= {"ClientSoftwareName": "name", "ClientSoftwareVersion": "1.2"}
     frame = Codec(key, version).request(5, "me", body)
     call = CODEC.read((b"before" + frame + b"after", 6, 6 + len(frame)))
     assert isinstance(call, KafkaCall)

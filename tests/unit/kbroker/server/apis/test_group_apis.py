@@ -125,7 +125,7 @@ async def test_partitions_that_do_not_exist_get_no_offset() -> None:
         names = tuple(gm.TopicPartitionName(*each) for each in wanted)
         answer = await server.ask(gm.OFFSET_DELETE, gm.OffsetDeleteRequest("g", names))
         assert [each.error_code for each in answer.partitions] == [0, unknown, unknown, 0]
-        answer = await server.ask(gm.OFFSET_DELETE, gm.OffsetDeleteRequest("g", names))
+        answer = await server.ask(gm.OFFSET_DELETE, gm.OffsetDeleteRequest("other", names))
         assert answer == (KafkaErrorCode.GROUP_ID_NOT_FOUND, ())
 
 

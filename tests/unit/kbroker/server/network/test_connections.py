@@ -123,8 +123,6 @@ async def test_what_a_request_gets_wrong_is_said_and_the_connection_lives(world:
     await create(client)
     with pytest.raises(InvalidRequiredAcksError, match="acks is 2"):
         await ask(client, kb.PRODUCE, produce(b"a", 2))
-    with pytest.raises(InvalidRequiredAcksError, match="in a transaction"):
-        await ask(client, kb.PRODUCE, produce(b"a", 1)._replace(transactional_id="x"))
     twice = produce(b"a")
     with pytest.raises(InvalidRequestError, match="only once"):
         await ask(client, kb.PRODUCE, twice._replace(partitions=twice.partitions * 2))
