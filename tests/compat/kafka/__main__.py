@@ -4,6 +4,7 @@
     python -m tests.compat.kafka --only aiokafka  # some clients; prints the table
     python -m tests.compat.kafka --quick          # a part of the scenarios; prints the table
     python -m tests.compat.kafka -k transaction   # scenarios with this word; prints the table
+    python -m tests.compat.kafka -k security      # TLS, SASL, ACLs, and the tools for them
 
 `known-failures.txt` gives the reason for each scenario that is known to fail. The exit status is 1
 if another one fails. Clients are fetched into `.kafka-clients` on first use. A client that cannot
@@ -25,8 +26,9 @@ from duolog_cluster.processes import Pair
 from .clients import CLIENTS, ROOT, Client, NotRunError
 from .runs import Outcome, Run, run_client
 from .scenarios import NAMES, QUICK
+from .security import DENIED, SecuredBroker, expecting_denial
 from .streams import run_streams
-from .table import STREAMS, TOOLS, render
+from .table import SECURITY_TOOLS, STREAMS, TOOLS, render
 from .tools import run_tools
 
 PAGE: Final = ROOT / "docs" / "kafka-clients.md"
@@ -54,7 +56,8 @@ async def run_all(
     runs: dict[Client, Run | str] = {}
     programs: dict[str, dict[str, Outcome] | str] = {}
     with tempfile.TemporaryDirectory(prefix="kafka-clients-") as data:
-        async with Pair(data, kbroker_arguments=SETTINGS) as pair:
+        secured = SecuredBroker(Path(data, "secured"))
+        async with secured.pair, Pair(data, kbroker_arguments=SETTINGS) as pair:
             for client in (each for each in CLIENTS if each.name in chosen):
                 try:
                     command = await asyncio.to_thread(client.prepare)
@@ -62,9 +65,17 @@ async def run_all(
                     runs[client] = str(error)
                     print(f"{client.name}: not run: {error}", flush=True)
                     continue
+                await secured.prepare(client.name)
+                command = ["env", f"KAFKA_LOGINS={secured.logins}", *command]
                 run = runs[client] = await run_client(pair, command, names)
+                if DENIED in names:
+                    run.outcomes[DENIED] = expecting_denial(run.outcomes[DENIED])
                 report(f"{client.name} {run.version}", run.outcomes)
-            runners = {STREAMS: lambda: run_streams(pair), TOOLS: lambda: run_tools(pair, data)}
+            runners = {
+                STREAMS: lambda: run_streams(pair),
+                TOOLS: lambda: run_tools(pair, data),
+                SECURITY_TOOLS: secured.run_tools,
+            }
             for name in (each for each in runners if each in chosen):
                 try:
                     outcomes = programs[name] = await runners[name]()
@@ -87,7 +98,7 @@ def main(arguments: Sequence[str]) -> int:
     """Run the clients. The exit status is 0 if only known failures occurred."""
     parser = argparse.ArgumentParser(prog="python -m tests.compat.kafka")
     clients = [client.name for client in CLIENTS]
-    choices = [*clients, STREAMS, TOOLS]
+    choices = [*clients, STREAMS, TOOLS, SECURITY_TOOLS]
     parser.add_argument("--only", action="append", choices=choices, help="run only this client")
     parser.add_argument("--quick", action="store_true", help="run only a part of the scenarios")
     parser.add_argument("-k", default="", metavar="WORD", help="run only scenarios with this word")
@@ -96,6 +107,8 @@ def main(arguments: Sequence[str]) -> int:
     names = [name for name in (QUICK if options.quick else NAMES) if options.k in name]
     if not names:
         parser.error(f"no scenario contains {options.k!r}; scenarios.py has the names")
+    if options.k and options.k in SECURITY_TOOLS:
+        clients.append(SECURITY_TOOLS)
     reasons = known_failures()
     runs, programs = asyncio.run(run_all(options.only or (clients if is_part else choices), names))
     page = render(runs, programs, reasons)

@@ -110,7 +110,8 @@ def java_program(name: str, artifact: str, version: str, *sources: Path) -> list
 
 def java(version: str) -> Callable[[], list[str]]:
     """Run the program for Java with this version of kafka-clients."""
-    sources = [PROGRAMS / "java" / name for name in ("Scenarios.java", "Transactions.java")]
+    names = ("Scenarios.java", "Transactions.java", "Security.java")
+    sources = [PROGRAMS / "java" / name for name in names]
     return lambda: java_program("java", "kafka-clients", version, *sources)
 
 

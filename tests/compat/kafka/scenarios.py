@@ -64,6 +64,15 @@ SECTIONS: Final = {
         Scenario("elect-leaders", "Elect preferred leaders"),
         Scenario("describe-log-dirs", "Describe log directories"),
     ),
+    "Security": (
+        Scenario("security-tls", "Produce, and consume in a group, with TLS and ACLs"),
+        Scenario("security-certificate", "The same with a client certificate"),
+        Scenario("security-plain", "The same with SASL PLAIN"),
+        Scenario("security-scram-sha-256", "The same with SCRAM-SHA-256"),
+        Scenario("security-scram-sha-512", "The same with SCRAM-SHA-512"),
+        Scenario("security-oauthbearer", "The same with OAUTHBEARER and a signed token"),
+        Scenario("security-denied", "Produce without an ACL: `TOPIC_AUTHORIZATION_FAILED`"),
+    ),
     "Errors that programs expect": (
         Scenario("unknown-topic", "Delete an unknown topic: `UNKNOWN_TOPIC_OR_PARTITION`"),
         Scenario("topic-exists", "Create a topic twice: `TOPIC_ALREADY_EXISTS`"),

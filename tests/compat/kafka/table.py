@@ -12,6 +12,7 @@ from .tools import VERSION as TOOLS_VERSION
 
 STREAMS: Final = "streams"
 TOOLS: Final = "tools"
+SECURITY_TOOLS: Final = "security-tools"
 _HEADINGS: Final = {
     STREAMS: """\
 ## Kafka Streams
@@ -20,6 +21,7 @@ A word count with `exactly_once_v2` is killed during a transaction, and so is th
 program starts again without its local state. The output must have each count exactly once.
 """,
     TOOLS: f"## Command-line tools of Apache Kafka {TOOLS_VERSION}\n",
+    SECURITY_TOOLS: "With the file `client.properties` of `duolog up --secure`:\n",
 }
 _SIGNS: Final = {"ok": "✓", "absent": "–", "failed": "✗"}
 
@@ -46,7 +48,7 @@ def render(
 ) -> str:
     """Return the page.
 
-    `programs` has the outcomes of STREAMS and TOOLS. A text instead of a run or of outcomes says
+    `programs` has the outcomes of STREAMS and tools. A text instead of a run or of outcomes says
     why they could not be run. `reasons` explains failures by client (or key of `programs`) and
     scenario (or program); without one, the error itself is printed.
     """

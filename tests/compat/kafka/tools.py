@@ -223,13 +223,13 @@ async def run_tools(pair: Pair, data: str) -> dict[str, Outcome]:
     """
     path = await asyncio.to_thread(class_path)
     values = {"SERVER": pair.bootstrap_servers, "DATA": f"{data}/kbroker", "FILES": data}
-    outcomes = {tool.name: await _outcome(tool, path, values) for tool in ONLINE}
+    outcomes = {tool.name: await outcome_of(tool, path, values) for tool in ONLINE}
     await asyncio.to_thread(_leave_transaction_open, pair.bootstrap_servers)
-    outcomes[TRANSACTIONS.name] = await _outcome(TRANSACTIONS, path, values)
+    outcomes[TRANSACTIONS.name] = await outcome_of(TRANSACTIONS, path, values)
     async with _second_broker(pair, data):
-        outcomes[REASSIGNMENT.name] = await _outcome(REASSIGNMENT, path, values)
+        outcomes[REASSIGNMENT.name] = await outcome_of(REASSIGNMENT, path, values)
     await pair.kbroker.stop()
-    return outcomes | {tool.name: await _outcome(tool, path, values) for tool in OFFLINE}
+    return outcomes | {tool.name: await outcome_of(tool, path, values) for tool in OFFLINE}
 
 
 def _leave_transaction_open(servers: str) -> None:
@@ -258,7 +258,7 @@ async def _second_broker(pair: Pair, data: str) -> AsyncIterator[None]:
         await broker.stop()
 
 
-async def _outcome(tool: Tool, path: str, values: dict[str, str]) -> Outcome:
+async def outcome_of(tool: Tool, path: str, values: dict[str, str]) -> Outcome:
     for step in tool.steps:
         arguments = step.arguments
         for name, value in values.items():

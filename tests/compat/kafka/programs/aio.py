@@ -16,10 +16,11 @@ from aiokafka import (
     OffsetAndMetadata,
     TopicPartition,
 )
+from aiokafka.abc import AbstractTokenProvider
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic, RecordsToDelete
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.errors import MessageSizeTooLargeError, UnknownMemberIdError, for_code
-from harness import RECORDS, Broker, Scenarios, same, unique
+from harness import RECORDS, Broker, Login, Scenarios, same, unique
 
 scenario = Scenarios()
 
@@ -561,6 +562,18 @@ async def transaction_timeout(broker: Broker) -> None:
         await begin(other, topic, 1)
         await other.commit_transaction()
         await expect(broker, topic, [1])
+
+
+@scenario.secured
+async def secured(login: Login) -> None:
+    class Tokens(AbstractTokenProvider):
+        async def token(self) -> str:
+            return login.token
+
+    settings = login.arguments(Tokens())
+    await send(login, login.topic, 3, **settings)
+    async with consumer(login, login.topic, group=login.topic, **settings) as reader:
+        same(values(await receive(reader, 3)), [0, 1, 2], "records")
 
 
 scenario.absent("no cooperative assignor", "cooperative-rebalance")

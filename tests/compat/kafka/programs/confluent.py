@@ -27,7 +27,7 @@ from confluent_kafka.admin import (
     NewPartitions,
     NewTopic,
 )
-from harness import RECORDS, Broker, Member, Scenarios, same, unique, until, until_owned
+from harness import RECORDS, Broker, Login, Member, Scenarios, same, unique, until, until_owned
 
 scenario = Scenarios()
 
@@ -610,6 +610,18 @@ def transaction_timeout(broker: Broker) -> None:
     begin(other, topic, 1)
     other.commit_transaction(20)
     expect(broker, topic, [1])
+
+
+@scenario.secured
+def secured(login: Login) -> None:
+    settings = dict(login.settings)
+    if settings.get("sasl.mechanism") == "OAUTHBEARER":
+        settings["oauth_cb"] = lambda _config: (login.token, time.time() + 600)
+    send(login, login.topic, 3, **settings)
+    reader = consumer(login, login.topic, **settings)
+    reader.subscribe([login.topic])
+    same(values(receive(reader, 3)), [0, 1, 2], "records")
+    reader.close()
 
 
 scenario.absent("no such call", "delete-group-offsets", "describe-log-dirs", "transaction-admin")

@@ -11,7 +11,9 @@ This module needs only the standard library of any Python that a client supports
 
 from __future__ import annotations
 
+import json
 import os
+import ssl
 import sys
 import threading
 import time
@@ -42,6 +44,30 @@ class Broker:
         sys.stdin.readline()
 
 
+class Login(Broker):
+    """The secured broker, with the topic and the credentials of one scenario."""
+
+    def __init__(self, name: str) -> None:
+        with open(f"{os.environ['KAFKA_LOGINS']}/{name}.json") as file:
+            found = json.load(file)
+        self.topic, self.token, self.settings = found["topic"], found["token"], found["settings"]
+        super().__init__(self.settings["bootstrap.servers"])
+
+    def arguments(self, token_provider: Any) -> dict[str, Any]:
+        """Return the settings with the names of aiokafka and kafka-python."""
+        context = ssl.create_default_context(cafile=self.settings["ssl.ca.location"])
+        if own := self.settings.get("ssl.certificate.location"):
+            context.load_cert_chain(own)
+        return {
+            "security_protocol": self.settings["security.protocol"],
+            "ssl_context": context,
+            "sasl_mechanism": self.settings.get("sasl.mechanism", "PLAIN"),
+            "sasl_plain_username": self.settings.get("sasl.username"),
+            "sasl_plain_password": self.settings.get("sasl.password"),
+            "sasl_oauth_token_provider": token_provider,
+        }
+
+
 class Scenarios:
     """The scenarios that a program implements, by name."""
 
@@ -53,6 +79,12 @@ class Scenarios:
         """Add a function; its name is the scenario's, with underscores."""
         self._found[function.__name__.replace("_", "-")] = function
         return function
+
+    def secured(self, function: Callable[[Login], Any]) -> None:
+        """Add the function for all scenarios `security-*` of the command line."""
+        for name in sys.argv[2:]:
+            if name.startswith("security-"):
+                self._found[name] = lambda _broker, name=name: function(Login(name))
 
     def absent(self, reason: str, *names: str) -> None:
         """Say why the client cannot run some scenarios."""

@@ -6,6 +6,7 @@ import functools
 import time
 from collections.abc import Callable
 from contextlib import closing
+from importlib import import_module
 from typing import Any
 
 import kafka
@@ -13,6 +14,7 @@ from harness import (
     RECORDS,
     Absent,
     Broker,
+    Login,
     Member,
     Scenarios,
     same,
@@ -609,6 +611,20 @@ def transaction_admin(broker: Broker) -> None:
         same(state.producer_id, found.producer_id, "producer id")
         same(state.current_transaction_start_offset, 0, "start of the transaction")
         sender.commit_transaction()
+
+
+@scenario.secured
+def secured(login: Login) -> None:
+    oauth = import_module("kafka.net.sasl.oauth" if IS_VERSION_3 else "kafka.sasl.oauth")
+
+    class Tokens(oauth.AbstractTokenProvider):
+        def token(self) -> str:
+            return login.token
+
+    settings = login.arguments(Tokens())
+    send(login, login.topic, 3, **settings)
+    with closing(consumer(login, login.topic, group_id=login.topic, **settings)) as reader:
+        same(values(receive(reader, 3)), [0, 1, 2], "records")
 
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from confluent_kafka.admin import AdminClient, NewTopic
-from harness import RECORDS, Broker, Scenarios, same, unique, until
+from harness import RECORDS, Broker, Login, Scenarios, same, unique, until
 
 scenario = Scenarios()
 RUN_SECONDS = 25
@@ -319,6 +319,15 @@ def transaction_timeout(broker: Broker) -> None:
         same(read(broker, topic, 1), [1], "records")
 
 
+@scenario.secured
+def secured(login: Login) -> None:
+    flags = [f"-X{name}={value}" for name, value in login.settings.items()]
+    kcat(login, *flags, "-P", "-t", login.topic, text=lines(0, 3))
+    flags += ["-Xauto.offset.reset=earliest", "-q", "-c3"]
+    same(kcat(login, *flags, "-G", login.topic, login.topic), lines(0, 3), "records")
+
+
+scenario.absent("cannot be given a signed token", "security-oauthbearer")
 scenario.absent(
     "kcat commits only automatically", "manual-commit", "unknown-member", "transaction-offsets"
 )

@@ -132,7 +132,8 @@ public final class Scenarios {
     System.out.println("version " + System.getProperty("client.version"));
     ExecutorService threads = Executors.newCachedThreadPool();
     for (String name : names) {
-      System.out.println(name + " " + outcome(threads, scenarios.get(name)));
+      Scenario one = name.startswith("security-") ? () -> Security.run(name) : scenarios.get(name);
+      System.out.println(name + " " + outcome(threads, one));
     }
     System.out.flush();
     Runtime.getRuntime().halt(0); // threads of scenarios that took too long must not keep it alive

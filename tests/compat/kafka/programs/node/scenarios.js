@@ -4,6 +4,7 @@
 
 const assert = require('node:assert')
 const { randomBytes } = require('node:crypto')
+const { readFileSync } = require('node:fs')
 const readline = require('node:readline')
 const { setTimeout: pause } = require('node:timers/promises')
 const { CompressionCodecs, CompressionTypes, ConfigResourceTypes, Kafka, logLevel } = require('kafkajs')
@@ -31,8 +32,8 @@ const input = readline.createInterface({ input: process.stdin })[Symbol.asyncIte
 const opened = []
 let admin
 
-const client = (clientId = 'test') =>
-  new Kafka({ clientId, brokers, logLevel: logLevel.NOTHING, retry: { initialRetryTime: 50, maxRetryTime: 500 } })
+const client = (clientId = 'test', login = {}) =>
+  new Kafka({ clientId, brokers, logLevel: logLevel.NOTHING, retry: { initialRetryTime: 50, maxRetryTime: 500 }, ...login })
 
 const unique = kind => `${kind}-${randomBytes(6).toString('hex')}`
 const numbers = (start, end) => Array.from({ length: end - start }, (_, index) => start + index)
@@ -75,8 +76,8 @@ const send = (sender, topic, count = RECORDS, settings = {}) =>
   sender.send({ topic, messages: numbers(0, count).map(each => ({ value: `${each}`, partition: 0 })), ...settings })
 
 // A consumer that keeps what it receives, up to `limit` records.
-const reading = async (topic, { groupId = unique('group'), limit = Infinity, run = {}, clientId, ...settings } = {}) => {
-  const consumer = client(clientId).consumer({ ...settings, groupId, heartbeatInterval: 200, maxWaitTimeInMs: 100 })
+const reading = async (topic, { groupId = unique('group'), limit = Infinity, run = {}, clientId, login, ...settings } = {}) => {
+  const consumer = client(clientId, login).consumer({ ...settings, groupId, heartbeatInterval: 200, maxWaitTimeInMs: 100 })
   const found = { consumer, groupId, messages: [], partitions: [], joins: 0 }
   consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => {
     found.partitions = payload.memberAssignment[topic] || []
@@ -361,6 +362,24 @@ const scenarios = {
     await expect(topic, [1])
   },
 }
+
+const secured = async name => {
+  const { topic, token, settings } = JSON.parse(readFileSync(`${process.env.KAFKA_LOGINS}/${name}.json`))
+  const file = key => settings[key] && readFileSync(settings[key])
+  const login = {
+    brokers: [settings['bootstrap.servers']],
+    ssl: { ca: file('ssl.ca.location'), cert: file('ssl.certificate.location'), key: file('ssl.key.location') },
+    sasl: settings['sasl.mechanism'] && {
+      mechanism: settings['sasl.mechanism'].toLowerCase(),
+      username: settings['sasl.username'],
+      password: settings['sasl.password'],
+      oauthBearerProvider: async () => ({ value: token }),
+    },
+  }
+  await send(await connected(client('test', login).producer()), topic, 3)
+  assert.deepStrictEqual(values(await (await reading(topic, { groupId: topic, login })).receive(3)), [0, 1, 2])
+}
+for (const name of names.filter(each => each.startsWith('security-'))) scenarios[name] = () => secured(name)
 
 const absent = {
   assign: 'consumers always join a group',
