@@ -16,7 +16,8 @@ RUN sed -n 's/^\([a-z].*\) \\$/\1/p' requirements.lock > /tmp/constraints \
 
 FROM ${BASE}
 COPY --from=build /opt/duolog /opt/duolog
-RUN install -d -o 10001 -g 10001 /data
+RUN install -d -o 10001 -g 10001 /data /secrets \
+    && cd /secrets && install -d -m 700 -o 10001 -g 10001 authority credentials kbroker zkserver
 ENV PATH=/opt/duolog/bin:$PATH ZKSERVER_DATA=/data/zkserver KBROKER_DATA=/data/kbroker
 USER 10001:10001
 VOLUME /data

@@ -8,12 +8,11 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from duolog import Producer
 from duolog_protocol.broker.broker_messages import METADATA, MetadataRequest, MetadataResponse
@@ -38,12 +37,14 @@ class Kbroker(Server):
     ) -> None:
         super().__init__(place, seen, directory)
         self._flags = flags
+        self.login: Mapping[str, Any] | None = None
+        """Credentials for the queries of a secured broker; see `NativeClient`."""
 
     def command(self) -> list[str]:
         """Return the command line."""
         zookeeper = ",".join(f"127.0.0.1:{each.client_port}" for each in self.seen)
         return [
-            *(sys.executable, "-m", "kbroker", "--port", str(self.port)),
+            *(self.python, "-m", "kbroker", "--port", str(self.port)),
             *("--data", str(self.log_directory), "--broker-id", str(self.server_id)),
             *("--zookeeper", zookeeper, *self._flags),
         ]
@@ -62,7 +63,7 @@ class Kbroker(Server):
     def metadata(self, topics: tuple[str, ...] | None = None) -> MetadataResponse | None:
         """Return this broker's metadata, by default of all topics; None if it does not answer."""
         if self.is_running and not self.is_suspended:
-            with suppress(OSError, NoFigureError), NativeClient(self.port) as client:
+            with suppress(OSError, NoFigureError), NativeClient(self.port, self.login) as client:
                 found: MetadataResponse = client.call(
                     METADATA, MetadataRequest(topics, False, False)
                 )

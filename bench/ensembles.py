@@ -111,6 +111,9 @@ class Server:
         self.place = place
         self.seen = seen
         self.directory = directory
+        self.python = sys.executable
+        self.more_flags: Sequence[str] = ()
+        """Additional flags for the next start."""
         self.process: Process | None = None
         self._is_suspended = False
 
@@ -148,7 +151,7 @@ class Server:
         assert not self.is_running, f"server {self.server_id} is already running"
         self.directory.mkdir(parents=True, exist_ok=True)
         self._is_suspended = False
-        self.process = Process(self.command(), self.directory / "server.log")
+        self.process = Process([*self.command(), *self.more_flags], self.directory / "server.log")
 
     def glance(self) -> Glance:
         """Query the current state of the server."""
@@ -202,7 +205,7 @@ class Zkserver(Server):
     def command(self) -> list[str]:
         """Return the command line."""
         return [
-            *(sys.executable, "-m", "zkserver", "--port", str(self.port)),
+            *(self.python, "-m", "zkserver", "--port", str(self.port)),
             *("--data", str(self.log_directory), "--server-id", str(self.server_id)),
             *("--ensemble-id", str(ENSEMBLE_ID), "--servers", zkserver_members(self.seen)),
             *("--max-connections-per-address", "0", *self._flags),

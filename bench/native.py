@@ -10,12 +10,14 @@ import socket
 import struct
 import time
 from collections import deque
+from collections.abc import Mapping
 from types import TracebackType
 from typing import Any, Final, Self
 
 from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest, read_response
 from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.broker import broker_messages as kb
+from duolog_protocol.broker import sasl_messages as sasl
 from duolog_protocol.codec import Piece, cursor_of
 from duolog_protocol.connection import ClientConnection, Push
 from duolog_protocol.error_codes import KafkaErrorCode
@@ -40,11 +42,18 @@ class WrongReplyError(NoFigureError):
 class NativeClient:
     """A connection after the exchange of ApiVersions."""
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, login: Mapping[str, Any] | None = None) -> None:
+        """`login` has the arguments of duolog's clients for SASL_SSL; the mechanism is PLAIN."""
         self.socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if login:
+            self.socket = login["ssl_context"].wrap_socket(self.socket, server_hostname="localhost")
         self._connection = ClientConnection(kb.MAX_FRAME_BYTES)
         self.service: str = self.call(API_VERSIONS, ApiVersionsRequest("bench", "1")).service
+        if login:
+            token = "\0{sasl_plain_username}\0{sasl_plain_password}".format_map(login).encode()
+            self.call(sasl.SASL_HANDSHAKE, sasl.SaslHandshakeRequest("PLAIN"))
+            self.call(sasl.SASL_AUTHENTICATE, sasl.SaslAuthenticateRequest(token))
 
     def __enter__(self) -> Self:
         return self

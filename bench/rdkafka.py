@@ -58,12 +58,12 @@ def _admin(port: int) -> AdminClient:
     return AdminClient({"bootstrap.servers": f"127.0.0.1:{port}", "log_level": 0})
 
 
-def produced_per_s(tool: str, port: int, topic: str, size: int, count: int) -> float:
+def produced_per_s(tool: str, port: int, topic: str, size: int, count: int, *more: str) -> float:
     """Send `count` records of `size` bytes with acks=all. Returns records per second."""
     command = [tool, "-b", f"127.0.0.1:{port}", "-p", "0", "-q", "-t", topic, "-P"]
     command += ["-s", str(size), "-c", str(count), "-a", "-1", "-X", f"linger.ms={LINGER_MS}"]
     command += ["-X", "queue.buffering.max.messages=1000000"]
-    command += ["-X", "queue.buffering.max.kbytes=1048576"]
+    command += ["-X", "queue.buffering.max.kbytes=1048576", *more]
     # The tool counts in two threads without a lock, and sometimes reports a failure wrongly.
     said = lines_of(command, timeout_s=TOOL_S, what="rdkafka_performance -P", statuses=(0, 1))
     found = _DELIVERED.findall(said)

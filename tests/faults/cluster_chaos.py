@@ -3,6 +3,7 @@
     python -m tests.faults.cluster_chaos --minutes 10
     python -m tests.faults.cluster_chaos --minutes 0                 # no random faults
     python -m tests.faults.cluster_chaos --minutes 0 --plant loss    # a fault that must be found
+    python -m tests.faults.cluster_chaos --minutes 5 --secure        # TLS, SASL and ACLs
 
 Each round has a new cluster with one topic for each durability. Idempotent producers of duolog and
 confluent-kafka write, and consumer groups read and commit. First the controller and one zkserver
@@ -47,7 +48,9 @@ from bench.processes import StartError
 from confluent_kafka import KafkaException
 
 from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition
+from duolog.client_config import arguments_of
 from duolog.values import OffsetSpec
+from duolog_cluster.security.files import SecurityFiles
 from duolog_protocol.errors import Error
 from duolog_runtime.tasks import first_of
 from kbroker.storage.checkpoints import RECOVERY_POINT_FILE
@@ -63,6 +66,7 @@ from .cluster_clients import (
     ConfluentProducer,
     NativeGroup,
     SteadyWriter,
+    create_user,
     read_commits,
 )
 from .cluster_network import ClusterNetwork, listener_flags
@@ -93,6 +97,10 @@ FLAGS: Final = (
     *("--replica-lag-time-max-ms", "2000"),
     *("--zookeeper-session-timeout-ms", "4000"),
 )
+SECURE_FLAGS: Final = (
+    *("--listener-security-protocol-map", "CLIENTS:SASL_SSL,BROKERS:SASL_SSL"),
+    *("--connections-max-reauth-ms", "5000"),
+)
 EVENTS: Final = re.compile(
     r'"(controller_elected|leaders_elected|isr_changed|replica_truncated|session_expired)"'
 )
@@ -104,7 +112,9 @@ PLANTS: Final = {"loss": "was acknowledged at offset", "divergence": "the replic
 class Round:
     """One cluster with its clients and faults."""
 
-    def __init__(self, directory: Path, rng: random.Random, plant: str | None) -> None:
+    def __init__(
+        self, directory: Path, rng: random.Random, plant: str | None, secure: bool
+    ) -> None:
         self.counts: Counter[str] = Counter()
         self._rng = rng
         self._plant = plant
@@ -115,13 +125,26 @@ class Round:
         )
         network.servers = cluster.servers
         network.store_members(zkserver_maker(), directory)
-        self._address = cluster.bootstrap_servers
+        self._settings = {"bootstrap.servers": cluster.bootstrap_servers}
+        """Settings of the administrator."""
+        self._is_secure = secure
+        if secure:
+            self._secure(SecurityFiles(directory / "security"))
         self._nemesis = Nemesis(cluster.servers, network, None, rng, pause_s=PAUSE_S)
         self._writers: list[SteadyWriter] = []
-        self._groups = [NativeGroup(topic, PARTITIONS, self._address) for topic in TOPICS]
+        self._groups = [NativeGroup(topic, PARTITIONS) for topic in TOPICS]
         self._history = History()
         self._stored_commits: list[Commit] = []
         self._high_watermarks: dict[str, int] = {}
+
+    def _secure(self, files: SecurityFiles) -> None:
+        files.create()
+        self._settings |= files.admin_settings()
+        for each in self._cluster.ensemble.servers:
+            each.more_flags = ["--config", files.zkserver_config]
+        for each in self._cluster.brokers:
+            each.more_flags = ["--config", files.kbroker_config, *SECURE_FLAGS]
+            each.login = files.admin_arguments()
 
     def run(self, seconds: float) -> None:
         """Inject faults for the given time, and check. Raises Violation."""
@@ -149,15 +172,16 @@ class Round:
     # ---- clients and faults --------------------------------------------------------------------
 
     async def _work(self, seconds: float) -> None:
-        async with Admin(bootstrap_servers=self._address) as admin:
+        async with Admin(**arguments_of(self._settings)) as admin:
             await admin.create_topics(
                 NewTopic(name, PARTITIONS, SIZE, topic_configs={"durability": name})
                 for name in TOPICS
             )
             await admin.alter_consumer_group_offsets(IDLE_GROUP, {IDLE_PARTITION: 1})
-        native = Producer(bootstrap_servers=self._address, request_timeout_ms=REQUEST_MS)
-        confluent = ConfluentProducer(self._address)
-        members = {group.new_member(): group for group in self._groups for _ in range(2)}
+        user = await create_user(self._settings, TOPICS) if self._is_secure else self._settings
+        native = Producer(**arguments_of(user), request_timeout_ms=REQUEST_MS)
+        confluent = ConfluentProducer(user)
+        members = {group.new_member(user): group for group in self._groups for _ in range(2)}
         self._writers = [
             SteadyWriter(name, producer, topic, PARTITIONS)
             for name, producer in zip(PRODUCERS, (native, confluent), strict=True)
@@ -239,8 +263,8 @@ class Round:
         """Complete the history with the records and the committed offsets that exist now."""
         history = self._history
         async with (
-            Admin(bootstrap_servers=self._address) as admin,
-            Consumer(bootstrap_servers=self._address, fetch_max_wait_ms=50) as consumer,
+            Admin(**arguments_of(self._settings)) as admin,
+            Consumer(**arguments_of(self._settings), fetch_max_wait_ms=50) as consumer,
         ):
             for group in self._groups:
                 writers = [each for each in self._writers if each.topic == group.topic]
@@ -325,6 +349,7 @@ def main() -> int:
     options.add_argument("--minutes", type=float, default=10, help="total time of random faults")
     options.add_argument("--seed", type=int, default=random.SystemRandom().getrandbits(32))
     options.add_argument("--plant", choices=PLANTS, help="damage files, which must be found")
+    options.add_argument("--secure", action="store_true", help="secure all servers and clients")
     found = options.parse_args()
     # Exit normally on SIGTERM, so that the servers are killed.
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
@@ -335,7 +360,7 @@ def main() -> int:
     for seed in range(found.seed, found.seed + rounds):
         directory = Path(tempfile.mkdtemp(prefix="cluster-chaos-"))
         print(f"round with --seed {seed} --minutes {minutes:g} in {directory}", flush=True)
-        current = Round(directory, random.Random(seed), found.plant)
+        current = Round(directory, random.Random(seed), found.plant, found.secure)
         try:
             current.run(60 * minutes)
         except Violation as violation:

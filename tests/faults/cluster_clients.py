@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any, Final
 
 import confluent_kafka
 
-from duolog import Consumer, TopicPartition
+from duolog import AclBinding, Admin, Consumer, TopicPartition
+from duolog.client_config import arguments_of
 from duolog.errors import CommitFailedError
 from duolog_protocol.errors import Error
 from kbroker.groups.offsets_topic_records import OffsetKey, decode_key, decode_offset_value
@@ -25,13 +27,26 @@ REQUEST_MS: Final = 2_000
 SESSION_MS: Final = 3_000
 
 
+async def create_user(settings: dict[str, str], topics: Sequence[str]) -> dict[str, str]:
+    """Let an administrator create a user of some topics and groups. Returns its settings."""
+    rights = [("WRITE", "TOPIC"), ("READ", "TOPIC"), ("READ", "GROUP")]
+    acls = [AclBinding("app", *right, name) for right in rights for name in topics]
+    async with asyncio.timeout(60), Admin(**arguments_of(settings)) as admin:
+        await admin.set_password("app", "app-secret")
+        await admin.create_acls(acls)
+        for node_id, *_ in (await admin.describe_cluster()).brokers:
+            while len(await admin.describe_acls(broker_id=node_id)) < len(acls):
+                await wait(PAUSE_S)
+    return settings | {"sasl.username": "app", "sasl.password": "app-secret"}
+
+
 class ConfluentProducer:
     """The idempotent producer of confluent-kafka, with `send` as in duolog's."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, settings: dict[str, str]) -> None:
         self._producer = confluent_kafka.Producer(
             {
-                "bootstrap.servers": address,
+                **settings,
                 "enable.idempotence": True,
                 "batch.size": 16_384,  # a batch must fit into the small segments
                 "request.timeout.ms": REQUEST_MS,
@@ -82,8 +97,8 @@ class SteadyWriter(RecordWriter):
 class NativeGroup(Group):
     """A group of duolog's consumers that also records the contents of the records."""
 
-    def __init__(self, topic: str, partitions: int, address: str) -> None:
-        super().__init__(topic, topic, partitions, address)
+    def __init__(self, topic: str, partitions: int) -> None:
+        super().__init__(topic, topic, partitions, "")
         self.received: dict[int, set[Stored]] = defaultdict(set)
 
     @property
@@ -101,11 +116,11 @@ class NativeGroup(Group):
         }
         return len(found) == self.partitions * producers_count
 
-    def new_member(self) -> Consumer:
+    def new_member(self, settings: dict[str, str]) -> Consumer:
         """Return a consumer that is not started."""
         return Consumer(
             self.topic,
-            bootstrap_servers=self._address,
+            **arguments_of(settings),
             group_id=self.name,
             enable_auto_commit=False,
             auto_offset_reset="earliest",

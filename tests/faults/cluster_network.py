@@ -122,7 +122,7 @@ def _open_files(pid: int) -> set[str]:
 
 def listener_flags(place: Place) -> list[str]:
     """Return the flags with which other brokers reach a broker through its proxy."""
-    both = f"PLAINTEXT://127.0.0.1:{place.client_port},BROKERS://127.0.0.1"
+    both = f"CLIENTS://127.0.0.1:{place.client_port},BROKERS://127.0.0.1"
     return [
         *("--listeners", f"{both}:{place.peer_port}"),
         *("--advertised-listeners", f"{both}:{place.election_port}"),
