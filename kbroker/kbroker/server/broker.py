@@ -42,7 +42,7 @@ from ..config import BrokerConfig
 from ..controller.listeners import Listener
 from ..controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from ..partitions.purgatory import Purgatory
-from ..security_config import address_limits
+from ..security_config import address_limits, listener_security
 from ..storage.checkpoints import MetaProperties
 from ..storage.continuity import Continuity
 from ..storage.log_types import NO_ROOM
@@ -62,6 +62,7 @@ from .control.registration import Registration
 from .control.session_file import SESSION_FILE as SESSION_FILE  # noqa: PLC0414 - a public name
 from .control.session_file import ClientId, SessionFile, close_session
 from .control.topic_creation import TopicCreation
+from .control.zk_access import ZkAccess
 from .coordinators.group_coordinator import GroupCoordinator
 from .coordinators.internal_topic import InternalTopic
 from .logs.log_cleaner import LogCleaner
@@ -70,6 +71,7 @@ from .metrics.values import metrics_endpoint
 from .network.addresses import Addresses
 from .network.api_table import Apis
 from .network.connections import Connections, Limits
+from .network.dialer import dialer_of
 from .network.gate import Gate
 from .replication.links import ReplicationLinks
 from .replication.replica_fetcher import FetchLimits
@@ -143,6 +145,8 @@ class Broker:
             journal_bytes=config.log_journal_bytes,
             max_open_files=config.log_max_open_files,
         )
+        self._dialer = dialer_of(config, clock, log)
+        self._zk_access = ZkAccess(config, clock, log)
         table = ReplicaTable()
         self._replication = ReplicationLinks(
             table,
@@ -156,6 +160,7 @@ class Broker:
                 config.replica_fetch_backoff_ms,
             ),
             lag_check_seconds=config.replica_lag_time_max_ms / 2000,
+            dialer=self._dialer,
         )
         self.replicas = ReplicaManager(
             self.logs,
@@ -304,6 +309,7 @@ class Broker:
         jobs = self._upkeep(self.control)
         children = [
             tasks.create_task(self._access.run(), name="access"),
+            tasks.create_task(self._zk_access.close_znodes(zk), name="znodes"),
             tasks.create_task(self.control.run(), name="control"),
             tasks.create_task(self._admit_kafka_clients(), name="admission"),
             tasks.create_task(run_periodically(jobs, self._clock), name="upkeep"),
@@ -349,6 +355,7 @@ class Broker:
             clock=self._clock,
             client_name="kbroker",
             client_id=client_id,
+            **self._zk_access.client_arguments,
         )
 
     async def _close_session(self, client_id: ClientId) -> None:
@@ -411,8 +418,9 @@ class Broker:
         listeners = tuple(self._addresses.listeners.values())
         name = self.config.inter_broker_listener()
         _, host, port = next(each for each in listeners if each.name == name)
+        protocols = {key: each.protocol for key, each in listener_security(self.config).items()}
         return Registration(
-            broker_id, host, port, self.config.rack or None, listeners, self._continuity
+            broker_id, host, port, self.config.rack or None, listeners, self._continuity, protocols
         )
 
     def _wire(
@@ -433,9 +441,16 @@ class Broker:
             close_session=self._close_session,
         )
         self.control = control = ClusterControl(
-            zk, registrar, self.replicas, settings, clock=self._clock, rng=self._rng, log=self._log
+            zk,
+            registrar,
+            self.replicas,
+            settings,
+            clock=self._clock,
+            rng=self._rng,
+            log=self._log,
+            dialer=self._dialer,
         )
-        topic_creation = TopicCreation(control, config)
+        topic_creation = TopicCreation(control, config, self._dialer)
         config_apis = ConfigApis(control, control, settings, self._addresses)
         topic_apis = TopicApis(
             self.control,
@@ -451,7 +466,13 @@ class Broker:
             control, topic_creation, TRANSACTION_STATE, config.transaction_state_log_num_partitions
         )
         transactions = self.transactions = TransactionApis(
-            self.replicas, states, groups, config, clock=self._clock, log=self._log
+            self.replicas,
+            states,
+            groups,
+            config,
+            clock=self._clock,
+            log=self._log,
+            dialer=self._dialer,
         )
         data_apis = DataApis(
             self.replicas,
