@@ -78,8 +78,7 @@ def secured_kafka(session: Session, files: SecurityFiles, secured_port: int) -> 
     port, config = format_kafka(java, libs, session.directory / "kafka", 1).popitem()
     listener = f"listeners=SASL_SSL://127.0.0.1:{secured_port},"
     config.write_text(
-        config.read_text().replace("listeners=", listener)
-        + "listener.security.protocol.map="
+        config.read_text().replace("listeners=", listener) + "listener.security.protocol.map="
         "PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL\n"
         "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n"
         "super.users=User:ANONYMOUS\nsasl.enabled.mechanisms=PLAIN\nssl.keystore.type=PEM\n"
@@ -99,7 +98,9 @@ def beside_kafka(session: Session, arguments: argparse.Namespace) -> None:
     measure = partial(secured_rates, arguments, ["-X", f"file={login}"])
     our_port, their_port = free_ports(2)
     with ExitStack() as stack:
-        zk = stack.enter_context(zkserver(session.directory / "zk", "--config", files.zkserver_config))
+        zk = stack.enter_context(
+            zkserver(session.directory / "zk", "--config", files.zkserver_config)
+        )
         flags = ["--config", files.kbroker_config, f"--zookeeper=127.0.0.1:{zk.port}"]
         flags += [f"--listeners=PLAINTEXT://127.0.0.1:0,SASL_SSL://127.0.0.1:{our_port}"]
         flags += ["--super-users=User:ANONYMOUS"]
