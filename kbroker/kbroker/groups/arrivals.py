@@ -7,7 +7,8 @@ takes seconds. Therefore the first generation waits a short time for these clien
 
 Some clients repeat the request on each of their connections, and consumers of one program may have
 the same client id. So there are at least as many consumers as client ids, and at most as many as
-connections.
+connections. librdkafka often closes its first connection before the answer, and repeats the request
+50 ms later: these two requests count as one.
 """
 
 from __future__ import annotations
@@ -32,14 +33,21 @@ class Arrivals:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._asked: OrderedDict[str, dict[str, tuple[str, int]]] = OrderedDict()
-        """For each group and connection: the client id, and the time of the request."""
+        self._asked: OrderedDict[str, dict[str, tuple[str, int, bool]]] = OrderedDict()
+        """For each group and connection: client id, time, and whether the request was answered."""
 
-    def on_asked(self, group_id: str, connection: str, client_id: str) -> None:
+    def on_asked(
+        self, group_id: str, connection: str, client_id: str, *, is_answered: bool = True
+    ) -> None:
         """Record that a client sent FindCoordinator for this group."""
         asked = self._asked.setdefault(group_id, {})
+        if is_answered and connection not in asked:
+            for earlier, (its_id, _, was_answered) in asked.items():
+                if its_id == client_id and not was_answered:
+                    del asked[earlier]
+                    break
         if len(asked) < MAX_CONNECTIONS:
-            asked[connection] = client_id, self._clock.now_ms()
+            asked[connection] = client_id, self._clock.now_ms(), is_answered
         self._asked.move_to_end(group_id)
         if len(self._asked) > MAX_GROUPS:
             self._asked.popitem(last=False)
@@ -48,15 +56,16 @@ class Arrivals:
         """Return the time to wait for further clients; 0 if all expected clients have joined."""
         now_ms = self._clock.now_ms()
         asked = [
-            (client_id, now_ms - asked_ms)
-            for client_id, asked_ms in self._asked.get(group_id, {}).values()
+            (client_id, now_ms - asked_ms, is_answered)
+            for client_id, asked_ms, is_answered in self._asked.get(group_id, {}).values()
             if now_ms - asked_ms < CLIENT_WAIT_MS
         ]
         if len(asked) <= members_count:
             return 0
-        are_all_clients_there = len({client_id for client_id, _ in asked}) <= members_count
+        are_all_clients_there = len({client_id for client_id, _, _ in asked}) <= members_count
+        are_all_clients_there &= all(is_answered for _, _, is_answered in asked)
         wait_ms = CONNECTION_WAIT_MS if are_all_clients_there else CLIENT_WAIT_MS
-        return max(wait_ms - min([age_ms for _, age_ms in asked]), 0)
+        return max(wait_ms - min([age_ms for _, age_ms, _ in asked]), 0)
 
     def clear(self, group_id: str) -> None:
         """Forget the expected clients of a group, because a generation has begun."""

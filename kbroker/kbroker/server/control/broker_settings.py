@@ -56,7 +56,7 @@ class BrokerSettings:
         """`throttles`: those of the leaders and of the followers, which get their rates here."""
         self._throttles = throttles
         self._topic_defaults = config.topic_defaults()
-        self._built_in = {**_texts(BrokerConfig(data=config.data)), "log.dirs": ""}
+        self._built_in = {**_built_in_texts(), "log.dirs": ""}
         self._static = {
             name: text for name, text in _texts(config).items() if text != self._built_in[name]
         }
@@ -119,7 +119,7 @@ def check_dynamic(texts: Mapping[str, str]) -> None:
     """Raise ConfigError unless all settings can be changed at run time and have legal values."""
     for name, text in texts.items():
         if name not in DYNAMIC:
-            known = _built_in_names()
+            known = list(_built_in_texts())
             if name not in known:
                 raise UnknownSettingError("broker", name, nearest_name(name, known))
             raise InvalidSettingError(name, text, "Cannot update this config dynamically")
@@ -159,8 +159,8 @@ def documentation_of_all() -> Mapping[str, str]:
 
 
 @cache
-def _built_in_names() -> list[str]:
-    return list(_texts(BrokerConfig(data="/")))
+def _built_in_texts() -> Mapping[str, str]:
+    return _texts(BrokerConfig(data="/"))
 
 
 def _texts(config: BrokerConfig) -> dict[str, str]:

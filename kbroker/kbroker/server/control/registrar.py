@@ -133,9 +133,13 @@ class Registrar:
 
     async def _make_parents(self) -> None:
         paths = znodes.PERSISTENT_PARENTS
-        for path, stat in zip(paths, await in_parallel(paths, self._zk.exists), strict=True):
-            if stat is None:
-                await self._zk.ensure_path(path)
+        stats = await in_parallel(paths, self._zk.exists)
+        missing = [path for path, stat in zip(paths, stats, strict=True) if stat is None]
+        # zkserver executes the requests of a session in order, and syncs them together.
+        with_parents = {
+            each for path in missing for each in (path, path.rpartition("/")[0]) if each
+        }
+        await in_parallel(sorted(with_parents), lambda path: create_if_missing(self._zk, path, b""))
 
     async def _join_cluster(self) -> None:
         """Read or create the cluster id and this broker's id.

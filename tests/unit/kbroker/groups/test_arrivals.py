@@ -33,3 +33,14 @@ def test_groups_and_connections_are_limited() -> None:
     for number in range(MAX_CONNECTIONS + 1):
         arrivals.on_asked("g1", f"{number}", f"{number}")
     assert arrivals.wait_ms("g1", MAX_CONNECTIONS) == 0
+
+
+def test_a_request_whose_connection_was_closed_and_its_repetition_are_one_client() -> None:
+    arrivals = Arrivals(ManualClock())
+    for connection in "12":
+        arrivals.on_asked("g", connection, "rdkafka", is_answered=False)
+    arrivals.on_asked("g", "3", "rdkafka")
+    arrivals.on_asked("g", "3", "rdkafka")
+    assert arrivals.wait_ms("g", 1) == 1_000
+    arrivals.on_asked("g", "4", "rdkafka")
+    assert arrivals.wait_ms("g", 2) == 0
