@@ -12,15 +12,14 @@ from duolog_protocol.apis import (
     Feature,
 )
 from duolog_protocol.broker import broker_messages as kb
-from duolog_protocol.broker.admin_messages import ADMIN_APIS
-from duolog_protocol.broker.group_messages import GROUP_APIS
-from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS
+from duolog_protocol.broker import catalog
 from duolog_protocol.quorum import quorum_messages as quorum
 from duolog_protocol.quorum.long_requests import encode_fields
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, Stat
 from duolog_protocol.zk import zk_messages as zk
 from tests.unit.protocol.broker.admin_samples import ADMIN_REQUESTS, ADMIN_RESPONSES
 from tests.unit.protocol.broker.group_samples import GROUP_REQUESTS, GROUP_RESPONSES
+from tests.unit.protocol.broker.security_samples import SECURITY_REQUESTS, SECURITY_RESPONSES
 from tests.unit.protocol.broker.transaction_samples import (
     TRANSACTION_REQUESTS,
     TRANSACTION_RESPONSES,
@@ -236,9 +235,9 @@ REQUESTS = ZK_REQUESTS | BROKER_REQUESTS | GROUP_REQUESTS | ADMIN_REQUESTS | TRA
 RESPONSES = (
     ZK_RESPONSES | BROKER_RESPONSES | GROUP_RESPONSES | ADMIN_RESPONSES | TRANSACTION_RESPONSES
 )
-NATIVE_APIS: dict[int, AnyApi] = (
-    zk.ZK_APIS | kb.BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS
-)
+REQUESTS |= SECURITY_REQUESTS
+RESPONSES |= SECURITY_RESPONSES
+NATIVE_APIS: dict[int, AnyApi] = zk.ZK_APIS | catalog.ALL_APIS
 ALL_APIS = list(NATIVE_APIS.values())
 
 _ZXID = (3 << 32) + 7
