@@ -3,6 +3,9 @@
 # make run           run the demo: start three brokers, stream records, kill a leader, check that none is lost
 # make test          run the tests (JOBS=3 processes; ARGS="-k NAME" selects tests)
 # make test-long     run the sweeps over seeds and faults, and the tests on asyncio's event loop
+# make test-browser  test the console in Chromium, which must be on PATH
+# make console-scale measure the console with 2,000 partitions, 10 million records and 100,000 znodes
+# make registry-check try the registry with Go and Node clients, under kill -9, and from a wheel
 # make check         run the linter, the formatter check and the type checker
 # make sim           run simulations of the servers with random faults (SEEDS=5000)
 # make chaos         kill real servers under load (KILLS=200), then inject faults into ensembles (MINUTES=20)
@@ -37,7 +40,7 @@ PREFIX ?= $(HOME)/.local
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: install run test test-long check sim chaos kazoo compat kafka-clients differential history bench lock clean
-.PHONY: cluster-chaos pipeline compose-check first-use
+.PHONY: cluster-chaos pipeline compose-check first-use test-browser console-scale registry-check
 
 # The installation compiles the record walk if there is a C compiler.
 $(VENV)/ready: pyproject.toml requirements.lock protocol/duolog_protocol/batches/record_walk.py
@@ -63,6 +66,20 @@ test: $(VENV)/ready
 
 test-long: $(VENV)/ready
 	$(PY) -m pytest -n $(JOBS) --dist worksteal -m long $(ARGS)
+
+# Playwright is large, so only the targets that drive a browser install it.
+$(VENV)/browser: $(VENV)/ready tests/browser/requirements.txt
+	$(PY) -m pip install --quiet --disable-pip-version-check -r tests/browser/requirements.txt
+	@touch $@
+
+test-browser: $(VENV)/browser
+	$(PY) -m pytest tests/browser/test_*.py $(ARGS)
+
+console-scale: $(VENV)/browser
+	$(PY) -m tests.browser.scale $(ARGS)
+
+registry-check: $(VENV)/ready
+	$(PY) -m tests.compat.registry $(ARGS)
 
 check: $(VENV)/ready
 	$(PY) -m ruff check .
@@ -109,7 +126,7 @@ bench: $(VENV)/ready
 # Pin all dependencies with hashes, for all supported platforms and versions of Python.
 lock:
 	uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-header \
-		--no-emit-index-url --group dev pyproject.toml -o requirements.lock
+		--no-emit-index-url --group dev --all-extras pyproject.toml -o requirements.lock
 
 clean:
 	rm -rf $(VENV) .venv-kazoo .kafka-clients .pytest_cache .mypy_cache .ruff_cache protocol/_duolog_walk_*

@@ -17,9 +17,14 @@ PACKAGES = {
     "duolog": ("client", {"duolog_protocol", "duolog_runtime"}),
     "zkserver": ("zkserver", {"duolog_protocol", "duolog_runtime"}),
     "kbroker": ("kbroker", {"duolog_protocol", "duolog_runtime", "duolog"}),
+    "duolog_registry": ("registry", {"duolog_protocol", "duolog_runtime", "duolog"}),
     "duolog_cluster": (
         "cluster",
-        {"duolog_protocol", "duolog_runtime", "duolog", "zkserver", "kbroker"},
+        {"duolog_protocol", "duolog_runtime", "duolog", "zkserver", "kbroker", "duolog_registry"},
+    ),
+    "duolog_console": (
+        "console",
+        {"duolog_protocol", "duolog", "duolog_registry", "duolog_cluster"},
     ),
 }
 IMPURE = {

@@ -30,6 +30,8 @@ VERBS: Final = {
     "quota": ("cli.quota", "limit the rates of users, client ids and addresses"),
     "secure": ("cli.secure", "create or renew the certificates and settings of a secured cluster"),
     "top": ("cli.top", "show traffic, lag and disk use, and refresh the numbers"),
+    "console": ("cli.console", "serve web pages for topics, groups, schemas and znodes"),
+    "registry": ("cli.registry", "serve a schema registry for Avro, JSON Schema and Protobuf"),
     "zk": ("cli.zk", "read and change znodes, show the state of an ensemble"),
     "completion": ("cli.completion", "print a script for tab completion in bash or zsh"),
 }

@@ -89,6 +89,11 @@ class BlockingCluster:
         """Client addresses of the zkservers, separated by commas."""
         return self._cluster.zookeeper
 
+    @property
+    def schema_registry_url(self) -> str:
+        """URL of a schema registry, which starts at the first use. Needs the extra `registry`."""
+        return self._cluster.schema_registry_url
+
     def client_settings(self, user: str = "admin") -> dict[str, Any]:
         """Return the arguments with which a client of duolog or aiokafka connects as a user."""
         return self._cluster.client_settings(user)

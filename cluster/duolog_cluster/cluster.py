@@ -37,6 +37,7 @@ from zkserver.core.config import CoreConfig
 
 from .arguments import checked_settings, checked_topics
 from .inprocess_zk import ZkMember, new_zk_node
+from .registry_thread import RegistryThread
 from .request_faults import RequestFault, RequestFaults
 from .server_thread import ServerThread
 from .temporary_files import LoopDisk, TemporaryFiles
@@ -141,6 +142,7 @@ class Cluster:
         self._topics = checked_topics(topics or {})
         self._has_threads = threads
         self._request_faults = RequestFaults()
+        self._registry: RegistryThread | None = None
         self.zk_servers = [Member(f"zk-{n + 1}", RecordingLogger()) for n in range(zk)]
         """The zkservers, ordered by server id; ids start at 1."""
         self._zk_members: list[str] = []
@@ -167,6 +169,15 @@ class Cluster:
     def bootstrap_servers(self) -> str:
         """Addresses of the brokers, separated by commas."""
         return ",".join(f"127.0.0.1:{broker.port}" for broker in self.brokers)
+
+    @property
+    def schema_registry_url(self) -> str:
+        """URL of a schema registry, which starts at the first use. Needs the extra `registry`."""
+        if self._registry is None:
+            if not any(each.is_running for each in (*self.brokers, *self.zk_servers)):
+                raise Error("the cluster is not running: use it inside its `with` block")
+            self._registry = RegistryThread(self.client_settings())
+        return self._registry.url
 
     def client_settings(self, user: str = "admin") -> dict[str, Any]:
         """Return the arguments with which a client of duolog or aiokafka connects as a user."""
@@ -218,6 +229,9 @@ class Cluster:
 
     async def close(self) -> None:
         """Stop all servers and remove the directory if this cluster created it. Idempotent."""
+        registry, self._registry = self._registry, None
+        if registry is not None:
+            await registry.close()
         for member in self.brokers:
             await self.stop(member)
         await asyncio.gather(*map(self.stop, self.zk_servers))

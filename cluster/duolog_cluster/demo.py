@@ -23,6 +23,7 @@ import zlib
 from array import array
 from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import AsyncExitStack
 from typing import Any, Final
 
 from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition, ZkClient
@@ -30,6 +31,7 @@ from duolog.values import PartitionDescription
 from duolog_protocol.errors import Error
 from duolog_runtime.tasks import loop_factory
 
+from .cli import console
 from .processes import POLL_SECONDS, Pair
 
 BROKERS: Final = 3
@@ -74,11 +76,13 @@ async def _run(options: argparse.Namespace, data: str) -> int:
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     started = time.perf_counter()
     pair = Pair(data, port=options.port, zk_port=options.zk_port, brokers=BROKERS)
-    async with pair:
+    async with pair, AsyncExitStack() as stack:
         seconds = time.perf_counter() - started
         print(f"zkserver  {pair.zookeeper}   (process {pair.zkserver.pid})")
         for broker_id, broker in enumerate(pair.kbrokers, 1):
             print(f"kbroker {broker_id} {broker.address}   (process {broker.pid})")
+        address = await _start_console(stack, pair, console.PORT if options.port else 0)
+        print(f"console   {address}")
         print(f"started in {seconds:.2f} s; data in {data}", flush=True)
         proof = asyncio.create_task(_proof(options, pair), name="proof")
         stopping = asyncio.create_task(stop.wait(), name="stop")
@@ -92,10 +96,19 @@ async def _run(options: argparse.Namespace, data: str) -> int:
             print(
                 f"\nServing on {pair.bootstrap_servers} and {pair.zookeeper}. Press Ctrl-C to stop."
             )
+            print(f"Console: {address}")
             print("Try: .venv/bin/duolog consume stdlib-1 -c 5", flush=True)
             await stopping
         stopping.cancel()
     return code
+
+
+async def _start_console(stack: AsyncExitStack, pair: Pair, port: int) -> str:
+    """Return the console's address, or the reason for which there is none."""
+    try:
+        return await stack.enter_async_context(console.beside(pair, "console", port))
+    except Error as error:
+        return await _start_console(stack, pair, 0) if port else str(error)
 
 
 async def _show_registration(pair: Pair) -> None:

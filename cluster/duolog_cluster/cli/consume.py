@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import re
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from duolog import (
@@ -22,8 +22,10 @@ from duolog import (
 from .common import ESCAPE, add_bootstrap, escape, parser, run_async
 from .credentials import client_arguments
 from .notices import notice
+from .schema_options import add_registry, decoded, serde_for
 from .waiting import admin_of, connected, reported_idleness
 
+Show = Callable[[Sequence[ConsumerRecord]], Awaitable[bytes]]
 _FORMATS: Final[dict[str, Callable[[ConsumerRecord], bytes]]] = {
     "s": lambda record: record.value or b"",
     "S": lambda record: b"%d" % (-1 if record.value is None else len(record.value)),
@@ -44,8 +46,16 @@ _FORMATS: Final[dict[str, Callable[[ConsumerRecord], bytes]]] = {
 def run(words: Sequence[str]) -> int:
     """Print records until the end of the topic (-e), the maximum count (-c), or Ctrl-C."""
     options = _parser().parse_args(words)
-    show = formatter(options.format)
-    return run_async(_consume(options, show))
+    return run_async(_run(options, formatter(options.format)))
+
+
+async def _run(options: argparse.Namespace, line_of: Callable[[ConsumerRecord], bytes]) -> int:
+    async with serde_for(options, options.decode or bool(options.registry)) as serde:
+
+        async def show(records: Sequence[ConsumerRecord]) -> bytes:
+            return b"".join(map(line_of, await decoded(serde, records) if serde else records))
+
+        return await _consume(options, show)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -99,6 +109,13 @@ def _parser() -> argparse.ArgumentParser:
         help="read_committed skips aborted transactions, and the topic ends for it before the "
         "first open one (default: %(default)s)",
     )
+    found.add_argument(
+        "-d",
+        "--decode",
+        action="store_true",
+        help="print keys and values that have a schema in the registry as JSON; -r implies this",
+    )
+    add_registry(found)
     add_bootstrap(found)
     return found
 
@@ -125,7 +142,7 @@ def formatter(text: str) -> Callable[[ConsumerRecord], bytes]:
     return lambda record: b"".join([part(record) for part in parts])
 
 
-async def _consume(options: argparse.Namespace, show: Callable[[ConsumerRecord], bytes]) -> int:
+async def _consume(options: argparse.Namespace, show: Show) -> int:
     if options.group is not None:
         await _consume_in_group(options, show)
         return 0
@@ -156,9 +173,7 @@ async def _consume(options: argparse.Namespace, show: Callable[[ConsumerRecord],
     return 0
 
 
-async def _consume_in_group(
-    options: argparse.Namespace, show: Callable[[ConsumerRecord], bytes]
-) -> None:
+async def _consume_in_group(options: argparse.Namespace, show: Show) -> None:
     resets = {"beginning": "earliest", "end": "latest"}
     if options.offset not in resets:
         rule = "must be beginning or end with --group; `duolog group reset-offsets` sets offsets"
@@ -197,7 +212,7 @@ async def _consume_in_group(
 async def _print_and_commit(
     consumer: Consumer,
     left: int | None,
-    show: Callable[[ConsumerRecord], bytes],
+    show: Show,
     on_records: Callable[[], None],
 ) -> int | None:
     """Print the next records, up to `left`, and commit. Returns how many are left."""
@@ -205,7 +220,7 @@ async def _print_and_commit(
     records = [record for batch in batches.values() for record in batch]
     if records:
         on_records()
-    sys.stdout.buffer.write(b"".join(map(show, records)))
+    sys.stdout.buffer.write(await show(records))
     sys.stdout.buffer.flush()
     try:
         await consumer.commit()
@@ -252,7 +267,7 @@ async def _print(
     partitions: list[TopicPartition],
     ends: dict[TopicPartition, int],
     options: argparse.Namespace,
-    show: Callable[[ConsumerRecord], bytes],
+    show: Show,
     on_records: Callable[[], None],
 ) -> None:
     left = options.count
@@ -262,12 +277,10 @@ async def _print(
             return
         batches = await consumer.getmany(timeout_ms=500, max_records=left)
         for partition, records in batches.items():
-            for record in records:
-                if ends and record.offset >= ends[partition]:
-                    break
-                out.write(show(record))
-                if left is not None:
-                    left -= 1
+            wanted = [each for each in records if not ends or each.offset < ends[partition]]
+            out.write(await show(wanted))
+            if left is not None:
+                left -= len(wanted)
         if batches:
             on_records()
             out.flush()

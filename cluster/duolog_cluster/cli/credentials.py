@@ -65,6 +65,16 @@ def client_arguments(options: argparse.Namespace) -> dict[str, Any]:
     return {**options.client_arguments, "bootstrap_servers": options.bootstrap_servers}
 
 
+def login_arguments(options: argparse.Namespace) -> dict[str, Any]:
+    """Like `client_arguments`, for a server whose users bring their own credentials."""
+    from duolog.client_config import arguments_of
+
+    settings = _broker_settings(options)
+    mechanism = settings.pop("sasl.mechanism").upper()  # OAUTHBEARER then needs no file
+    found = {"sasl_mechanism": mechanism, "bootstrap_servers": options.bootstrap_servers}
+    return arguments_of(settings) | found
+
+
 def _broker_settings(options: argparse.Namespace) -> dict[str, str]:
     from duolog.client_config import TOKEN_URL
     from duolog_protocol.errors import ConfigError

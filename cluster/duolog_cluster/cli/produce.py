@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from duolog import Error, Producer, RecordMetadata, UnknownTopicOrPartitionError
 
@@ -17,8 +17,12 @@ from .cluster_state import counted
 from .common import add_bootstrap, parser, run_async, unescaped
 from .credentials import client_arguments
 from .notices import NOTICE_S, say
+from .schema_options import add_registry, serde_for
 from .text_input import STDIN, Line, read_lines
 from .waiting import broker_addresses, connected, problem_of
+
+if TYPE_CHECKING:
+    from duolog_registry.serde import Serde
 
 _REQUEST_MS: Final = 10_000
 _DELIVERY_MS: Final = 30_000
@@ -84,6 +88,18 @@ def _parser() -> argparse.ArgumentParser:
     found.add_argument(
         "-q", "--quiet", action="store_true", help="print no progress bar and no summary"
     )
+    found.add_argument(
+        "--encode",
+        action="store_true",
+        help="read values as JSON and encode them with the latest schema of their subject in the "
+        "registry; an empty value is a tombstone. The next four options imply this",
+    )
+    found.add_argument("--value-subject", metavar="NAME", help="(default: TOPIC-value)")
+    found.add_argument("--key-subject", metavar="NAME", help="also encode keys, with this subject")
+    found.add_argument(
+        "--message", default="", metavar="NAME", help="Protobuf type of values (default: the first)"
+    )
+    add_registry(found)
     add_bootstrap(found)
     return found
 
@@ -137,10 +153,12 @@ async def _produce(options: argparse.Namespace) -> int:
         request_timeout_ms=_REQUEST_MS,
         delivery_timeout_ms=_DELIVERY_MS + options.linger_ms,
     )
-    async with connected(producer, servers):
+    choices = (options.value_subject, options.key_subject, options.message, options.registry)
+    is_encoded = options.encode or any(choices)
+    async with serde_for(options, is_encoded) as serde, connected(producer, servers):
         reporting = asyncio.create_task(_report_problems(results, servers))
         try:
-            await _send_lines(producer, options, results)
+            await _send_lines(producer, options, results, serde)
             await producer.flush()
         except asyncio.CancelledError:
             with suppress(Error):
@@ -157,7 +175,9 @@ async def _produce(options: argparse.Namespace) -> int:
     return 0
 
 
-async def _send_lines(producer: Producer, options: argparse.Namespace, results: _Results) -> None:
+async def _send_lines(
+    producer: Producer, options: argparse.Namespace, results: _Results, serde: Serde | None
+) -> None:
     """Send every line of the input. Raises Error."""
     topic, partition = options.topic, options.partition
     separator = unescaped(options.key_separator or "")
@@ -173,11 +193,25 @@ async def _send_lines(producer: Producer, options: argparse.Namespace, results: 
                 if results.first_binary is None and not _is_text(line.data):
                     results.first_binary = line
                 try:
-                    future = await producer.send(topic, value, key=key, partition=partition)
+                    if serde is not None and key is None and not value.strip():
+                        continue  # an empty line is no JSON
+                    parts = await _encoded(serde, options, value, key) if serde else (value, key)
+                    future = await producer.send(topic, *parts, partition=partition)
                 except Error as error:
                     raise Error(f"{line.place}: {error}") from error
                 future.add_done_callback(partial(results.on_done, line))
                 results.sent += 1
+
+
+async def _encoded(
+    serde: Serde, options: argparse.Namespace, value: bytes, key: bytes | None
+) -> tuple[bytes | None, bytes | None]:
+    if not _is_text(value) or (key and options.key_subject and not _is_text(key)):
+        raise Error("the line is not UTF-8, which JSON must be")
+    if key is not None and options.key_subject:
+        key = await serde.encode(options.key_subject, key.decode())
+    subject = options.value_subject or f"{options.topic}-value"
+    return await serde.encode(subject, value.decode(), options.message) if value else None, key
 
 
 async def _report_problems(results: _Results, servers: str) -> None:

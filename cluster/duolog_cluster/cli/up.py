@@ -16,10 +16,12 @@ import signal
 import sys
 import tempfile
 from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from typing import Any, Final
 
 from duolog_protocol.errors import ConfigError, Error
 
+from ..extras import require
 from ..processes import Daemon, DaemonFailedError, Pair, kbrokers_in, zkservers_in
 from .common import parser
 from .interrupts import STATUS
@@ -28,6 +30,7 @@ from .notices import notice
 SIZES: Final = (1, 3, 5)
 _PORT: Final = 9092
 _ZK_PORT: Final = 2181
+_WEB_PORTS: Final = {"console": 8080, "registry": 8081}
 _STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -97,6 +100,11 @@ def _parser() -> argparse.ArgumentParser:
         help="require TLS, a login and ACLs. This creates certificates, the user admin, and files "
         "with its settings for clients. A secured DIR stays secured",
     )
+    for name, port in _WEB_PORTS.items():
+        found.add_argument(f"--{name}", action="store_true", help=f"also run `duolog {name}`")
+        found.add_argument(
+            f"--{name}-port", type=int, metavar="PORT", help=f"its port (default {port})"
+        )
     found.add_argument(
         "--json", action="store_true", help="print the addresses as one line of JSON"
     )
@@ -118,6 +126,12 @@ class _Up:
             raise ConfigError(
                 "data", data, f"contains {count} zkservers; `duolog up` runs 1, 3 or 5"
             )
+        self._web_ports: dict[str, int] = {}
+        for name, usual in _WEB_PORTS.items():
+            port = getattr(options, f"{name}_port")
+            if getattr(options, name) or port is not None:
+                require(name)
+                self._web_ports[name] = (usual if options.port else 0) if port is None else port
         self._options = options
         self._data = data
         self._pair = Pair(
@@ -156,8 +170,14 @@ class _Up:
             return STATUS
         self._starting = None
         try:
-            self._announce()
-            await self._until_stopped()
+            async with AsyncExitStack() as stack:
+                urls = {}
+                for name, port in self._web_ports.items():
+                    from .console import beside
+
+                    urls[name] = await stack.enter_async_context(beside(self._pair, name, port))
+                self._announce(urls)
+                await self._until_stopped()
         finally:
             await self._pair.stop()
         if not self._options.json:
@@ -229,7 +249,7 @@ class _Up:
                 _warn(f"{name} ({each.address}) is up again, process {each.pid}")
         return started
 
-    def _announce(self) -> None:
+    def _announce(self, urls: dict[str, str]) -> None:
         pair = self._pair
         names = {each: name.replace(" ", "-") for each, name in self._names.items()}
         files = {}
@@ -242,6 +262,7 @@ class _Up:
             ready = {
                 "zookeeper": pair.zookeeper,
                 "bootstrap_servers": pair.bootstrap_servers,
+                **{f"{name}_url": url for name, url in urls.items()},
                 "data": self._data,
                 "pids": {name: each.pid for each, name in names.items()},
                 **{f"{client}_config": path for client, path in files.items()},
@@ -255,12 +276,13 @@ class _Up:
             else:
                 rows |= {names[each]: f"{each.address} (process {each.pid})" for each in servers}
                 rows[title] = ",".join(each.address for each in servers)
+        rows |= urls
         rows["data"] = f"{self._data}{'' if self._options.data else ' (temporary)'}"
         rows |= files
         width = max(map(len, rows))
         for name, value in rows.items():
             print(f"{name:<{width}}  {value}")
-        print(f"Ctrl-C stops {'both' if len(names) == 2 else 'all'}.", flush=True)
+        print(f"Ctrl-C stops {'both' if len(names) + len(urls) == 2 else 'all'}.", flush=True)
         exports = []
         if pair.kbroker.port != _PORT:
             exports.append(f"DUOLOG_BOOTSTRAP_SERVERS={pair.bootstrap_servers}")
@@ -268,6 +290,8 @@ class _Up:
             exports.append(f"DUOLOG_ZOOKEEPER={pair.zookeeper}")
         if files:
             exports.append(f"DUOLOG_COMMAND_CONFIG={shlex.quote(files['java'])}")
+        if "registry" in urls and self._web_ports["registry"] != _WEB_PORTS["registry"]:
+            exports.append(f"SCHEMA_REGISTRY_URL={urls['registry']}")
         if exports:
             _warn(f"for other duolog commands, run: export {' '.join(exports)}")
 

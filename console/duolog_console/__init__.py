@@ -1,0 +1,1 @@
+"""A web console for brokers, zkservers and schemas. It is a client of the cluster."""

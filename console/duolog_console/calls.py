@@ -1,0 +1,78 @@
+"""What a handler receives: the arguments of a request, and the objects of its user."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from aiohttp import web
+
+from duolog_registry.brokers import Brokers
+from duolog_registry.schemas import Json
+from duolog_registry.serde import Serde
+
+from .monitor import Monitor
+
+T = TypeVar("T")
+INT32_MAX: Final = 2**31 - 1
+
+
+@dataclass
+class Arguments:
+    """The parameters and the body of a request. A wrong value raises an HTTP error."""
+
+    values: Json
+
+    def get(self, name: str, kind: type[T]) -> T:
+        """Return a value; a missing one is empty."""
+        value = self.values.get(name)
+        if value is None:
+            return kind()
+        if not isinstance(value, kind):
+            raise web.HTTPBadRequest(text=f"{name} must have the type {kind.__name__}")
+        return value
+
+    def text(self, name: str) -> str:
+        """Return a string that is not empty."""
+        if value := self.get(name, str):
+            return value
+        raise web.HTTPBadRequest(text=f"Enter a value for {name}")
+
+    def number(self, name: str, default: int | None = None, highest: int = 2**62) -> int:
+        """Return an integer, which forms send as text."""
+        text = str(self.values.get(name, "")).strip() or str(default)
+        if re.fullmatch("-?[0-9]{1,19}", text) and abs(int(text)) <= highest:
+            return int(text)
+        raise web.HTTPBadRequest(text=f"{name} must be an integer up to {highest}")
+
+    def rows(self, name: str, *kinds: type) -> list[Any]:
+        """Return a list of lists whose elements have these types."""
+        found = self.get(name, list)
+        if not all(isinstance(row, list) and tuple(map(type, row)) == kinds for row in found):
+            columns = ", ".join(each.__name__ for each in kinds)
+            raise web.HTTPBadRequest(text=f"Each element of {name} must be [{columns}]")
+        return found
+
+    def pairs(self, name: str) -> list[tuple[str, str]]:
+        """Return the lines `NAME=VALUE` of a text."""
+        lines = [each.partition("=") for each in self.get(name, str).split("\n") if each.strip()]
+        for text, separator, _ in lines:
+            if not separator:
+                raise web.HTTPBadRequest(text=f"Write {name} as NAME=VALUE, not {text[:80]!r}")
+        return [(key.strip(), value.strip()) for key, _, value in lines]
+
+
+@dataclass
+class Call(Arguments):
+    """A request that needs the brokers."""
+
+    brokers: Brokers
+    monitor: Monitor
+    serde: Serde
+    client: Json
+    """Arguments of a further client that acts as the user."""
+
+
+Handler = Callable[[Call], Awaitable[Any]]

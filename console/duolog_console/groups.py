@@ -1,0 +1,131 @@
+"""Handlers for consumer groups and transactions."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Any, Final
+
+from aiohttp import web
+
+from duolog import AuthorizationError, TopicPartition
+from duolog.admin_transactions import OPEN_STATES
+from duolog.values import OffsetSpec
+
+from .calls import Call, Handler
+from .samples import Group, Offsets, read_offsets
+
+
+async def _groups(call: Call) -> Any:
+    monitor = call.monitor
+    return [
+        {
+            "name": name,
+            "state": group.state,
+            "topics": sorted({tp.topic for tp in group.offsets}),
+            "lag": sum(monitor.lags(group).values()),
+            "trend": [value for _, value in monitor.lag.points(name)[-30:]],
+        }
+        for name, group in monitor.groups.items()
+    ]
+
+
+async def _group(call: Call) -> Any:
+    name, monitor = call.text("name"), call.monitor
+    (described,) = await call.brokers.describe_consumer_groups(name)
+    group = monitor.groups.get(name, Group("", {}))
+    lags = monitor.lags(group)
+    owners = {tp: each.client_id for each in described.members for tp in each.assignment}
+    return {
+        **described._asdict(),
+        "members": [each._asdict() for each in described.members],
+        "lag": sum(lags.values()),
+        "history": monitor.lag.points(name),
+        "partitions": [
+            tp._asdict()
+            | {"committed": group.offsets.get(tp), "end": monitor.ends.get(tp)}
+            | {"lag": lags.get(tp), "owner": owners.get(tp)}
+            for tp in sorted({*group.offsets, *owners})
+        ],
+    }
+
+
+async def _preview(call: Call) -> Any:
+    """Return the offsets that a reset would store."""
+    committed = await call.brokers.list_consumer_group_offsets(call.text("name"))
+    current = {tp: each.offset for tp, each in committed.items()}
+    names = call.get("topic", str) or sorted({tp.topic for tp in current})
+    topics = await call.brokers.describe_topics(names)
+    partitions = [TopicPartition(t.name, each.partition) for t in topics for each in t.partitions]
+
+    async def offsets(which: int) -> Offsets:
+        found = await call.brokers.list_offsets(dict.fromkeys(partitions, which))
+        return {tp: each.offset for tp, each in found.items() if each.offset >= 0}
+
+    starts, ends = await offsets(OffsetSpec.EARLIEST), await offsets(OffsetSpec.LATEST)
+    match call.text("to"):
+        case "earliest":
+            wanted = starts
+        case "latest":
+            wanted = ends
+        case "time":
+            wanted = ends | await offsets(max(call.number("time"), 0))
+        case "offset":
+            wanted = dict.fromkeys(partitions, call.number("offset"))
+        case "shift":
+            wanted = {tp: current[tp] + call.number("shift") for tp in partitions if tp in current}
+        case other:
+            raise web.HTTPBadRequest(text=f"Offsets cannot be reset to {other!r}")
+    return [
+        tp._asdict()
+        | {"current": current.get(tp), "new": min(max(at, starts[tp]), ends[tp]), "end": ends[tp]}
+        for tp, at in sorted(wanted.items())
+    ]
+
+
+async def _reset(call: Call) -> None:
+    offsets = {TopicPartition(t, p): at for t, p, at in call.rows("offsets", str, int, int)}
+    await call.brokers.alter_consumer_group_offsets(call.text("name"), offsets)
+
+
+async def _delete(call: Call) -> None:
+    await call.brokers.delete_consumer_groups(call.text("name"))
+
+
+async def _transactions(call: Call) -> Any:
+    brokers, ends = call.brokers, call.monitor.ends
+    stable = await read_offsets(brokers, ends, OffsetSpec.LATEST, committed=True)
+    blocked = {tp: at for tp, at in sorted(stable.items()) if at < ends[tp]}
+    blockers: dict[TopicPartition, int] = {}
+    with contextlib.suppress(AuthorizationError):
+        for tp, producers in (await brokers.describe_producers(list(blocked))).items():
+            by_start = {each.transaction_start_offset: each.producer_id for each in producers}
+            blockers[tp] = by_start.get(blocked[tp], -1)
+    listed = await brokers.list_transactions(states=OPEN_STATES)
+    described = await brokers.describe_transactions([each.transactional_id for each in listed])
+    names = {each.producer_id: each.transactional_id for each in described}
+    return {
+        "open": [each._asdict() for each in described if each.state in OPEN_STATES],
+        "blocked": [
+            tp._asdict()
+            | {"stable": at, "hidden": ends[tp] - at, "by": names.get(blockers.get(tp, -1))}
+            for tp, at in blocked.items()
+        ],
+        "interval": 2000 * call.monitor.interval,
+    }
+
+
+async def _abort(call: Call) -> None:
+    await call.brokers.fence_producers(call.text("name"))
+
+
+READS: Final[dict[str, Handler]] = {
+    "groups": _groups,
+    "group": _group,
+    "group/preview": _preview,
+    "transactions": _transactions,
+}
+WRITES: Final[dict[str, Handler]] = {
+    "group/reset": _reset,
+    "group/delete": _delete,
+    "transaction/abort": _abort,
+}

@@ -1,0 +1,214 @@
+"""Observes the cluster with the rights of one user. All pages of that user share the results.
+
+The intervals grow with the number of partitions, which keeps the cost for the brokers constant.
+Only the list of brokers is always read often, because a change in it announces a failover.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import AbstractAsyncContextManager
+from typing import Final
+
+from duolog import AuthorizationError, Error
+from duolog.coordinator_calls import Coordinators
+from duolog.values import ClusterDescription, ConfigValue, LogDirDescription, OffsetSpec
+from duolog_cluster.cli.cluster_state import reason_of
+from duolog_registry.brokers import Brokers
+from duolog_registry.schemas import Json
+
+from .samples import (
+    ANSWER_SECONDS,
+    Group,
+    Layout,
+    Offsets,
+    read_groups,
+    read_layout,
+    read_offsets,
+    read_settings,
+)
+from .timeline import Event, ensemble_events, layout_events
+
+_PULSE_SECONDS: Final = 0.3
+_FAILOVER_SECONDS: Final = 3.0
+"""Time after a change of the brokers in which each pulse reads all leaders."""
+_PARTITIONS_PER_SECOND: Final = 500
+_STORAGE_INTERVALS: Final = 5
+_POINTS: Final = 300
+_EVENTS: Final = 200
+_SETTINGS: Final = ("min.insync.replicas", "cleanup.policy")
+
+
+class Series:
+    """The latest values of named numbers. The name None is their sum."""
+
+    def __init__(self) -> None:
+        self._times: deque[int] = deque(maxlen=_POINTS)
+        self._values: dict[str | None, deque[float]] = {}
+
+    def add(self, values: dict[str, float], total: float) -> None:
+        """Add a point to each name, and forget all other names."""
+        self._times.append(_now_ms())
+        self._values = {n: self._values.get(n) or deque(maxlen=_POINTS) for n in (None, *values)}
+        for name, points in self._values.items():
+            points.append(round(total if name is None else values[name], 1))
+
+    def points(self, name: str | None = None) -> list[tuple[int, float]]:
+        """Return the times in ms with their values, the oldest first."""
+        values = self._values.get(name, ())
+        return list(zip(reversed(self._times), reversed(values), strict=False))[::-1]
+
+    def last(self, name: str | None = None) -> float | None:
+        """Return the latest value."""
+        return self._values[name][-1] if name in self._values else None
+
+
+class Monitor:
+    """The latest observations. Its tasks run until `aclose`."""
+
+    def __init__(
+        self,
+        connect: Callable[[], AbstractAsyncContextManager[Brokers]],
+        read_ensemble: Callable[[], Awaitable[list[Json]]],
+    ) -> None:
+        self._connect, self._read_ensemble = connect, read_ensemble
+        self.layout = Layout(ClusterDescription("", -1, ()), {})
+        self.failure: Error | None = None
+        """The reason for which the latest request for metadata has failed."""
+        self.zkservers: list[Json] = []
+        self.starts: Offsets = {}
+        self.ends: Offsets = {}
+        self.groups: dict[str, Group] = {}
+        self.log_dirs: dict[int, tuple[LogDirDescription, ...]] = {}
+        self.broker_errors: dict[int, str] = {}
+        self.settings: dict[str, dict[str, ConfigValue]] = {}
+        self.may_describe_cluster = False
+        self.traffic, self.lag = Series(), Series()
+        self.events: deque[Json] = deque(maxlen=_EVENTS)
+        self.is_ready = asyncio.Event()
+        self._layout_at = self._failover_at = self._counted_at = 0.0
+        self._counted: Offsets = {}
+        self._task = asyncio.create_task(self._run())
+
+    @property
+    def interval(self) -> float:
+        """Time between two readings of the offsets, in seconds."""
+        count = len(self.ends) + sum(2 + len(each.offsets) // 2 for each in self.groups.values())
+        return max(1, count / _PARTITIONS_PER_SECOND)
+
+    def lags(self, group: Group) -> Offsets:
+        """Return the lag of each partition for which a group has an offset."""
+        ends = self.ends
+        return {tp: max(ends[tp] - at, 0) for tp, at in group.offsets.items() if tp in ends}
+
+    async def refresh(self) -> None:
+        """Read everything now, so that a user sees the effect of a change."""
+        self._layout_at = 0
+        await self._attempt(self._pulse)
+        if self.failure is None:
+            await asyncio.gather(self._attempt(self._offsets), self._attempt(self._storage))
+
+    async def aclose(self) -> None:
+        """End the tasks."""
+        self._task.cancel()
+        await asyncio.wait([self._task])
+
+    async def _run(self) -> None:
+        async def repeat(step: Callable[[], Awaitable[None]], pause: Callable[[], float]) -> None:
+            while True:
+                await asyncio.sleep(pause())
+                await self._attempt(step)
+
+        await self.refresh()
+        await self._attempt(self._ensemble)
+        self.is_ready.set()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(repeat(self._pulse, lambda: 2 if self.failure else _PULSE_SECONDS))
+            tasks.create_task(repeat(self._ensemble, lambda: 2 * _PULSE_SECONDS))
+            tasks.create_task(repeat(self._offsets, lambda: self.interval))
+            tasks.create_task(repeat(self._storage, lambda: self.interval * _STORAGE_INTERVALS))
+
+    async def _attempt(self, step: Callable[[], Awaitable[None]]) -> None:
+        try:
+            with contextlib.suppress(Error):  # `_pulse` reports an unreachable cluster
+                await step()
+        except Exception:
+            logging.exception("cannot observe the cluster")
+
+    def _note(self, events: Iterable[Event]) -> None:
+        self.events.extendleft({"time": _now_ms(), "tone": t, "text": text} for t, text in events)
+
+    async def _pulse(self) -> None:
+        now = time.monotonic()
+        try:
+            async with self._connect() as brokers:
+                cluster = await brokers.describe_cluster(timeout=ANSWER_SECONDS)
+                if cluster != self.layout.cluster:
+                    self._failover_at = now
+                is_due = now >= self._layout_at + self.interval / 2
+                if is_due or now < self._failover_at + _FAILOVER_SECONDS:
+                    layout = await read_layout(brokers, cluster)
+                    if self.layout.cluster.brokers:
+                        self._note(layout_events(self.layout, layout))
+                    self.layout, self._layout_at = layout, now
+        except Error as error:
+            self._note([] if self.failure else [("bad", "No broker answers")])
+            self.failure = error
+        else:
+            self._note([("good", "The brokers answer again")] if self.failure else [])
+            self.failure = None
+
+    async def _ensemble(self) -> None:
+        servers = await self._read_ensemble()
+        self._note(ensemble_events(self.zkservers, servers))
+        self.zkservers = servers
+
+    async def _offsets(self) -> None:
+        topics, partitions = self.layout.topics, self.layout.partitions
+        async with self._connect() as brokers:
+            with contextlib.suppress(Error):
+                self.groups = await read_groups(brokers, Coordinators(brokers.cluster))
+            new = [each for each in partitions if each not in self.starts]
+            self.starts.update(await read_offsets(brokers, new, OffsetSpec.EARLIEST))
+            ends = await read_offsets(brokers, partitions, OffsetSpec.LATEST)
+        self.ends = {tp: self.ends[tp] for tp in partitions if tp in self.ends} | ends
+        seconds = time.monotonic() - self._counted_at
+        if not self.failure and seconds > 0.5:
+            added: Counter[str] = Counter()
+            for tp, end in ends.items():
+                added[tp.topic] += max(end - self._counted.get(tp, end), 0)
+            if self._counted_at:
+                rates = {name: added[name] / seconds for name in topics}
+                total = sum(rate for name, rate in rates.items() if not topics[name].is_internal)
+                self.traffic.add(rates, total)
+            lags = {name: float(sum(self.lags(g).values())) for name, g in self.groups.items()}
+            self.lag.add(lags, sum(lags.values()))
+            self._counted, self._counted_at = self.ends, time.monotonic()
+
+    async def _storage(self) -> None:
+        log_dirs: dict[int, tuple[LogDirDescription, ...]] = {}
+        errors: dict[int, str] = {}
+
+        async def ask(broker_id: int) -> None:
+            try:
+                log_dirs.update(await brokers.describe_log_dirs(broker_id, timeout=ANSWER_SECONDS))
+                self.may_describe_cluster = True
+            except AuthorizationError:
+                self.may_describe_cluster = False
+            except Error as error:
+                errors[broker_id] = f"does not answer: {reason_of(error)}"
+
+        async with self._connect() as brokers:
+            await asyncio.gather(*(ask(each.node_id) for each in self.layout.cluster.brokers))
+            self.log_dirs, self.broker_errors = log_dirs, errors
+            self.starts = await read_offsets(brokers, self.layout.partitions, OffsetSpec.EARLIEST)
+            self.settings = await read_settings(brokers, list(self.layout.topics), _SETTINGS)
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000

@@ -1,0 +1,60 @@
+// Numbers, times and JSON as text.
+
+import { h } from "./dom.js";
+
+const NONE = "–";
+const exact = new Intl.NumberFormat("en", { maximumFractionDigits: 1 });
+const short = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
+
+export const number = (value) => (value == null ? NONE : exact.format(value >= 100 ? Math.round(value) : value));
+export const compact = (value) => short.format(value);
+export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
+export const sentence = (text) => text.replace(/^(?!zk)./, (first) => first.toUpperCase());
+
+export function bytes(count) {
+  if (count == null) return NONE;
+  const power = Math.min(Math.floor(Math.log2(count || 1) / 10), 4);
+  return `${number(count / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+}
+
+export function duration(ms) {
+  const units = [[86_400_000, "d"], [3_600_000, "h"], [60_000, "min"], [1000, "s"]];
+  const [size, unit] = units.find(([each]) => ms >= each) ?? [1, "ms"];
+  return `${number(ms / size)} ${unit}`;
+}
+
+/** Returns the local time as 2024-05-01 13:45:10.123. */
+export function preciseTime(ms) {
+  const local = new Date(ms - new Date(ms).getTimezoneOffset() * 60_000);
+  if (!(ms > 0)) return NONE;
+  return isNaN(local) ? String(ms) : local.toISOString().replace("T", " ").slice(0, -1);
+}
+export const time = (ms) => preciseTime(ms).replace(/\.\d+$/, "");
+export const clock = (ms) => time(ms).slice(11);
+
+const TOKENS = /"(?:[^"\\]|\\.)*"?(?:\s*:)?|\{\s*\}|\[\s*\]|[{}[\],]|[^\s"{}[\],]+/g;
+
+/** Lays out JSON by its tokens, because JSON.parse would round large numbers. */
+export function jsonTokens(text, isIndented) {
+  let depth = 0;
+  const line = () => (isIndented ? `\n${"  ".repeat(Math.min(Math.max(depth, 0), 40))}` : "");
+  return (text.match(TOKENS) ?? []).map((token) => {
+    if (token === "{" || token === "[") return depth++, ["", token + line()];
+    if (token === "}" || token === "]") return depth--, ["", line() + token];
+    if (token === ",") return ["", `,${line() || " "}`];
+    if (token[0] !== '"') return ["literal", token];
+    return token.endsWith(":") ? ["key", `${token} `] : ["string", token];
+  });
+}
+
+export function json(text, isIndented) {
+  if (text.length > 50_000) return text;
+  return jsonTokens(text, isIndented).map(([kind, part]) => (kind ? h(`span.${kind}`, part) : part));
+}
+
+/** Shows a key, a value or the data of a znode, as the server has rendered it. */
+export function content(data, isIndented = false) {
+  if (!data?.size) return h("span.muted", data ? "empty" : "null");
+  const isPlain = data.format === "text" || data.format === "hex";
+  return [isPlain ? data.text : json(data.text, isIndented), data.isCut && h("span.muted", " …")];
+}

@@ -1,0 +1,48 @@
+// The state that all views share: the URL, the session, and requests to the server.
+
+export const session = { user: null, needsLogin: false, isReadOnly: false };
+
+const signal = (name) => dispatchEvent(new Event(name));
+export const redraw = () => signal("redraw");
+export const reload = () => signal("reload");
+export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
+export const parameters = () => Object.fromEntries(new URLSearchParams(location.search));
+
+export function url(path, values = {}) {
+  const query = String(new URLSearchParams(Object.entries(values).filter(([, v]) => v || v === 0)));
+  return query ? `${path}?${query}` : path;
+}
+
+export function go(target) {
+  history.pushState(null, "", target);
+  signal("navigate");
+}
+
+/** Changes parameters of the URL without leaving the view. */
+export function remember(values) {
+  history.replaceState(null, "", url(location.pathname, { ...parameters(), ...values }));
+  redraw();
+}
+
+/** Returns the JSON of a response. An error has the `status` 0 if the console is unreachable. */
+export async function request(method, path, body) {
+  const headers = { "Content-Type": "application/json", "X-Session": localStorage.session ?? "" };
+  let response, result;
+  try {
+    const limit = AbortSignal.timeout(60_000);
+    response = await fetch(`/api/${path}`, { method, headers, body: JSON.stringify(body), signal: limit });
+    result = await response.json();
+  } catch {
+    const text = response ? `The console failed with status ${response.status}.` : "The console does not answer.";
+    throw Object.assign(new Error(text), { status: response?.status ?? 0 });
+  }
+  if (response.ok) return result;
+  if (response.status === 401 && !session.needsLogin) {
+    Object.assign(session, { user: null, needsLogin: true });
+    signal("navigate");
+  }
+  throw Object.assign(new Error(result.message), { status: response.status });
+}
+
+export const api = (name, values = {}) => request("POST", name, values);

@@ -1,0 +1,155 @@
+// The list of topics, one topic, and the settings of a broker.
+
+import { chart } from "../charts.js";
+import { h } from "../dom.js";
+import { bytes, counted, duration, number } from "../format.js";
+import { confirm, dialog, input, select, textarea } from "../forms.js";
+import { api, go, parameters, url } from "../page.js";
+import {
+  action, actions, badge, card, column, empty, filterBox, numeric, stats, table, tabs, toggle, topicLink,
+} from "../widgets.js";
+import { groupLink, stateBadge } from "./groups.js";
+import { legend, roleOf } from "./overview.js";
+import { Records } from "./records.js";
+
+function status({ offline, outOfSync }) {
+  if (offline) return badge(`${offline} offline`, "bad");
+  return outOfSync ? badge(`${outOfSync} out of sync`, "warn") : badge("In sync", "good");
+}
+
+export const topics = () => ({
+  title: "Topics",
+  load: () => api("topics"),
+  actions: () => action("Create topic", create, "primary"),
+  render(all) {
+    const rows = all.filter((each) => parameters().internal || each.name[0] !== "_");
+    const sum = (key) => rows.reduce((total, each) => total + each[key], 0);
+    const columns = [
+      column("Name", "name", topicLink), column("Status", "outOfSync", (_, row) => status(row)),
+      column("Cleanup", "policy"), numeric("Partitions", "partitionCount"), numeric("Replicas", "replicas"),
+      numeric("Records/s", "rate"), numeric("Records", "records"), numeric("Size", "size", bytes),
+    ];
+    return [
+      stats({
+        Topics: number(rows.length), Partitions: number(sum("partitionCount")),
+        Records: number(sum("records")), "Records/s": number(sum("rate")),
+      }),
+      card(null, [filterBox("Filter topics"), toggle("Show internal topics", "internal")],
+        table(columns, rows, empty("No topics", "Topics that you may describe appear here."))),
+    ];
+  },
+});
+
+export function topic({ name = "", tab = "records" }, signal) {
+  const records = tab === "records" ? new Records(name, signal) : null;
+  const body = (data) => {
+    if (data.partitions) return partitions(data);
+    if (data.settings) return settings(data.settings, (row) => action("Edit", () => alter(name, row), "small"));
+    return data.groups ? readers(data.groups) : records?.render(data);
+  };
+  return {
+    title: name,
+    parent: "Topics",
+    load: () => api("topic", { name, tab }),
+    actions: (data) => [
+      action("Delete topic", () => remove(data), "danger"),
+      action("Produce record", () => produce(data, records), "primary"),
+    ],
+    render: (data) => [
+      stats({
+        Status: status(data), Records: number(data.records), "Records/s": number(data.rate),
+        Size: bytes(data.size), Partitions: number(data.partitionCount), Replicas: data.replicas,
+      }),
+      tabs(["Records", "Partitions", "Groups", "Settings"], tab, { name }),
+      body(data),
+    ],
+  };
+}
+
+export const broker = ({ id }) => ({
+  title: `Broker ${id}`,
+  parent: "Overview",
+  interval: 5000,
+  load: () => api("broker", { id }),
+  render: (rows) => settings(rows, () => null),
+});
+
+function partitions(data) {
+  const replicas = (ids, row) => ids.map((id) => h(`span.replica.${roleOf(id, row)}`, { title: roleOf(id, row) }, id));
+  const columns = [
+    column("Partition", "partition"), column("Leader", "leader_id", (id) => (id < 0 ? badge("none", "bad") : id)),
+    column("Replicas", "replicas", replicas), numeric("Leader epoch", "leader_epoch"),
+    numeric("First offset", "start"), numeric("End offset", "end"), numeric("Size", "size", bytes),
+  ];
+  const field = () => input("New total", "partitions", { type: "number", min: data.partitionCount + 1, required: true });
+  const grow = () => dialog("Add partitions", "Add",
+    [h("p", "Keys will map to other partitions than before. Partitions cannot be removed."), field()],
+    (values) => api("topic/grow", { name: data.name, ...values }));
+  return [
+    card("Partitions", [legend(), action("Add partitions", grow, "small")], table(columns, data.partitions)),
+    chart("Traffic", "records/s", data.traffic),
+  ];
+}
+
+function readers(groups) {
+  const columns = [column("Group", "name", groupLink), column("State", "state", stateBadge), numeric("Lag", "lag")];
+  return card(null, null, table(columns, groups, empty("No groups", "No group has committed an offset for this topic.")));
+}
+
+function settings(rows, edit) {
+  const value = (text, { name }) => {
+    const unit = { ms: duration, bytes }[name.split(/[._]/).at(-1)];
+    return [h("code", text || "–"), unit && text >= 1000 && text < 2 ** 53 && h("small", unit(Number(text)))];
+  };
+  const columns = [
+    column("Setting", "name", (name, row) => [h("b", name), h("small", row.documentation)], "half"),
+    column("Value", "value", value),
+    column("Source", "is_default", (isDefault) => (isDefault ? badge("default") : badge("changed", "info"))),
+    actions(edit),
+  ];
+  const sorted = rows.toSorted((a, b) => a.is_default - b.is_default || a.name.localeCompare(b.name));
+  return card(null, filterBox("Filter settings"), table(columns, sorted, empty("No settings")));
+}
+
+function create() {
+  const count = { type: "number", min: 1, placeholder: "Default of the brokers" };
+  dialog("Create topic", "Create", [
+    input("Name", "name", { required: true }),
+    h(".row", input("Partitions", "partitions", count), input("Replicas", "replicas", count)),
+    textarea("Settings", "settings", "", { placeholder: "retention.ms=86400000\ncleanup.policy=compact" }),
+  ], async (values) => {
+    await api("topic/create", values);
+    go(url("/topic", { name: values.name }));
+  });
+}
+
+function alter(name, setting) {
+  dialog(setting.name, "Save",
+    [h("p.muted", setting.documentation), input("Value (empty restores the default)", "value", { value: setting.value })],
+    (values) => api("topic/alter", { name, setting: setting.name, ...values }));
+}
+
+function remove({ name, records }) {
+  const text = ["This deletes ", h("b", name), ` with ${counted(records, "record")}. It cannot be undone.`];
+  confirm("Delete topic", "Delete", text, async () => {
+    await api("topic/delete", { name });
+    go("/topics");
+  });
+}
+
+function produce({ name, partitionCount }, records) {
+  const formats = (part) => [
+    ["text", "Text"], "JSON", ["msgpack", "JSON as msgpack"], ["hex", "Hex"], ["schema", `Schema ${name}-${part}`],
+  ];
+  dialog("Produce record", "Produce", [
+    h(".row", input("Key", "key", { placeholder: "No key" }), select("Key format", "keyFormat", formats("key"))),
+    textarea("Value", "value", "", { rows: 7 }),
+    h(".row", select("Value format", "valueFormat", [...formats("value"), ["null", "Tombstone"]]),
+      input("Partition", "partition", { type: "number", min: 0, max: partitionCount - 1, placeholder: "By key" })),
+    textarea("Headers", "headers", "", { rows: 2, placeholder: "name=value" }),
+  ], async (values) => {
+    const { partition, offset } = await api("topic/produce", { name, ...values });
+    records?.start();
+    return `Stored in partition ${partition} at offset ${offset}`;
+  });
+}

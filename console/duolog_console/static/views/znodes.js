@@ -1,0 +1,108 @@
+// The tree of znodes, with the data, the stat, the ACL and the changes of one of them.
+
+import { h } from "../dom.js";
+import { bytes, content, number, time } from "../format.js";
+import { confirm, dialog, input, select, textarea } from "../forms.js";
+import { api, go, parameters, reload, remember, url } from "../page.js";
+import { action, badge, button, card, empty, facts, filterBox, icon, pager } from "../widgets.js";
+import { timeline } from "./overview.js";
+
+const FORMATS = [["text", "Text"], "JSON", ["hex", "Hex"]];
+const PERMISSIONS = { c: "create", d: "delete", r: "read", w: "write", a: "admin" };
+
+const zk = (name, values) => api(name, { ...values, identity: sessionStorage.identity });
+const child = (path, name) => `${path === "/" ? "" : path}/${name}`;
+const at = (path) => url("/znodes", { path });
+
+export const znodes = ({ path = "/" }) => ({
+  title: "Znodes",
+  load: () => zk("znode", { ...parameters(), path }),
+  actions: ({ stat }) => [
+    button(sessionStorage.identity ? `Identity: ${sessionStorage.identity.split(":")[0]}` : "Set identity", identify),
+    stat && path !== "/" && action("Delete znode", () => remove(path, stat), "danger"),
+    stat && action("Create child", () => create(path), "primary"),
+  ],
+  render: (node) => h(".explorer", tree(path, node), h(".view",
+    node.stat ? details(path, node) : card(path, null, empty("Not available", node.problem, "bad")),
+    card("Live changes", null, timeline(node.changes.map(change), "Changes of this znode and all below it appear here.")))),
+});
+
+function change({ time: ms, type, path }) {
+  const verb = type.split("_").at(-1);
+  return { time: ms, tone: { created: "good", deleted: "bad" }[verb] ?? "info", text: [h("code", path), ` ${verb}`] };
+}
+
+function tree(path, { levels, children, matches }) {
+  const branch = (own, name, depth) => {
+    const isOpen = own === path || path.startsWith(child(own, ""));
+    const { names, more } = levels[depth] ?? { names: children };
+    return h("li",
+      h("a", { href: at(own), title: name, "aria-current": own === path && "page" }, icon(isOpen ? "open" : "closed"), name),
+      isOpen && h("ul", names.map((each) => branch(child(own, each), each, depth + 1)),
+        more > 0 && h("li", h("a.muted", { href: at(own) }, `${number(more)} more …`))));
+  };
+  const turn = (page) => (remember({ page }), reload());
+  return card(null, filterBox("Filter children", reload),
+    h("nav.tree", { "aria-label": "Tree" }, h("ul", branch("/", "/", 0))),
+    pager(parseInt(parameters().page) || 0, 100, matches, turn));
+}
+
+function details(path, node) {
+  const { stat, data, acls } = node;
+  const entry = ([scheme, id, letters]) =>
+    h("div", h("p", h("code", `${scheme}:${id}`)), [...letters].map((each) => badge(PERMISSIONS[each])));
+  return [
+    card(path, [data?.size > 0 && badge(data.format), !data?.isCut && action("Edit data", () => edit(path, node), "small")],
+      h("pre.limited", content(data, true))),
+    h(".halves",
+      card("Stat", null, h(".body", facts([
+        ["Created", `${time(stat.ctime)} · ${stat.czxid}`], ["Modified", `${time(stat.mtime)} · ${stat.mzxid}`],
+        ["Versions", `data ${stat.version} · children ${stat.cversion} · ACL ${stat.aversion}`],
+        ["Size", bytes(stat.data_length)], ["Children", `${number(stat.num_children)} · changed in ${stat.pzxid}`],
+        ["Owner", stat.ephemeral_owner === "0x0" ? "none (persistent)" : `session ${stat.ephemeral_owner}`],
+      ]))),
+      card("ACL", action("Edit ACL", () => editAcl(path, node), "small"), h(".body", acls.map(entry)))),
+  ];
+}
+
+function edit(path, { data, hex, stat: { version } }) {
+  dialog(`Edit ${path}`, "Save", [
+    textarea("Data", "data", hex ?? data?.text, { rows: 12 }),
+    select("Format", "format", FORMATS, hex ? "hex" : data?.format),
+    h("p.muted", `The change applies only if the znode still has version ${version}.`),
+  ], (values) => zk("znode/set", { path, version, ...values }));
+}
+
+function editAcl(path, { acls, stat }) {
+  const lines = acls.map((each) => each.join(":")).join("\n");
+  dialog(`ACL of ${path}`, "Save", textarea("One SCHEME:ID:cdrwa on each line", "acls", lines, { rows: 5 }),
+    (values) => zk("znode/acls", { path, version: stat.aversion, ...values }));
+}
+
+function create(parent) {
+  dialog(`Create a child of ${parent}`, "Create", [
+    input("Name", "name", { required: true }), textarea("Data", "data"), select("Format", "format", FORMATS),
+    h("p.muted", "The child gets the ACL of its parent."),
+  ], async (values) => {
+    const path = child(parent, values.name);
+    await zk("znode/create", { path, ...values });
+    go(at(path));
+  });
+}
+
+function remove(path, { version, num_children: count }) {
+  const text = ["This deletes ", h("b", path), count > 0 && ` and all below it (children: ${number(count)})`, ". It cannot be undone."];
+  confirm("Delete znode", "Delete", text, async () => {
+    await zk("znode/delete", { path, version, recursive: count > 0 });
+    go(at(path.slice(0, path.lastIndexOf("/"))));
+  });
+}
+
+function identify() {
+  dialog("Digest identity", "Use", [
+    h("p.muted", "This tab uses the identity for znodes. An empty name removes it."),
+    input("User", "user"), input("Password", "password", { type: "password" }),
+  ], async ({ user, password }) => {
+    sessionStorage.identity = user && `${user}:${password}`;
+  });
+}

@@ -1,0 +1,141 @@
+"""What the console keeps for each user: sessions of browsers, a monitor, ZooKeeper sessions."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Final, NamedTuple
+
+from aiohttp import web
+
+from duolog import AuthorizationError, ZkClient
+from duolog_registry.schemas import Json
+from duolog_registry.web.logins import Credentials, Logins
+
+from .monitor import Monitor
+from .znodes import Tree
+
+_IDLE_SECONDS: Final = 600
+_SESSION_SECONDS: Final = 12 * 3600
+_SESSIONS_PER_USER: Final = 20
+_IDENTITIES: Final = 8
+_RECHECK_SECONDS: Final = 5
+
+
+class Coordination(NamedTuple):
+    """The way to the zkservers."""
+
+    client: Json
+    """Arguments of `ZkClient`."""
+    read_servers: Callable[[], Awaitable[list[Json]]]
+
+
+class Visitor:
+    """One user. Without logins, all browsers share one."""
+
+    def __init__(self, credentials: Credentials, logins: Logins, zk: Coordination) -> None:
+        self.credentials = credentials
+        self.connect = partial(logins.use, credentials)
+        self.seen_at = time.monotonic()
+        self._is_open, self._zk = not logins.is_required, zk
+        self._trees: dict[str, Tree] = {}
+        self._connecting = asyncio.Lock()
+        self._is_administrator_until = 0.0
+        self.monitor: Monitor = Monitor(self.connect, self._read_zkservers)
+
+    async def _read_zkservers(self) -> list[Json]:
+        is_allowed = self._is_open or self.monitor.may_describe_cluster
+        return await self._zk.read_servers() if is_allowed else []
+
+    async def tree(self, identity: str) -> Tree:
+        """Return a session with the digest identity `USER:PASSWORD`, or without one."""
+        await self._check_administrator()
+        async with self._connecting:
+            tree = self._trees.pop(identity, None)
+            if tree is None or not tree.zk.connected:
+                if tree is not None:
+                    tree.zk.abandon()
+                auth = [("digest", identity)] if identity else []
+                tree = Tree(ZkClient(**self._zk.client, auth_data=auth, session_timeout=6))
+                try:
+                    await tree.zk.start(2)
+                except BaseException:
+                    tree.zk.abandon()
+                    raise
+            self._trees[identity] = tree
+            if len(self._trees) > _IDENTITIES:
+                await self._trees.pop(next(iter(self._trees))).zk.close()
+            return tree
+
+    async def _check_administrator(self) -> None:
+        """Znodes hold the brokers' ACLs and credentials, so they need the right to change those."""
+        if self._is_open or time.monotonic() < self._is_administrator_until:
+            return
+        try:
+            async with self.connect() as brokers:
+                await brokers.elect_leaders([])  # needs ALTER on the cluster, and changes nothing
+        except AuthorizationError as error:
+            text = "Znodes need the permission ALTER on the cluster."
+            raise web.HTTPForbidden(text=text) from error
+        self._is_administrator_until = time.monotonic() + _RECHECK_SECONDS
+
+    async def aclose(self) -> None:
+        """End the monitor and the sessions."""
+        await self.monitor.aclose()
+        await asyncio.gather(*(each.zk.close() for each in self._trees.values()))
+
+
+class Visitors:
+    """Finds the user of a request by the token of the browser's session."""
+
+    def __init__(self, logins: Logins, zk: Coordination) -> None:
+        self._logins, self._zk = logins, zk
+        self._sessions: dict[str, tuple[Credentials, float]] = {}
+        self._visitors: dict[Credentials, Visitor] = {}
+        self._cleaner = asyncio.create_task(self._clean())
+        self.find("")  # without logins, the timeline begins before the first visit
+
+    async def log_in(self, credentials: Credentials) -> str:
+        """Return the token of a new session. Raises AuthenticationFailedError."""
+        async with self._logins.use(credentials, verify=True):
+            own = [token for token, (each, _) in self._sessions.items() if each == credentials]
+            for token in own[:-_SESSIONS_PER_USER]:
+                self.log_out(token)
+            token = secrets.token_urlsafe()
+            self._sessions[token] = credentials, time.monotonic() + _SESSION_SECONDS
+            return token
+
+    def log_out(self, token: str) -> None:
+        """End a session. Idempotent."""
+        self._sessions.pop(token, None)
+
+    def find(self, token: str) -> Visitor | None:
+        """Return the user of a session, or None if a login is needed."""
+        if self._logins.is_required and token not in self._sessions:
+            return None
+        credentials = self._sessions[token][0] if self._logins.is_required else Credentials()
+        if credentials not in self._visitors:
+            self._visitors[credentials] = Visitor(credentials, self._logins, self._zk)
+        self._visitors[credentials].seen_at = time.monotonic()
+        return self._visitors[credentials]
+
+    async def _clean(self) -> None:
+        while True:
+            await asyncio.sleep(10)
+            now = time.monotonic()
+            self._sessions = {token: s for token, s in self._sessions.items() if s[1] > now}
+            active = {Credentials(), *(each for each, _ in self._sessions.values())}
+            ended = [
+                self._visitors.pop(key)
+                for key, each in list(self._visitors.items())
+                if key not in active or now > each.seen_at + _IDLE_SECONDS
+            ]
+            await asyncio.gather(*(each.aclose() for each in ended))
+
+    async def aclose(self) -> None:
+        """End the monitors and sessions of all users."""
+        self._cleaner.cancel()
+        await asyncio.gather(*(each.aclose() for each in self._visitors.values()))

@@ -1,0 +1,170 @@
+"""Handlers for znodes. Each change names the version that the user has seen."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from aiohttp import web
+
+from duolog import Error, ZkClient
+from duolog_protocol.errors import BadVersionError, NoAuthError, NoNodeError
+from duolog_protocol.types import Acl, Perms, Stat
+from duolog_registry.schemas import Json
+
+from .calls import INT32_MAX, Arguments
+from .rendering import bytes_of, rendered
+
+_PAGE: Final = 100
+_NEIGHBOURS: Final = 12
+_CACHED_NAMES: Final = 300_000
+_WATCHES: Final = 8
+_WATCH_SECONDS: Final = 10
+_LETTERS: Final = dict(
+    zip("cdrwa", (Perms.CREATE, Perms.DELETE, Perms.READ, Perms.WRITE, Perms.ADMIN), strict=True)
+)
+
+
+class Tree:
+    """One ZooKeeper session, with its recent lists of children and its watches."""
+
+    def __init__(self, zk: ZkClient) -> None:
+        self.zk = zk
+        self._children: dict[str, tuple[Stat, list[str]]] = {}
+        self._watches: dict[str, tuple[asyncio.Timeout, deque[Json]]] = {}
+
+    async def children(self, path: str) -> list[str]:
+        """Return the sorted children; none if the user may not read them."""
+        try:
+            stat = await self.zk.exists(path)
+            known = self._children.pop(path, None)
+            if known is None or known[0] != stat:
+                names, stat = await self.zk.get_children(path, include_data=True)
+                known = stat, sorted(names)
+        except (NoAuthError, NoNodeError):
+            return []
+        while sum(len(names) + 1000 for _, names in self._children.values()) > _CACHED_NAMES:
+            del self._children[next(iter(self._children))]
+        self._children[path] = known
+        return known[1]
+
+    async def changes(self, path: str) -> list[Json]:
+        """Return the latest changes below a znode. The watch ends when no page asks any more."""
+        if path in self._watches:
+            limit, events = self._watches[path]
+            if not limit.expired():
+                limit.reschedule(asyncio.get_running_loop().time() + _WATCH_SECONDS)
+            return list(events)
+        for limit, _ in list(self._watches.values())[:-_WATCHES]:
+            if not limit.expired():
+                limit.reschedule(0)
+        self.zk.spawn("changes", self._watch(path))
+        await asyncio.sleep(0)
+        return []
+
+    async def _watch(self, path: str) -> None:
+        if path in self._watches:
+            return
+        events: deque[Json] = deque(maxlen=50)
+        with contextlib.suppress(Error, TimeoutError):
+            async with asyncio.timeout(_WATCH_SECONDS) as limit:
+                self._watches[path] = limit, events
+                try:
+                    async with self.zk.events(path, recursive=True) as stream:
+                        async for each in stream:
+                            kind, now_ms = each.type.name.lower(), time.time() * 1000
+                            events.appendleft({"time": now_ms, "type": kind, "path": each.path})
+                finally:
+                    del self._watches[path]
+
+
+async def _znode(tree: Tree, call: Arguments) -> Any:
+    path, zk = call.text("path"), tree.zk
+    found: Json = {"changes": await tree.changes(path)}
+    try:
+        data, stat = await zk.get(path)
+        acls, _ = await zk.get_acls(path)
+    except NoAuthError:
+        found["problem"] = "The ACL of this znode does not let you read it."
+    except NoNodeError:
+        found["problem"] = "This znode does not exist."
+    else:
+        ids = ("czxid", "mzxid", "pzxid", "ephemeral_owner")  # too large for JavaScript's numbers
+        found["stat"] = stat._asdict() | {n: hex(getattr(stat, n) % 2**64) for n in ids}
+        found["data"] = rendered(data, "auto", 4 << 20)
+        if data and (found["data"]["format"] == "msgpack" or b"\r" in data):
+            found["hex"] = data.hex(" ")  # the editor's text would not give the same bytes
+        found["acls"] = [
+            (each.scheme, each.id, "".join(n for n, bit in _LETTERS.items() if each.perms & bit))
+            for each in acls
+        ]
+    parts, found["levels"] = [each for each in path.split("/") if each], []
+    for depth, own in enumerate(parts):
+        names = await tree.children("/" + "/".join(parts[:depth]))
+        near = sorted({own, *names[:_NEIGHBOURS]})
+        found["levels"].append({"names": near, "more": max(len(names) - len(near), 0)})
+    wanted, start = call.get("filter", str).lower(), max(call.number("page", 0), 0) * _PAGE
+    names = await tree.children(path)
+    names = [each for each in names if wanted in each.lower()] if wanted else names
+    return found | {"children": names[start : start + _PAGE], "matches": len(names)}
+
+
+def _data(call: Arguments) -> bytes | None:
+    return bytes_of(call.get("data", str), call.get("format", str))
+
+
+def _version(call: Arguments) -> int:
+    return call.number("version", None, INT32_MAX)
+
+
+async def _unless_changed(change: Awaitable[object]) -> None:
+    try:
+        await change
+    except BadVersionError as error:
+        text = "Another client has changed this znode. Close this form to see its current state."
+        raise web.HTTPConflict(text=text) from error
+
+
+async def _set(tree: Tree, call: Arguments) -> None:
+    await _unless_changed(tree.zk.set(call.text("path"), _data(call), _version(call)))
+
+
+async def _create(tree: Tree, call: Arguments) -> None:
+    path = call.text("path")
+    acls, _ = await tree.zk.get_acls(path.rpartition("/")[0] or "/")
+    # Without the permission ADMIN, digests are masked; "auth" stands for the user's identities.
+    acl = [Acl(a.perms, "auth", "") if a.id.endswith(":x") else a for a in acls]
+    await tree.zk.create(path, _data(call), acl)
+
+
+async def _set_acls(tree: Tree, call: Arguments) -> None:
+    acls = []
+    for line in filter(None, map(str.strip, call.text("acls").split("\n"))):
+        scheme, _, rest = line.partition(":")
+        name, separator, letters = rest.rpartition(":")
+        if not separator or {*letters} - _LETTERS.keys():
+            raise web.HTTPBadRequest(text=f"Write SCHEME:ID:cdrwa, not {line[:80]!r}")
+        acls.append(Acl(sum(_LETTERS[each] for each in {*letters}), scheme, name))
+    await _unless_changed(tree.zk.set_acls(call.text("path"), acls, _version(call)))
+
+
+async def _delete(tree: Tree, call: Arguments) -> None:
+    path, version = call.text("path"), _version(call)
+    if path == "/":
+        raise web.HTTPBadRequest(text="The root cannot be deleted")
+    await _unless_changed(tree.zk.check(path, version))
+    await _unless_changed(tree.zk.delete(path, version, call.get("recursive", bool)))
+
+
+Handler = Callable[[Tree, Arguments], Awaitable[Any]]
+READS: Final[dict[str, Handler]] = {"znode": _znode}
+WRITES: Final[dict[str, Handler]] = {
+    "znode/set": _set,
+    "znode/create": _create,
+    "znode/acls": _set_acls,
+    "znode/delete": _delete,
+}

@@ -1,0 +1,60 @@
+"""`Admin` with access to whole batches, which `Producer` and `Consumer` hide."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from duolog import Admin, TopicPartition
+from duolog.cluster_client import ClusterClient
+from duolog.leader_calls import ask_leaders
+from duolog_protocol.broker import broker_messages as kb
+
+TIMEOUT_MS: Final = 10_000
+MAX_BATCH_BYTES: Final = 32 << 20
+"""Maximum size of a batch after decompression."""
+_RESPONSE_BYTES: Final = 2 << 20
+
+
+class Brokers(Admin):
+    """The connections of one user. The brokers check that user's rights in each call."""
+
+    @property
+    def cluster(self) -> ClusterClient:
+        """Connections and metadata."""
+        return self._cluster_client()
+
+    async def fetch(
+        self,
+        offsets: Mapping[TopicPartition, int],
+        *,
+        partition_bytes: int = 256 * 1024,
+        committed: bool = False,
+        timeout_ms: int = TIMEOUT_MS,
+    ) -> dict[TopicPartition, kb.FetchPartitionResponse]:
+        """Read batches without waiting for new ones. Raises Error."""
+
+        async def ask(node_id: int, part: list[TopicPartition]) -> dict[TopicPartition, Any]:
+            wanted = [
+                kb.FetchPartition(*tp, -1, offsets[tp], -1, -1, partition_bytes) for tp in part
+            ]
+            request = kb.FetchRequest(
+                -1, -1, 0, 0, _RESPONSE_BYTES, int(committed), 0, -1, "", tuple(wanted)
+            )
+            response = await self.cluster.call_node(node_id, kb.FETCH, request)
+            return {TopicPartition(*each[:2]): each for each in response.partitions}
+
+        late = f"no broker returned the records within {timeout_ms} ms"
+        return await ask_leaders(self.cluster, offsets, ask, timeout_ms=timeout_ms, late=late)
+
+    async def append(self, partition: TopicPartition, batch: bytes) -> None:
+        """Write an idempotent batch with `acks=all`. Raises Error."""
+
+        async def ask(node_id: int, _part: list[TopicPartition]) -> dict[TopicPartition, Any]:
+            data = (kb.ProducePartition(*partition, batch),)
+            request = kb.ProduceRequest(None, -1, TIMEOUT_MS, data)
+            response = await self.cluster.call_node(node_id, kb.PRODUCE, request)
+            return {partition: response.partitions[0]}
+
+        late = f"no broker acknowledged the records within {TIMEOUT_MS} ms"
+        await ask_leaders(self.cluster, [partition], ask, timeout_ms=TIMEOUT_MS, late=late)

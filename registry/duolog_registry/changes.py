@@ -1,0 +1,129 @@
+"""Deletions, settings and modes. Each function returns records and a response; it changes nothing.
+
+All raise RegistryError.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from .errors import Code, RegistryError
+from .schemas import Json
+from .state import HIGHEST_ID, Record, State, schema_key, subject_key
+
+LEVELS: Final = (
+    *("NONE", "BACKWARD", "FORWARD", "FULL"),
+    *("BACKWARD_TRANSITIVE", "FORWARD_TRANSITIVE", "FULL_TRANSITIVE"),
+)
+MODES: Final = ("READWRITE", "READONLY", "READONLY_OVERRIDE", "IMPORT")
+_SETTINGS: Final = {
+    "compatibility": str,
+    "normalize": bool,
+    "alias": str,
+    "compatibilityGroup": str,
+}
+
+
+def check_writable(state: State, subject: str | None) -> None:
+    """Refuse a change in a read-only mode."""
+    if state.mode(subject).startswith("READONLY"):
+        name = "The registry" if subject is None else f"Subject {subject}"
+        raise RegistryError(Code.NOT_PERMITTED, f"{name} is in read-only mode")
+
+
+def delete_subject(state: State, subject: str, permanent: bool) -> tuple[list[Record], list[int]]:
+    """Delete all versions of a subject."""
+    stored, live = state.existing(subject, deleted=True), state.versions(subject)
+    if permanent and live:
+        text = f"Subject '{subject}' must be soft deleted before it is deleted permanently"
+        raise RegistryError(Code.SUBJECT_NOT_SOFT_DELETED, text)
+    if not permanent and not live:
+        text = f"Subject '{subject}' was soft deleted; permanent=true deletes it permanently"
+        raise RegistryError(Code.SUBJECT_SOFT_DELETED, text)
+    versions = live or stored
+    records = _deletion(state, versions, permanent)
+    if not permanent:
+        value = {"subject": subject, "version": live[-1]["version"]}
+        records.append((subject_key("DELETE_SUBJECT", subject), value))
+    return records, [each["version"] for each in versions]
+
+
+def delete_version(
+    state: State, subject: str, number: int, permanent: bool
+) -> tuple[list[Record], int]:
+    """Delete one version; -1 means the latest."""
+    entry = state.version(subject, number, deleted=permanent or number != -1)
+    name = f"Version {entry['version']} of subject '{subject}'"
+    if permanent and not entry["deleted"]:
+        text = f"{name} must be soft deleted before it is deleted permanently"
+        raise RegistryError(Code.VERSION_NOT_SOFT_DELETED, text)
+    if entry["deleted"] and not permanent:
+        text = f"{name} was soft deleted; permanent=true deletes it permanently"
+        raise RegistryError(Code.VERSION_SOFT_DELETED, text)
+    records = _deletion(state, [entry], permanent)
+    if not permanent:
+        records.append((schema_key(entry), {**entry, "deleted": True}))
+    return records, entry["version"]
+
+
+def _deletion(state: State, versions: list[Json], permanent: bool) -> list[Record]:
+    subject = versions[0]["subject"]
+    check_writable(state, subject)
+    for each in state.referrers(versions, deleted=permanent):
+        text = f"Version {each['version']} of '{each['subject']}' refers to '{subject}'"
+        raise RegistryError(Code.REFERENCED, f"{text}; delete that version first")
+    if permanent:
+        highest = (subject_key("NOOP", HIGHEST_ID), {"id": state.highest_id})
+        return [highest, *((schema_key(each), None) for each in versions)]
+    if len(versions) < len(state.versions(subject)):
+        return []
+    return [(subject_key(kind, subject), None) for kind in ("CONFIG", "MODE")]
+
+
+def set_config(state: State, subject: str | None, body: Json) -> tuple[list[Record], Json]:
+    """Change the given settings and keep the others."""
+    check_writable(state, subject)
+    given = {n: v for n, v in body.items() if v or (v is not None and n in _SETTINGS)}
+    for name, value in given.items():
+        if type(value) is not _SETTINGS.get(name):
+            known = ", ".join(f"{n} ({kind.__name__})" for n, kind in _SETTINGS.items())
+            text = f"The setting {name!r} is unsupported or has a wrong type; use {known}"
+            raise RegistryError(Code.INVALID_REQUEST, text)
+    stored = {"subject": subject, **state.configs.get(subject, {}), **given}
+    if "compatibility" in given or not given:
+        level = stored.pop("compatibility", "").upper()
+        if level not in LEVELS:
+            text = f"Invalid compatibility level {level!r}; use one of {', '.join(LEVELS)}"
+            raise RegistryError(Code.INVALID_LEVEL, text)
+        stored["compatibilityLevel"] = given["compatibility"] = level
+    return [(subject_key("CONFIG", subject), stored)], given
+
+
+def delete_config(state: State, subject: str | None) -> tuple[list[Record], Json]:
+    """Restore the default settings, and return the previous ones."""
+    if subject is not None and subject not in state.configs:
+        raise RegistryError(Code.SUBJECT_NOT_FOUND, f"Subject '{subject}' not found.")
+    check_writable(state, subject)
+    return [(subject_key("CONFIG", subject), None)], state.config(subject)
+
+
+def set_mode(
+    state: State, subject: str | None, body: Json, force: bool
+) -> tuple[list[Record], Json]:
+    """Change the mode."""
+    mode = str(body.get("mode")).upper()
+    if mode not in MODES:
+        text = f"Invalid mode {mode!r}; use one of {', '.join(MODES)}"
+        raise RegistryError(Code.INVALID_MODE, text)
+    is_used = any(state.entries() if subject is None else state.versions(subject))
+    if mode == "IMPORT" != state.mode(subject) and is_used and not force:
+        text = "Cannot import into existing subjects; force=true permits it"
+        raise RegistryError(Code.NOT_PERMITTED, text)
+    return [(subject_key("MODE", subject), {"subject": subject, "mode": mode})], {"mode": mode}
+
+
+def delete_mode(state: State, subject: str | None) -> tuple[list[Record], Json]:
+    """Restore the default mode, and return the previous one."""
+    if subject is not None and subject not in state.modes:
+        raise RegistryError(Code.SUBJECT_NOT_FOUND, f"Subject '{subject}' not found.")
+    return [(subject_key("MODE", subject), None)], {"mode": state.mode(subject)}

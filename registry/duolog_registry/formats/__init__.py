@@ -1,0 +1,1 @@
+"""Parsers, rules of compatibility and codecs. They run in the worker process."""

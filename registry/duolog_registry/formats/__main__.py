@@ -1,0 +1,77 @@
+"""The worker process: answers calls in msgpack from stdin on stdout, until stdin ends."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import resource
+import signal
+import sys
+import warnings
+from collections.abc import Callable
+from functools import lru_cache
+from importlib import import_module
+from typing import Any, Final
+
+import msgpack
+
+from ..schemas import Schema
+
+_MEMORY_BYTES: Final = 1 << 30
+_MAX_DECODED_CHARACTERS: Final = 32 << 20
+
+
+@lru_cache(maxsize=128)
+def _parsed(fields: tuple[Any, ...]) -> Any:
+    schema = Schema(*fields)
+    return import_module(f"{__package__}.{schema.type.lower()}_schema").Parsed(schema)
+
+
+def _attempt(function: Callable[..., Any], *arguments: Any) -> tuple[Any, str | None]:
+    try:
+        return function(*arguments), None
+    except RecursionError:
+        return None, "it is nested too deeply"
+    except Exception as error:  # the libraries raise many types for invalid input
+        return None, str(error)[:1000] or type(error).__name__
+
+
+def _decode(schema: Any, records: list[bytes]) -> list[tuple[Any, str | None]]:
+    found = [_attempt(schema.decode, each) for each in records]
+    if sum(len(text or "") for text, _ in found) > _MAX_DECODED_CHARACTERS:
+        raise ValueError(f"the records expand to more than {_MAX_DECODED_CHARACTERS} characters")
+    return found
+
+
+_CALLS: Final[dict[str, Callable[..., Any]]] = {
+    "text": lambda schema, normalize: schema.text(normalize),
+    "digest": lambda schema, normalize: hashlib.sha256(
+        schema.identity(normalize).encode()
+    ).digest(),
+    "formatted": lambda schema, style: schema.formatted(style),
+    "problems_reading": lambda schema, writer: schema.problems_reading(_parsed(writer))[:20],
+    "decode": _decode,
+    "encode": lambda schema, text, message: schema.encode(text, message),
+}
+
+
+def _call(name: str, schema: tuple[Any, ...], *arguments: Any) -> Any:
+    return _CALLS[name](_parsed(schema), *arguments)
+
+
+def main() -> None:
+    """Serve calls. The argument is the CPU time in seconds after which a call ends the process."""
+    warnings.simplefilter("ignore")
+    sys.setrecursionlimit(3000)
+    with contextlib.suppress(ValueError, OSError):
+        resource.setrlimit(resource.RLIMIT_DATA, (_MEMORY_BYTES, _MEMORY_BYTES))
+    while head := sys.stdin.buffer.read(4):
+        call = msgpack.unpackb(sys.stdin.buffer.read(int.from_bytes(head)), use_list=False)
+        signal.setitimer(signal.ITIMER_PROF, float(sys.argv[1]))
+        answer = msgpack.packb(_attempt(_call, *call), unicode_errors="backslashreplace")
+        sys.stdout.buffer.write(len(answer).to_bytes(4) + answer)
+        sys.stdout.buffer.flush()
+
+
+if __name__ == "__main__":
+    main()

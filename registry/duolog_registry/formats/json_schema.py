@@ -1,0 +1,101 @@
+"""JSON Schema, drafts 4 to 2020-12. A `$ref` finds only registered references, never a URL."""
+
+from __future__ import annotations
+
+from typing import Any, Self
+from urllib.parse import urljoin
+
+import jsonschema
+from jsonschema_specifications import REGISTRY as META_SCHEMAS
+from referencing import Resource
+from referencing.exceptions import Unresolvable
+from referencing.jsonschema import specification_with
+
+from ..schemas import Schema
+from .json_compatibility import Comparison
+from .json_text import compact, load
+
+
+class Parsed:
+    """A JSON Schema."""
+
+    def __init__(self, schema: Schema) -> None:
+        self._document = document = load(schema.text)
+        draft = _draft_of(document)
+        error = jsonschema.exceptions.best_match(draft(draft.META_SCHEMA).iter_errors(document))
+        if error is not None:
+            raise ValueError(f"{error.json_path}: {error.message}")
+        root = _resource(document)
+        base = root.id() or ""
+        known = [(base, root)]
+        for name, text in schema.imports:
+            resource = _resource(load(text))
+            known += [(name, resource), (urljoin(base, name), resource)]
+        registry = META_SCHEMAS.with_resources(known).crawl()
+        self._validator = draft(document, registry=registry)
+        self._targets = _targets(root, registry.resolver(base))
+
+    def text(self, normalize: bool) -> str:
+        """Return the text to store."""
+        return compact(self._document, sort=normalize)
+
+    def identity(self, normalize: bool) -> str:
+        """Return a text that is equal for all spellings of this schema."""
+        return self.text(normalize)
+
+    def formatted(self, style: str) -> str | None:
+        """Return None: a JSON Schema has only one style."""
+        return None
+
+    def problems_reading(self, writer: Self) -> list[str]:
+        """Return the reasons for which this schema refuses data of `writer`."""
+        comparison = Comparison(self._targets | writer._targets)
+        return comparison.problems(self._document, writer._document, "#")
+
+    def decode(self, data: bytes) -> str:
+        """Return a record as JSON."""
+        return data.decode()
+
+    def encode(self, text: str, message: str) -> bytes:
+        """Validate a record and return its bytes."""
+        error = jsonschema.exceptions.best_match(self._validator.iter_errors(load(text)))
+        if error is not None:
+            raise ValueError(f"{error.json_path}: {error.message}")
+        return text.encode()
+
+
+def _draft_of(document: Any) -> Any:
+    if not isinstance(document, dict | bool):
+        raise ValueError("it must be an object or a boolean")
+    return jsonschema.validators.validator_for(document, jsonschema.Draft7Validator)
+
+
+def _resource(document: Any) -> Resource[Any]:
+    return specification_with(_draft_of(document).META_SCHEMA["$schema"]).create_resource(document)
+
+
+def _targets(root: Resource[Any], resolver: Any) -> dict[int, Any]:
+    """Return the target of each `$ref`, by the `id` of the object that contains it."""
+    found: dict[int, Any] = {}
+    seen: set[int] = set()
+    draft = specification_with(_draft_of(root.contents).META_SCHEMA["$schema"])
+    waiting = [(root, resolver)]
+    while waiting:
+        resource, resolver = waiting.pop()
+        node = resource.contents
+        if not isinstance(node, dict) or id(node) in seen:
+            continue
+        seen.add(id(node))
+        if "$ref" in node:
+            try:
+                target = resolver.lookup(node["$ref"])
+            except Unresolvable:
+                raise ValueError(
+                    f"$ref {node['$ref']!r} was not found; register its schema and list it in "
+                    "`references`"
+                ) from None
+            found[id(node)] = target.contents
+            waiting.append((Resource.from_contents(target.contents, draft), target.resolver))
+        inner = [each for each in resource.subresources() if isinstance(each.contents, dict)]
+        waiting += [(each, resolver.in_subresource(each)) for each in inner]
+    return found

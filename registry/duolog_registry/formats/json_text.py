@@ -1,0 +1,30 @@
+"""Reads and writes the JSON of Avro schemas and JSON Schemas."""
+
+from __future__ import annotations
+
+import json
+from typing import Any, Final
+
+MAX_DEPTH: Final = 100
+
+
+def load(text: str) -> Any:
+    """Parse JSON of a limited depth. Raises ValueError."""
+    try:
+        document = json.loads(text.removeprefix("\ufeff"))
+    except RecursionError:
+        pass
+    else:
+        level = [document]
+        for _ in range(MAX_DEPTH + 1):
+            inner = [each.values() for each in level if isinstance(each, dict)]
+            lists = [each for each in level if isinstance(each, list)]
+            level = [child for each in (*inner, *lists) for child in each]
+            if not level:
+                return document
+    raise ValueError(f"it is nested more than {MAX_DEPTH} levels deep")
+
+
+def compact(document: Any, *, sort: bool = False) -> str:
+    """Return JSON without white space."""
+    return json.dumps(document, separators=(",", ":"), ensure_ascii=False, sort_keys=sort)

@@ -1,0 +1,168 @@
+"""Protobuf: protoc compiles source text. Clients may also send a descriptor in base64."""
+
+from __future__ import annotations
+
+import base64
+import importlib.util
+import os
+import re
+import tempfile
+from functools import lru_cache
+from pathlib import Path
+from typing import Any, Final, Self
+
+from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
+from grpc_tools import protoc
+
+from ..schemas import Schema
+from .protobuf_compatibility import file_problems
+from .protobuf_text import source_of
+
+_NAME: Final = "registered-schema.proto"
+_BUILT_IN: Final = re.compile(r"(google/(?:protobuf|type)|confluent(?:/types?)?)/\w+\.proto")
+
+
+class Parsed:
+    """A .proto file."""
+
+    def __init__(self, schema: Schema) -> None:
+        self._files: dict[str, Any] = {}
+        self._pool = descriptor_pool.DescriptorPool()
+        for name, text in (*schema.imports, (_NAME, schema.text)):
+            if name not in self._files:
+                self._add(name, text)
+        self._source = None if _is_base64(schema.text) else schema.text
+
+    def _add(self, name: str, text: str) -> None:
+        if _is_base64(text):
+            file = descriptor_pb2.FileDescriptorProto.FromString(base64.b64decode(text))
+            self._add_built_ins(" ".join(file.dependency))
+        else:
+            self._add_built_ins(" ".join(re.findall(r"""import\s*\w*\s*["'](.*?)["']""", text)))
+            known = descriptor_pb2.FileDescriptorSet(file=self._files.values())
+            compiled = _compile(text, known.SerializeToString(), name)
+            file = descriptor_pb2.FileDescriptorSet.FromString(compiled).file[0]
+        file.name = name
+        self._pool.Add(file)
+        self._files[name] = file
+
+    def _add_built_ins(self, names: str) -> None:
+        for name in names.split():
+            if name not in self._files and (text := _built_in(name)):
+                self._add(name, text)
+
+    def text(self, normalize: bool) -> str:
+        """Return the text to store: always source, with its comments."""
+        return self._source or self.identity(normalize)
+
+    def identity(self, normalize: bool) -> str:
+        """Return a text that is equal for all spellings of this schema."""
+        return source_of(self._files[_NAME], self._pool, sort=normalize)
+
+    def formatted(self, style: str) -> str | None:
+        """Return the descriptor in base64, for the style `serialized`."""
+        if style != "serialized":
+            return None
+        return base64.b64encode(self._files[_NAME].SerializeToString()).decode()
+
+    def problems_reading(self, writer: Self) -> list[str]:
+        """Return the reasons for which this schema cannot read the data of `writer`."""
+        return file_problems(list(self._files.values()), list(writer._files.values()))
+
+    def decode(self, data: bytes) -> str:
+        """Return a record as JSON. The data begins with the indexes of its message type."""
+        count, at = _read_index(data, 0)
+        file = self._files[_NAME]
+        names, messages = [file.package], file.message_type
+        for _ in range(count or 1):
+            index, at = _read_index(data, at) if count else (0, at)
+            names.append(messages[index].name)
+            messages = messages[index].nested_type
+        text: str = json_format.MessageToJson(
+            self._class(names).FromString(data[at:]),
+            preserving_proto_field_name=True,
+            always_print_fields_with_no_presence=True,
+            indent=None,
+            ensure_ascii=False,
+            descriptor_pool=self._pool,
+        )
+        return text
+
+    def encode(self, text: str, message: str) -> bytes:
+        """Return the bytes of a record that is given as JSON; by default of the first type."""
+        file = self._files[_NAME]
+        messages, indexes = file.message_type, []
+        names = (message.removeprefix(f"{file.package}.") or messages[0].name).split(".")
+        for name in names:
+            known = [each.name for each in messages]
+            if name not in known:
+                raise ValueError(f"there is no message {name!r}; use one of {', '.join(known)}")
+            indexes.append(known.index(name))
+            messages = messages[indexes[-1]].nested_type
+        value = self._class([file.package, *names])()
+        json_format.Parse(text, value, descriptor_pool=self._pool)
+        head = [0] if indexes == [0] else [len(indexes), *indexes]
+        return b"".join([*map(_index_bytes, head), value.SerializeToString()])
+
+    def _class(self, names: list[str]) -> Any:
+        found = self._pool.FindMessageTypeByName(".".join(filter(None, names)))
+        return message_factory.GetMessageClass(found)
+
+
+def _is_base64(text: str) -> bool:
+    return len(text) % 4 == 0 and re.fullmatch(r"[A-Za-z0-9+/]+=*", text) is not None
+
+
+def _built_in(name: str) -> str | None:
+    """Return the source of a file that schemas may import without a reference."""
+    if not _BUILT_IN.fullmatch(name):
+        return None
+    types = importlib.util.find_spec("google.type.date_pb2")
+    assert types is not None and types.origin is not None
+    roots = Path(protoc.__file__).parent / "_proto", Path(types.origin).parents[2]
+    paths = [each / name for each in (Path(__file__).parent, *roots)]
+    return next((each.read_text("utf-8") for each in paths if each.is_file()), None)
+
+
+@lru_cache(maxsize=64)
+def _compile(text: str, known: bytes, name: str) -> bytes:
+    """Run protoc. Imports come from the descriptors in `known`, so that no name becomes a path."""
+    # protoc permits some declarations only in a file with this name.
+    own = name if name == "google/protobuf/descriptor.proto" else _NAME
+    with tempfile.TemporaryDirectory() as folder, tempfile.TemporaryFile() as errors:
+        source = Path(folder, "source", own)
+        source.parent.mkdir(parents=True)
+        source.write_text(text, "utf-8")
+        Path(folder, "in").write_bytes(known)
+        flags = [f"-I{folder}/source", f"--descriptor_set_in={folder}/in", f"-o{folder}/out"]
+        stderr = os.dup(2)
+        os.dup2(errors.fileno(), 2)
+        try:
+            status = protoc.main(["protoc", *flags, own])
+        finally:
+            os.dup2(stderr, 2)
+            os.close(stderr)
+        if status:
+            errors.seek(0)
+            lines = errors.read(4000).decode(errors="replace").splitlines()
+            found = [each.replace(f"{own}:", "line ") for each in lines if each.startswith(own)]
+            raise ValueError(" ".join((found or lines)[:3]))
+        return Path(folder, "out").read_bytes()
+
+
+def _read_index(data: bytes, at: int) -> tuple[int, int]:
+    """Return a zigzag varint that is not negative, and the position after it."""
+    value = 0
+    for length, byte in enumerate(data[at : at + 5]):
+        value |= (byte & 0x7F) << 7 * length
+        if byte < 0x80:
+            return value >> 1, at + length + 1
+    raise ValueError("the index of the message type is invalid")
+
+
+def _index_bytes(index: int) -> bytes:
+    value, found = index << 1, bytearray()
+    while value > 0x7F:
+        found.append(value & 0x7F | 0x80)
+        value >>= 7
+    return bytes([*found, value])

@@ -1,0 +1,188 @@
+"""The decisions that need parsed schemas: look-up, compatibility and registration."""
+
+from __future__ import annotations
+
+import contextlib
+from typing import Any, Final
+
+from .changes import check_writable
+from .errors import Code, RegistryError
+from .schemas import MAX_REFERENCES, MAX_SCHEMA_BYTES, TYPES, Json, Schema, resolve, type_of
+from .state import MAX_NUMBER, Record, State, guid_of, schema_key
+from .worker import Worker
+
+_CONTRACT: Final = ("metadata", "ruleSet")
+_CACHED_DIGESTS: Final = 100_000
+
+
+async def schema_of(state: State, entry: Json) -> Schema:
+    """Return a version with its references. Raises RegistryError."""
+
+    async def version_of(subject: str, number: int) -> Json:
+        return state.version(subject, number, deleted=True)
+
+    return await resolve(entry, version_of)
+
+
+class Registrar:
+    """Compares new schemas with stored ones. All methods raise RegistryError."""
+
+    def __init__(self, worker: Worker) -> None:
+        self._worker = worker
+        self._digests: dict[tuple[Schema, bool], bytes | None] = {}
+
+    async def candidate(self, state: State, body: Json, normalize: bool) -> Json:
+        """Check the schema of a request, and return it in the stored form."""
+        text, kind = body.get("schema"), type_of(body)
+        if not isinstance(text, str) or not text.strip():
+            raise _invalid("the field `schema` must be a string that is not empty")
+        if (size := len(text.encode(errors="replace"))) > MAX_SCHEMA_BYTES:
+            problem = f"The schema has {size} bytes; the maximum is {MAX_SCHEMA_BYTES}"
+            raise RegistryError(Code.TOO_LARGE, problem)
+        if kind not in TYPES:
+            raise _invalid(f"the schemaType {kind!r} is none of {', '.join(TYPES)}")
+        entry: Json = {} if kind == "AVRO" else {"schemaType": kind}
+        if references := _references(state, body.get("references") or []):
+            entry["references"] = sorted(references, key=lambda each: normalize and each["name"])
+        for name in _CONTRACT:
+            if not isinstance(body.get(name), dict | None):
+                raise _invalid(f"`{name}` must be an object")
+            if parts := {key: value for key, value in (body.get(name) or {}).items() if value}:
+                entry[name] = parts
+        schema = await schema_of(state, {**entry, "schema": text})
+        return {**entry, "schema": await self._worker.call("text", schema, normalize)}
+
+    async def find(
+        self, state: State, versions: list[Json], entry: Json, normalize: bool
+    ) -> Json | None:
+        """Return the latest of `versions` that has the schema of a candidate."""
+        digest = await self._worker.call("digest", await schema_of(state, entry), normalize)
+        for each in reversed(versions):
+            if (
+                (type_of(each), _targets(each)) == (type_of(entry), _targets(entry))
+                and all(entry.get(name) in (None, each.get(name)) for name in _CONTRACT)
+                and digest == await self._stored_digest(state, each, normalize)
+            ):
+                return each
+        return None
+
+    async def _stored_digest(self, state: State, entry: Json, normalize: bool) -> bytes | None:
+        with contextlib.suppress(RegistryError):  # another registry may have been more lenient
+            key = (await schema_of(state, entry), normalize)
+            if key not in self._digests:
+                digest = await self._worker.call("digest", *key)
+                if len(self._digests) >= _CACHED_DIGESTS:
+                    self._digests.clear()
+                self._digests[key] = digest
+            return self._digests[key]
+        return None
+
+    async def problems(
+        self, state: State, subject: str, versions: list[Json], entry: Json
+    ) -> list[str]:
+        """Return the reasons for which a candidate may not follow `versions`."""
+        config = state.config(subject)
+        direction, _, transitive = config["compatibilityLevel"].partition("_")
+        if direction == "NONE":
+            return []
+        if group := config.get("compatibilityGroup"):
+            versions = [v for v in versions if property_of(v, group) == property_of(entry, group)]
+        new = await schema_of(state, entry)
+        for each in reversed(versions if transitive else versions[-1:]):
+            old, name = await schema_of(state, each), f"version {each['version']}"
+            if old.type != new.type:
+                return [f"The new schema has the type {new.type}, but {name} has {old.type}"]
+            found = []
+            if direction != "FORWARD":
+                reasons = await self._worker.call("problems_reading", new, old)
+                found += [f"The new schema cannot read data of {name}: {r}" for r in reasons]
+            if direction != "BACKWARD":
+                reasons = await self._worker.call("problems_reading", old, new)
+                found += [f"Readers of {name} cannot read the new data: {r}" for r in reasons]
+            if found:
+                return found
+        return []
+
+    async def register(
+        self, state: State, subject: str, body: Json, normalize: bool
+    ) -> tuple[list[Record], Json]:
+        """Return the records of a new version, if one is needed, and that version."""
+        schema_id, version = _number(body, "id"), _number(body, "version")
+        entry = await self.candidate(state, body, normalize)
+        live, stored = state.versions(subject), state.versions(subject, deleted=True)
+        same = await self.find(state, live, entry, normalize)
+        if same and schema_id in (0, same["id"]) and version in (0, same["version"]):
+            return [], same
+        check_writable(state, subject)
+        is_import = state.mode(subject) == "IMPORT"
+        if is_import != bool(schema_id):
+            rule = "in import mode: give an id" if is_import else "not in import mode: give no id"
+            raise RegistryError(Code.NOT_PERMITTED, f"Subject {subject} is {rule}")
+        following = stored[-1]["version"] + 1 if stored else 1
+        if is_import:
+            await self._check_import(state, entry, schema_id, version, live)
+        else:
+            if version not in (0, following):
+                raise _invalid(f"the next version is {following}, not {version}")
+            entry = {n: v[n] for v in live[-1:] for n in _CONTRACT if v.get(n)} | entry
+            if problems := await self.problems(state, subject, live, entry):
+                level = state.config(subject)["compatibilityLevel"]
+                raise RegistryError(
+                    Code.INCOMPATIBLE,
+                    "Schema being registered is incompatible with an earlier schema for subject "
+                    f'"{subject}" ({level}). {". ".join(problems)}',
+                )
+            schema_id = state.ids.get(guid_of(entry), state.highest_id + 1)
+            if max(schema_id, following) > MAX_NUMBER:
+                raise RegistryError(Code.NOT_PERMITTED, f"Ids and versions end at {MAX_NUMBER}")
+        place = {"subject": subject, "version": version or following, "id": schema_id}
+        entry = {**place, **entry, "deleted": False}
+        return [(schema_key(entry), entry)], entry
+
+    async def _check_import(
+        self, state: State, entry: Json, schema_id: int, version: int, live: list[Json]
+    ) -> None:
+        owners = list(state.uses.get(schema_id, {}).values())
+        if owners and not await self.find(state, owners, entry, False):
+            raise RegistryError(Code.NOT_PERMITTED, f"Id {schema_id} belongs to another schema")
+        if any(each["version"] == version and each["id"] != schema_id for each in live):
+            raise RegistryError(Code.NOT_PERMITTED, f"Version {version} has another id")
+
+
+def _references(state: State, given: Any) -> list[Json]:
+    if not isinstance(given, list) or len(given) > MAX_REFERENCES:
+        raise _invalid(f"`references` must be a list of at most {MAX_REFERENCES} objects")
+    found = []
+    for each in given:
+        match each:
+            case {"name": str(name), "subject": str(subject), "version": int(number)}:
+                try:
+                    version = state.version(subject, number)["version"]
+                except RegistryError as error:
+                    raise _invalid(f"reference {name!r}: {error}") from error
+                found.append({"name": name, "subject": subject, "version": version})
+            case _:
+                raise _invalid("each reference needs a name, a subject and a version")
+    return found
+
+
+def _targets(entry: Json) -> set[tuple[str, str, int]]:
+    return {(r["name"], r["subject"], r["version"]) for r in entry.get("references") or ()}
+
+
+def property_of(entry: Json, name: str) -> object:
+    """Return a property of the metadata of a version, or None."""
+    properties = (entry.get("metadata") or {}).get("properties")
+    return properties.get(name) if isinstance(properties, dict) else None
+
+
+def _number(body: Json, name: str) -> int:
+    """Return an id or a version; 0 if the request leaves it to the registry."""
+    value = body.get(name) or 0
+    if type(value) is not int or value > MAX_NUMBER:
+        raise _invalid(f"`{name}` must be an integer up to {MAX_NUMBER}")
+    return max(value, 0)
+
+
+def _invalid(reason: str) -> RegistryError:
+    return RegistryError(Code.INVALID_SCHEMA, f"Invalid schema: {reason}")

@@ -1,0 +1,53 @@
+"""A schema with the schemas that it refers to, and the limits that apply before parsing."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Final, NamedTuple
+
+from .errors import Code, RegistryError
+
+TYPES: Final = ("AVRO", "JSON", "PROTOBUF")
+MAX_SCHEMA_BYTES: Final = 900_000
+"""Leaves room for the rest of the record in Kafka's default `max.message.bytes`."""
+MAX_TOTAL_BYTES: Final = 8_000_000
+MAX_REFERENCES: Final = 500
+
+Json = dict[str, Any]
+
+
+class Schema(NamedTuple):
+    """All text that a parser needs."""
+
+    type: str
+    text: str
+    imports: tuple[tuple[str, str], ...] = ()
+    """Name and text of each direct and indirect reference, after those that it needs."""
+
+
+async def resolve(entry: Json, version_of: Callable[[str, int], Awaitable[Json]]) -> Schema:
+    """Collect the references of a schema in the form of the REST API. Raises RegistryError."""
+    imports: dict[str, str] = {}
+    seen: set[str] = set()
+
+    async def visit(parent: Json) -> None:
+        for each in parent.get("references") or ():
+            if each["name"] not in seen:
+                seen.add(each["name"])
+                if len(seen) > MAX_REFERENCES:
+                    text = f"The schema has more than {MAX_REFERENCES} references"
+                    raise RegistryError(Code.TOO_LARGE, text)
+                child = await version_of(each["subject"], each["version"])
+                await visit(child)
+                imports[each["name"]] = child["schema"]
+
+    await visit(entry)
+    if sum(map(len, imports.values())) > MAX_TOTAL_BYTES:
+        text = f"The references of the schema have more than {MAX_TOTAL_BYTES} bytes"
+        raise RegistryError(Code.TOO_LARGE, text)
+    return Schema(type_of(entry), entry["schema"], tuple(imports.items()))
+
+
+def type_of(entry: Json) -> str:
+    """Return the type of a schema; Confluent's formats omit it for Avro."""
+    return entry.get("schemaType") or "AVRO"

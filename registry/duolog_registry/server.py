@@ -1,0 +1,49 @@
+"""The registry's HTTP server. On a cluster with SASL, requests carry the user's credentials."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import AsyncIterator, Mapping
+from contextlib import aclosing, asynccontextmanager, suppress
+from typing import Any
+
+from aiohttp import web
+
+from .rest import Api
+from .web.logins import Credentials, Logins
+from .web.requests import BROKERS, Next
+from .web.site import Listener, error_response, listening
+from .worker import Worker
+
+
+@asynccontextmanager
+async def serving(client: Mapping[str, Any], listener: Listener) -> AsyncIterator[str]:
+    """Run a registry, and yield its URL. `client` has arguments of `Admin`."""
+    logins, worker = Logins({**client, "client_id": "duolog-registry"}), Worker()
+
+    @web.middleware
+    async def authenticate(request: web.Request, handler: Next) -> web.StreamResponse:
+        if request.path in ("/", "/ready"):
+            return web.json_response({})
+        credentials = _credentials(request) if logins.is_required else Credentials()
+        if credentials is None:
+            response = error_response(401, "Send your user name and password for the brokers")
+            response.headers["WWW-Authenticate"] = 'Basic realm="duolog", charset="UTF-8"'
+            return response
+        async with logins.use(credentials) as request[BROKERS]:
+            return await handler(request)
+
+    routes = Api(worker).routes()
+    async with aclosing(logins), aclosing(worker), listening(listener, routes, authenticate) as url:
+        yield url
+
+
+def _credentials(request: web.Request) -> Credentials | None:
+    scheme, _, value = request.headers.get("Authorization", "").partition(" ")
+    if scheme.lower() == "bearer" and value:
+        return Credentials("token", value)
+    with suppress(ValueError):
+        user, _, password = base64.b64decode(value).decode().partition(":")
+        if scheme.lower() == "basic" and user and password:
+            return Credentials(user, password)
+    return None

@@ -1,0 +1,139 @@
+"""The state of the registry, and the records of `_schemas` from which it is replayed."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import uuid
+from collections.abc import Iterator
+from typing import Final
+
+from .errors import Code, RegistryError
+from .schemas import Json, type_of
+
+Record = tuple[Json, Json | None]
+"""Key and value; None is a tombstone."""
+HIGHEST_ID: Final = "__highest_id"
+"""Subject of a NOOP record that keeps the highest id when compaction removes its schema."""
+MAX_NUMBER: Final = 2**31 - 1
+
+
+def schema_key(entry: Json) -> Json:
+    """Return the key of a version."""
+    subject, version = entry["subject"], entry["version"]
+    return {"keytype": "SCHEMA", "subject": subject, "version": version, "magic": 1}
+
+
+def subject_key(kind: str, subject: str | None) -> Json:
+    """Return the key of another record. The subject None means the whole registry."""
+    return {"keytype": kind, "subject": subject, "magic": 0}
+
+
+def guid_of(entry: Json) -> str:
+    """Return a hash of all that belongs to the id of a schema."""
+    parts = [entry.get(name) or None for name in ("schema", "references", "metadata", "ruleSet")]
+    text = json.dumps([type_of(entry), *parts], sort_keys=True)
+    return str(uuid.UUID(bytes=hashlib.sha256(text.encode()).digest()[:16]))
+
+
+class State:
+    """All versions and settings. A version is the value of its record."""
+
+    def __init__(self) -> None:
+        self.subjects: dict[str, dict[int, Json]] = {}
+        self.uses: dict[int, dict[tuple[str, int], Json]] = {}
+        """Id -> the versions with this id."""
+        self.ids: dict[str, int] = {}
+        """Guid -> id."""
+        self.configs: dict[str | None, Json] = {}
+        self.modes: dict[str | None, str] = {}
+        self.highest_id = 0
+
+    def replay(self, key: Json, value: Json | None) -> None:
+        """Apply a record. Raises LookupError, TypeError or ValueError if it is invalid."""
+        kind, subject = key["keytype"], key.get("subject")
+        if kind == "SCHEMA":
+            self._put(str(key["subject"]), int(key["version"]), value)
+        elif value is None:
+            if kind in ("CONFIG", "MODE"):
+                (self.configs if kind == "CONFIG" else self.modes).pop(subject, None)
+        elif kind == "CONFIG":
+            given = dict(value).items()
+            self.configs[subject] = {n: v for n, v in given if v is not None and n != "subject"}
+        elif kind == "MODE":
+            self.modes[subject] = str(value["mode"])
+        elif kind == "DELETE_SUBJECT":
+            for each in self.versions(key["subject"]):
+                each["deleted"] = each["version"] <= value["version"]
+        elif kind == "CLEAR_SUBJECT":
+            for each in list(self.entries(deleted=True)):
+                if each["deleted"] and subject in (None, each["subject"]):
+                    self._put(each["subject"], each["version"], None)
+        elif kind == "NOOP" and subject == HIGHEST_ID:
+            self.highest_id = max(self.highest_id, int(value["id"]))
+
+    def _put(self, subject: str, version: int, value: Json | None) -> None:
+        if value is not None and (type(value["id"]), type(value["schema"])) != (int, str):
+            raise TypeError("id or schema has a wrong type")
+        if old := self.subjects.get(subject, {}).pop(version, None):
+            del self.uses[old["id"]][subject, version]
+            if not self.uses[old["id"]]:
+                del self.uses[old["id"]]
+                self.ids.pop(guid_of(old), None)
+            if not self.subjects[subject]:
+                del self.subjects[subject]
+        if value is not None:
+            entry = {"deleted": False, **value, "subject": subject, "version": version}
+            self.subjects.setdefault(subject, {})[version] = entry
+            self.uses.setdefault(entry["id"], {})[subject, version] = entry
+            self.ids[guid_of(entry)] = entry["id"]
+            self.highest_id = max(self.highest_id, entry["id"])
+
+    def versions(self, subject: str, *, deleted: bool = False) -> list[Json]:
+        """Return the versions of a subject, the oldest first; `deleted` adds soft-deleted ones."""
+        found = sorted(self.subjects.get(subject, {}).items())
+        return [each for _, each in found if deleted or not each["deleted"]]
+
+    def entries(self, *, deleted: bool = False) -> Iterator[Json]:
+        """Yield the versions of all subjects."""
+        for subject in sorted(self.subjects):
+            yield from self.versions(subject, deleted=deleted)
+
+    def existing(self, subject: str, *, deleted: bool = False) -> list[Json]:
+        """Like `versions`, but raises RegistryError if there is none."""
+        if found := self.versions(subject, deleted=deleted):
+            return found
+        raise RegistryError(Code.SUBJECT_NOT_FOUND, f"Subject '{subject}' not found.")
+
+    def version(self, subject: str, number: int, *, deleted: bool = False) -> Json:
+        """Return one version; -1 means the latest. Raises RegistryError."""
+        for each in reversed(self.existing(subject, deleted=deleted)):
+            if number in (-1, each["version"]):
+                return each
+        raise RegistryError(Code.VERSION_NOT_FOUND, f"Version {number} not found.")
+
+    def with_id(self, schema_id: int) -> list[Json]:
+        """Return the versions that have an id, also soft-deleted ones. Raises RegistryError."""
+        if schema_id not in self.uses:
+            raise RegistryError(Code.SCHEMA_NOT_FOUND, f"Schema {schema_id} not found")
+        return list(self.uses[schema_id].values())
+
+    def referrers(self, targets: list[Json], *, deleted: bool = False) -> list[Json]:
+        """Return the other versions that refer to one of `targets`."""
+        wanted = {(each["subject"], each["version"]) for each in targets}
+        return [
+            each
+            for each in self.entries(deleted=deleted)
+            if any((r["subject"], r["version"]) in wanted for r in each.get("references") or ())
+            and (each["subject"], each["version"]) not in wanted
+        ]
+
+    def config(self, subject: str | None) -> Json:
+        """Return the settings that apply to a subject."""
+        own = self.configs.get(subject, {})
+        return {"compatibilityLevel": "BACKWARD", **self.configs.get(None, {}), **own}
+
+    def mode(self, subject: str | None) -> str:
+        """Return the mode that applies to a subject."""
+        general = self.modes.get(None, "READWRITE")
+        return general if general == "READONLY_OVERRIDE" else self.modes.get(subject, general)

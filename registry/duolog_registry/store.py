@@ -1,0 +1,149 @@
+"""Keeps a `State` equal to the topic `_schemas`, and appends to it by compare-and-set.
+
+All registries write as one idempotent producer (KIP-98), and take the sequence number from the last
+batch that they have read. The broker therefore stores only the first of the batches that were
+decided on the same state. The other registries read that batch and decide again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import logging
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from duolog import NewTopic, TopicPartition
+from duolog_protocol import errors
+from duolog_protocol.batches.record_decoding import decode_records
+from duolog_protocol.batches.records import BatchBuilder, iter_headers, read_header
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_runtime.clocks import RealClock
+
+from .brokers import MAX_BATCH_BYTES, TIMEOUT_MS, Brokers
+from .errors import Code, RegistryError
+from .schemas import Json
+from .state import Record, State
+
+T = TypeVar("T")
+TOPIC: Final = "_schemas"
+_PARTITION: Final = TopicPartition(TOPIC, 0)
+_FIRST_PRODUCER_ID: Final = 1 << 62
+"""Brokers assign ids from 0 upwards, and never reach this one."""
+_WRITE_SECONDS: Final = 30
+
+
+class Store:
+    """The replayed topic. Each call uses the connections, and thus the rights, of its caller."""
+
+    def __init__(self) -> None:
+        self._writing = asyncio.Lock()
+        self._reset("")
+
+    def _reset(self, topic_id: str) -> None:
+        self.state = State()
+        self._topic_id = topic_id
+        self._offset = 0
+        self._producer_id, self._sequence = _FIRST_PRODUCER_ID, 0
+        self._is_prepared = False
+        self._awaited: dict[int, int | None] = {}
+        """Offset of the write in progress -> CRC of the batch that was read there."""
+
+    async def read(self, brokers: Brokers, timeout_ms: int = TIMEOUT_MS) -> State:
+        """Replay all that was acknowledged before this call. Raises Error."""
+        metadata = await brokers.cluster.fetch_metadata((TOPIC,), timeout_ms=timeout_ms)
+        (topic,) = metadata.topics
+        if topic.error_code == KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+            return State()
+        if not topic.error_code and topic.topic_id != self._topic_id:
+            self._reset(topic.topic_id)
+        while True:
+            state, wanted = self.state, {_PARTITION: self._offset}
+            (found,) = (await brokers.fetch(wanted, timeout_ms=timeout_ms)).values()
+            if state is self.state:
+                self._replay(bytes(found.records))
+                if self._offset >= found.high_watermark or not found.records:
+                    return state
+
+    def _replay(self, data: bytes) -> None:
+        for position, header in iter_headers(data):
+            if header.next_offset <= self._offset:
+                continue  # a concurrent call has replayed it
+            for each in decode_records(data, position, max_bytes=MAX_BATCH_BYTES):
+                try:
+                    self.state.replay(json.loads(each.key), json.loads(each.value or "null"))
+                except (LookupError, TypeError, ValueError, RecursionError) as error:
+                    logging.warning("skipped offset %d of %s: %r", each.offset, TOPIC, error)
+            if header.base_offset in self._awaited:
+                self._awaited[header.base_offset] = header.crc
+            self._offset = header.next_offset
+            if header.producer_id >= _FIRST_PRODUCER_ID:
+                self._producer_id, self._sequence = header.producer_id, header.last_sequence + 1
+            else:  # copied from another cluster
+                self._producer_id, self._sequence = _FIRST_PRODUCER_ID + self._offset, 0
+
+    async def write(
+        self, brokers: Brokers, decide: Callable[[State], Awaitable[tuple[list[Record], T]]]
+    ) -> T:
+        """Call `decide` until its records directly follow the state that it saw. Raises Error."""
+        try:
+            async with asyncio.timeout(_WRITE_SECONDS), self._writing:
+                state = await self.read(brokers)
+                while True:
+                    offset = self._offset
+                    records, result = await decide(state)
+                    if not records:
+                        return result
+                    if state is not self.state or not self._is_prepared:
+                        await self._prepare(brokers, exists=state is self.state)
+                    elif offset == self._offset and await self._append(brokers, records):
+                        return result
+                    state = self.state
+        except TimeoutError:
+            text = f"The change was not confirmed within {_WRITE_SECONDS} s; send it again"
+            raise RegistryError(Code.TIMEOUT, text) from None
+
+    async def _append(self, brokers: Brokers, records: list[Record]) -> bool:
+        builder, offset = BatchBuilder(), self._offset
+        for key, value in records:
+            data = None if value is None else _encoded(value)
+            builder.append(RealClock().wall_ms(), _encoded(key), data)
+        batch = builder.build(
+            producer_id=self._producer_id, producer_epoch=0, base_sequence=self._sequence
+        )
+        self._awaited = {offset: None}
+        while self._offset == offset:
+            try:
+                await brokers.append(_PARTITION, batch)
+            except (errors.OutOfOrderSequenceNumberError, errors.DuplicateSequenceNumberError):
+                await asyncio.sleep(0.002)  # the other registry's batch may not be committed yet
+            except errors.MessageTooLargeError as error:
+                text = f"The record exceeds max.message.bytes of the topic {TOPIC}"
+                raise RegistryError(Code.TOO_LARGE, text) from error
+            # The broker also acknowledges a batch that it has dropped as a duplicate.
+            await self.read(brokers)
+        return self._awaited.get(offset) == read_header(batch).crc
+
+    async def _prepare(self, brokers: Brokers, *, exists: bool) -> None:
+        """Create the topic, or check that it keeps its records."""
+        if not exists:
+            factor = min(3, len((await brokers.describe_cluster()).brokers))
+            topic = NewTopic(TOPIC, 1, factor, topic_configs={"cleanup.policy": "compact"})
+            with contextlib.suppress(errors.TopicAlreadyExistsError):
+                await brokers.create_topics(topic)
+            await brokers.cluster.topic(TOPIC, TIMEOUT_MS)
+        await self.read(brokers)
+        policy = (await brokers.describe_configs(TOPIC))[TOPIC]["cleanup.policy"].value
+        if policy != "compact":
+            raise RegistryError(
+                Code.STORE_FAILED,
+                f"The topic {TOPIC} has cleanup.policy={policy} and would lose schemas; "
+                "set cleanup.policy=compact",
+            )
+        self._is_prepared = True
+
+
+def _encoded(value: Json) -> bytes:
+    text = json.dumps(value, separators=(",", ":"), ensure_ascii=False)
+    return text.encode(errors="backslashreplace")
