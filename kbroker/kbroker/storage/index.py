@@ -21,6 +21,7 @@ OFFSET_ENTRY_BYTES = 8
 TIME_ENTRY_BYTES = 12
 MAX_RELATIVE_OFFSET = 2**31 - 1
 
+_CHECKED_ENTRIES = 8192
 _SWAP = sys.byteorder == "little"
 assert array("I").itemsize == 4, array("I").itemsize
 assert array("q").itemsize == 8, array("q").itemsize
@@ -31,7 +32,10 @@ class CorruptIndexError(Exception):
 
 
 def _is_increasing(values: array[int]) -> bool:
-    return all(map(lt, values, values[1:]))
+    """Check a sample of a large index, because a fetch loads it in the event loop."""
+    sample = values[: -_CHECKED_ENTRIES : 1 + len(values) // _CHECKED_ENTRIES]
+    sample += values[-_CHECKED_ENTRIES:]
+    return all(map(lt, sample, sample[1:]))
 
 
 class OffsetIndex:

@@ -101,6 +101,8 @@ class Log:
         """The error that took the log offline permanently; None if it is online."""
         self.on_start_moved: Callable[[], object] = lambda: None
         """Called after `advance_log_start_offset` has hidden records."""
+        self.is_unsynced = False
+        """No sync of the directory has begun, so the next append needs one."""
         self.is_truncating = False
         self.is_busy = False
         """Set by the owner while steps of `truncation` or `expiry` run: no compaction starts."""
@@ -325,14 +327,9 @@ class Log:
 
     # ---- durability ----------------------------------------------------------------------------
 
-    @property
-    def is_unsynced(self) -> bool:
-        """The directory and its files may be in the page cache only: see `mark_unsynced`."""
-        return self.unsynced.is_new
-
     def mark_unsynced(self) -> None:
         """Have the next flush sync the directory and all files; an empty log needs no flush."""
-        self.unsynced.is_new = True
+        self.is_unsynced = self.unsynced.is_new = True
         self.segments.active.name_synced = False
 
     def flush_target(self, token: int | None = None) -> FlushTarget | None:
@@ -342,7 +339,9 @@ class Log:
         the log must go offline. A random `token` lets later appends use the journal.
         """
         self.check_online()
-        return self.unsynced.target(self.segments.items, self.durable_end_offset, token)
+        target = self.unsynced.target(self.segments.items, self.durable_end_offset, token)
+        self.is_unsynced &= target is None
+        return target
 
     def on_flushed(self, target: FlushTarget) -> int:
         """Record the sync of a target; return the new `durable_end_offset`."""
@@ -375,7 +374,7 @@ class Log:
         if self.offline is None and not self.is_truncating:
             # A recovery point promises that the directory and its files were synced.
             self.checkpoints.stage(
-                recovery_point=0 if self.is_unsynced else self.durable_end_offset,
+                recovery_point=0 if self.unsynced.is_new else self.durable_end_offset,
                 log_start_offset=self.log_start_offset,
             )
 
@@ -462,7 +461,7 @@ class Log:
         DiskFullError.
         """
         self.unlink_deleted(self.stop_compaction())
-        if self.offline is None and (self.log_end_offset or not self.is_unsynced):
+        if self.offline is None and (self.log_end_offset or not self.unsynced.is_new):
             try:
                 self.unsynced.leave_journal()
                 active = self.segments.active

@@ -118,6 +118,7 @@ def _restart_at(log: Log, offset: int) -> Steps[list[DeletedSegment]]:
 
 def _forget_positions(log: Log) -> None:
     log.unsynced.generation += 1
+    log.is_unsynced = log.unsynced.is_new
     log.segments.reader.forget_positions()
     log.tail.clear()
 

@@ -6,8 +6,9 @@ import re
 from pathlib import Path
 
 import kbroker.storage
-from kbroker.storage import producer_snapshot
+from kbroker.storage import journal, producer_snapshot
 from kbroker.storage.index import OffsetIndex, TimeIndex
+from tests.unit.kbroker.storage_support import MemoryFiles
 
 FORMAT = Path(kbroker.storage.__file__).with_name("FORMAT.md").read_text()
 
@@ -34,3 +35,9 @@ def test_time_index() -> None:
 def test_producer_snapshot() -> None:
     row = (1000, 2, 9, 109, 4, 1_700_000_000_000, -1, -1)
     assert producer_snapshot.encode([row]).hex() == worked("snapshot").hex()
+
+
+def test_journal() -> None:
+    files = MemoryFiles()
+    journal.JournalFile(files, "data", "journal.0", 1).write([journal.ENTRY.pack(1, 2, 3), b"abc"])
+    assert files.nodes["data/journal.0"].synced == worked("journal")

@@ -1,0 +1,176 @@
+"""Rounds of syncs and the journal: what is acknowledged survives, and nothing else returns."""
+
+import errno
+from unittest import mock
+
+import pytest
+
+from duolog_cluster.sim.disk import PowerLoss
+from kbroker.storage import journal, truncation
+from kbroker.storage.flush import FlushTarget, Unsynced
+from kbroker.storage.log import Log
+from tests.sim.core_mutants import CoreMutant, Edit
+from tests.unit.kbroker.storage_support import content
+
+from .directory_support import Directory
+
+
+def test_small_appends_to_many_logs_share_one_sync():
+    data = Directory(20)
+    data.store(3)
+    before = data.disk.sync_count
+    data.produce()
+    assert set(data.acknowledged.values()) == {3}
+    data.work.run_pending()
+    assert data.disk.sync_count == before + 1
+    assert set(data.acknowledged.values()) == {4}
+    data.lose_power()
+    assert "journal_replayed" in data.log.events
+    assert data.ends() == [4] * 20
+
+
+def test_a_clean_stop_leaves_complete_segments_and_no_journal():
+    data = Directory(2)
+    data.store(4)
+    data.manager.close(1)
+    assert not [path for path in data.disk.contents() if "journal" in path]
+    data.lose_power()
+    assert data.ends() == [4, 4]
+
+
+def test_small_appends_wait_neither_for_large_ones_nor_for_upkeep():
+    data = Directory(2)
+    data.store(2)
+    large, small = data.logs
+    data.manager.checkpoint({})
+    data.produce(large, size=100_000)
+    data.produce(small)
+    data.work.lanes["journal"].run_pending()
+    assert data.acknowledged == {large: 2, small: 3}
+
+
+def test_without_space_for_the_journal_the_segments_are_synced():
+    data = Directory(2)
+    data.store(2)
+    data.produce()
+    data.disk.faults.full_after_bytes = data.disk.used_bytes
+    data.work.run_pending()
+    assert (list(data.acknowledged.values()), data.halted) == ([3, 3], [])
+    data.disk.faults.full_after_bytes = None
+    data.lose_power()
+    assert data.ends() == [3, 3]
+
+
+@pytest.mark.parametrize("before", [0, 3], ids=["segment", "journal"])
+def test_a_failed_sync_stops_the_broker_without_an_acknowledgement(before):
+    data = Directory()
+    data.store(before)
+    data.acknowledged.clear()
+    data.disk.faults.fail_at_sync = data.disk.sync_count + 1
+    data.store()
+    assert data.halted
+    assert not data.acknowledged
+    assert data.disk.exists("/data/sync-failed")
+
+
+def test_a_sync_waits_for_a_file_descriptor():
+    data = Directory()
+    with mock.patch.object(data.disk, "sync_dir", side_effect=OSError(errno.EMFILE, "injected")):
+        data.store()
+    assert (data.acknowledged, data.halted) == ({}, [])
+    data.retries.pop()()
+    data.work.run_pending()
+    assert list(data.acknowledged.values()) == [1]
+    data.lose_power()
+    assert data.ends() == [1]
+
+
+def test_entries_of_a_deleted_partition_do_not_reach_its_successor():
+    data = Directory()
+    data.store(5)
+    data.produce(size=100_000)  # its sync runs after the deletion
+    (key,) = data.keys
+    data.manager.delete({key: data.manager.forget(key)})
+    data.logs = [data.open(key)]
+    data.store(2)
+    assert not data.halted
+    data.lose_power()
+    assert data.ends() == [2]
+
+
+def test_entries_do_not_reach_a_compacted_segment():
+    data = Directory(configs={"cleanup.policy": "compact"})
+    data.store(5)
+    (log,) = data.logs
+    log.roll(0)
+    plan = log.plan_compaction(high_watermark=5, wall_ms=0)
+    run = log.start_compaction(plan, memory_bytes=1 << 20, wall_ms=0)
+    while (done := run.step()) is not None:
+        log.take_slice(run, done)
+    path = log.segments.items[0].path
+    compacted = data.disk.contents()[path]
+    data.lose_power()
+    assert "journal_replayed" not in data.log.events
+    assert data.disk.contents()[path] == compacted
+
+
+def history(seed):
+    """Appends, rolls and truncations in a random order with their syncs, until the power fails."""
+    configs = {"segment.bytes": str((1024, 100_000)[seed % 2])}
+    data = Directory(2, configs, seed=seed, journal_bytes=(400, 2_000, 100_000)[seed % 3])
+    rng, written = data.rng, dict.fromkeys(data.logs, b"")
+    safe = dict(written)
+
+    def crash_point(*_where):
+        if rng.random() < 0.005:
+            raise PowerLoss
+
+    data.disk.crash_points = crash_point
+    try:
+        for _ in range(rng.randrange(250)):
+            log, choice = rng.choice(data.logs), rng.random()
+            if choice > 0.25 or log.is_busy:
+                rng.choice([data.work.run_work, data.work.deliver])()
+            elif choice > 0.01:
+                data.produce(log, size=rng.randrange(100))
+            else:
+                offset = rng.randint(0, log.log_end_offset)
+                safe[log] = content(log, end_offset=min(offset, log.durable_end_offset))
+                data.manager.deletions.truncate(log, truncation.truncate(log, offset), lambda: None)
+            for each in data.logs:
+                if not each.is_busy:
+                    written[each] = content(each)
+                    safe[each] = content(each, end_offset=each.durable_end_offset)
+    except PowerLoss:
+        pass
+    assert not data.halted
+    data.disk.crash_points = None
+    data.disk.crash()
+    data.start()
+    for old, new in zip(written, data.logs, strict=True):
+        assert content(new).startswith(safe[old]), f"seed {seed}: wrong content"
+        assert written[old].startswith(content(new)), f"seed {seed}: wrong content"
+
+
+@pytest.mark.sweep
+@pytest.mark.parametrize("first", range(0, 200, 25))
+def test_power_failures_leave_a_prefix_with_all_durable_records(first):
+    for seed in range(first, first + 25):
+        history(seed)
+
+
+BUGS = {
+    "journal not synced": Edit(journal.JournalFile, "write", "pwritev_durably", "pwritev"),
+    "name not synced": Edit(journal.JournalFile, "write", "not self._size_bytes", "False"),
+    "no write-back": Edit(Unsynced, "write_back", "not self.is_closed", "False"),
+    "ticket kept": Edit(Unsynced, "leave_journal", "self.files.unlink(ticket.path)", "pass"),
+    "ticket not synced": Edit(FlushTarget, "_replace_ticket", "return True", "return False"),
+    "old sync counts": Edit(Log, "on_durable", "generation == self.unsynced.generation", "True"),
+}
+
+
+@pytest.mark.sweep
+@pytest.mark.parametrize("name", BUGS)
+def test_the_histories_find_a_planted_bug(name):
+    with CoreMutant(name, name, (BUGS[name],))(), pytest.raises(AssertionError):
+        list(map(history, range(200)))

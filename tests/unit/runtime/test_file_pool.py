@@ -1,0 +1,47 @@
+"""Files that share a few descriptors."""
+
+import os
+import random
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from duolog_cluster.sim.disk import DiskFaults, SimDisk
+from duolog_runtime.file_pool import FilePool
+from duolog_runtime.files import RealFiles
+
+
+def test_threads_use_more_files_than_there_are_descriptors(tmp_path):
+    before, pool = len(os.listdir("/dev/fd")), FilePool(RealFiles(), 2)
+    files = [pool.open(f"{tmp_path}/{number}", create=True) for number in range(8)]
+
+    def fill(number):
+        for position in range(100):
+            files[number].pwrite(bytes([number]), position)
+        return files[number].pread(200, 0)
+
+    with ThreadPoolExecutor(8) as threads:
+        assert list(threads.map(fill, range(8))) == [bytes([each]) * 100 for each in range(8)]
+    assert len(os.listdir("/dev/fd")) <= before + 2
+
+
+def test_a_file_follows_its_rename_and_never_reads_another_file_of_its_name():
+    pool = FilePool(SimDisk(random.Random(0)), 1)
+    first = pool.open("/a", create=True)
+    first.pwrite(b"first", 0)
+    pool.rename("/a", "/b")
+    second = pool.open("/a", create=True)
+    assert first.pread(9, 0) == b"first"
+    pool.rename("/b", "/a")
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        second.pread(9, 0)
+
+
+def test_after_a_failed_sync_no_sync_of_the_file_succeeds():
+    pool = FilePool(SimDisk(random.Random(0), DiskFaults(fail_at_sync=1)), 1)
+    file = pool.open("/a", create=True)
+    for _ in range(2):
+        with pytest.raises(OSError, match="Input/output error"):
+            file.sync()
+        pool.close_descriptors()
+    assert pool.has_failed_sync
