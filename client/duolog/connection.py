@@ -311,8 +311,6 @@ class Connections:
         if link is not None:
             reason = link.close_reason
             return tls_failure(shown, reason) or wrong_protocol(link.peer, reason, KBROKER) or error
-        if self._security.ssl_context and isinstance(error.__cause__, ConnectionResetError):
-            return ConnectionLostError(f"{shown} ended the TLS handshake: check that it uses TLS")
         return tls_failure(shown, error.__cause__) or error
 
     async def _open(self, address: Address, endpoint: _Endpoint) -> ClientLink:

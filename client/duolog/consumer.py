@@ -221,6 +221,7 @@ class Consumer(ConsumerRecords):
         self._member = None
         self._progress = None
         self._turn = 0
+        self._denied_topics = []
         self._without_yield = 0
         self._started = self._stopped = False
 
@@ -392,6 +393,9 @@ class Consumer(ConsumerRecords):
             if not metadata.has_all_topics:
                 return
             topics = metadata.matching_topics(self._pattern)
+        self._denied_topics = metadata.denied(topics)
+        if self._denied_topics and self._progress is not None:
+            self._progress.set()
         is_changed, self._matching = topics != self._matching, topics
         if self._member is None:
             partitions = metadata.partitions_of(topics)

@@ -5,7 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import Final, Self
 
-from duolog_protocol.errors import ConnectionClosedError, RequestTimeoutError
+from duolog_protocol.errors import (
+    ConnectionClosedError,
+    RequestTimeoutError,
+    TopicAuthorizationFailedError,
+)
 from duolog_protocol.types import TopicPartition
 
 from .consumer_positions import ConsumerPositions
@@ -25,6 +29,8 @@ class ConsumerRecords(ConsumerPositions):
     _turn: int
     """Number of the partition from which the next call returns records first."""
     _without_yield: int
+    _denied_topics: list[str]
+    """Subscribed topics that the last metadata has refused, until a call reports them."""
 
     async def getmany(
         self,
@@ -145,6 +151,10 @@ class ConsumerRecords(ConsumerPositions):
                 failed.error = None  # raise it once; the next read tries again
                 self._fetcher.wake()
             raise error
+        elif self._denied_topics:
+            denied, self._denied_topics = self._denied_topics, []
+            self._cluster.request_refresh()
+            raise TopicAuthorizationFailedError(f"cannot read {', '.join(denied)}")
         return found
 
     async def _yield_if_due(self) -> None:

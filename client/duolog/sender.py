@@ -377,7 +377,10 @@ class Sender:
         elif code == KafkaErrorCode.DUPLICATE_SEQUENCE_NUMBER:
             self._on_stored(batch, UNKNOWN_OFFSET, -1, result.log_start_offset)
         else:
-            error = group_error(code, result.error_message or "")
+            text = result.error_message or ""
+            if code == KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED:
+                text = f"cannot write to topic {batch.topic!r}"
+            error = group_error(code, text)
             if error.refresh_metadata and not self._cluster.metadata.learn_leader(
                 batch.topic, batch.partition, result.leader_id, result.leader_epoch
             ):

@@ -569,8 +569,18 @@ class AuthenticationFailedError(BrokerError):
     code = KafkaErrorCode.SASL_AUTHENTICATION_FAILED
 
 
+class IllegalSaslStateError(AuthenticationFailedError, BrokerError):
+    """Only one side uses SASL: check the security protocol."""
+
+    code = KafkaErrorCode.ILLEGAL_SASL_STATE
+
+
 class AuthorizationError(Error):
     """No ACL allows this client the operation. Each kind of resource has a subclass."""
+
+    def __str__(self) -> str:
+        text = super().__str__()  # often only the name of the resource
+        return text if "ACL" in text else f"{text.rstrip('.')}: no ACL allows this operation"
 
 
 class TopicAuthorizationFailedError(BrokerError, AuthorizationError):

@@ -233,7 +233,8 @@ class Link(asyncio.BufferedProtocol):
         self._keep_reason(reason)
         transport = self.transport
         if transport is not None:
-            transport.close()
+            if not transport.is_closing():  # asyncio's TLS transport breaks at a second close
+                transport.close()
             if transport.get_write_buffer_size():
                 self._closing = self._loop.call_later(CLOSE_SECONDS, self._give_up)
 

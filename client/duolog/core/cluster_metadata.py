@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from duolog_protocol.broker.broker_messages import BrokerMetadata, MetadataResponse
+from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.types import TopicPartition
 
 NO_LEADER = -1
@@ -91,6 +92,11 @@ class ClusterMetadata:
             if before is not None and before.leader_epoch > info.leader_epoch >= 0:
                 return before
         return info
+
+    def denied(self, names: Iterable[str]) -> list[str]:
+        """Return those of the topics that no ACL allows this client to describe."""
+        code = KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED
+        return sorted(e for e in names if e in self.topics and self.topics[e].error_code == code)
 
     def matching_topics(self, pattern: re.Pattern[str]) -> frozenset[str]:
         """Return the names of the topics that match, without internal topics."""

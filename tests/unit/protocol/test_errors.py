@@ -30,7 +30,8 @@ def test_every_class_has_its_own_code_and_is_created_from_it(base, make, codes) 
     assert len(by_code) == len(classes), "two classes for one code"
     for code, each in by_code.items():
         made = make(code, "some text")
-        assert type(made) is each and str(made) == "some text"
+        advice = ": no ACL allows this operation" if "Authorization" in each.__name__ else ""
+        assert type(made) is each and str(made) == f"some text{advice}"
         assert int(made.code) == code == codes(code)
         assert str(make(code)), "an error without a message has a default text"
 

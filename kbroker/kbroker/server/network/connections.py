@@ -462,7 +462,9 @@ class Connections:
 
     def _on_foreign(self, link: ServerLink) -> None:
         caller = link.endpoint.caller
-        link.abort(RemoteProtocolError(f"{caller.value} cannot be served on this port"))
+        if caller is Caller.TLS:  # TLS libraries recognize plain text, but not a closed connection
+            link.write_now([b"this listener does not use TLS\n"])
+        link.close(RemoteProtocolError(f"{caller.value} cannot be served on this port"))
 
     def _on_closed(self, link: ServerLink, reason: BaseException | None) -> None:
         client = self._links.pop(link)

@@ -159,7 +159,8 @@ class Guard:
             call = codec.read(frame)
             if isinstance(call, list) or call.key in LOGIN_APIS:
                 return call
-            self._link.write(codec.error(call, KafkaErrorCode.ILLEGAL_SASL_STATE, problem))
+            if self.rights is None:  # after an expiry, the client retries on a new connection
+                self._link.write(codec.error(call, KafkaErrorCode.ILLEGAL_SASL_STATE, problem))
         elif codec.key_of(frame) in LOGIN_APIS:
             return codec.read(frame)
         self._gate.counts["failed_authentication" if self.rights is None else "expired"] += 1

@@ -181,7 +181,8 @@ async def test_strangers_and_broken_clients_are_shown_the_door(
     reader, writer = await asyncio.open_connection("127.0.0.1", world.port)
     writer.write(opening)
     with contextlib.suppress(ConnectionResetError):
-        assert await reader.read() == b""
+        is_tls = opening.startswith(b"\x16")
+        assert await reader.read() == (b"this listener does not use TLS\n" if is_tls else b"")
     writer.close()
     client = await world.client()
     await create(client)
