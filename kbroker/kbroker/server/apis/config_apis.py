@@ -118,7 +118,12 @@ class ConfigApis:
             if problem is not None:
                 raise BrokerError(problem, KafkaErrorCode.INVALID_TOPIC_EXCEPTION)
             raise UnknownTopicOrPartitionError(f"topic {resource.name!r} does not exist")
-        return self._describe_settings_of(topic.configs, resource, request)
+        overrides = {
+            name: _canonical(RULES[name].config_type, text)
+            for name, text in topic.configs.items()
+            if name in RULES
+        }
+        return self._describe_settings_of(overrides, resource, request)
 
     def describe_topic_settings(self, overrides: Mapping[str, str]) -> tuple[DescribedConfig, ...]:
         """Return all settings of a topic that overrides the given ones."""
@@ -233,7 +238,7 @@ def _described(
         synonyms = synonyms_of(name)
         value = synonyms[0].value if synonyms else default_of(name)
         source = synonyms[0].source if synonyms else int(ConfigSource.DEFAULT_CONFIG)
-        if value and source != ConfigSource.DEFAULT_CONFIG:
+        if value and source not in {ConfigSource.DEFAULT_CONFIG, ConfigSource.TOPIC_CONFIG}:
             value = _canonical(type_of(name), value)
         found.append(
             DescribedConfig(

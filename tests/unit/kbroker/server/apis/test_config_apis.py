@@ -259,4 +259,4 @@ async def test_order_and_spelling_of_answers_are_those_of_kafka(client: AdminCli
     ):
         await alter(client, TOPIC, "t", ConfigChange(key, SET, given))
         found = await value(client, TOPIC, "t", key)
-        assert (found.value, found.synonyms[0].value) == (shown, given)
+        assert (found.value, found.synonyms[0].value) == (shown, shown)

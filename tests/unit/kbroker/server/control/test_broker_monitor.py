@@ -106,3 +106,14 @@ async def test_a_stopping_broker_hands_over_its_leaderships_first(cluster: Clust
         return found.leader_id, found.leader_epoch, found.isr
 
     await until(lambda: state() == (1002, 4, (1002,)))
+
+
+def test_a_broker_that_has_announced_its_stop_is_not_logged_as_dead() -> None:
+    log = RecordingLogger()
+    monitor = BrokerMonitor(1_000, lambda: None, random.Random(1), log)
+    monitor._unreported |= {(1, 7), (2, 7)}
+    for _ in range(2):
+        monitor.report(
+            [BrokerInfo(each, "h", 1, None, 7, is_stopping=each == 1) for each in (1, 2)]
+        )
+    assert log.records == [("warning", "broker_dead", {"broker_id": 2, "epoch": 7})]
