@@ -79,15 +79,21 @@ class ConfigApis:
         cannot fill the memory.
         """
         found: list[DescribedResource] = []
+        topics = self._control.image.topics
+        described: dict[object, tuple[DescribedConfig, ...]] = {}
         wanted: dict[tuple[int, str], ConfigResource] = {}
         for resource in request.resources:
             wanted.setdefault(resource[:2], resource)
         is_repetitive = len(request.resources) - len(wanted) > MAX_REPEATED_RESOURCES
         for resource in wanted.values() if is_repetitive else request.resources:
             kind, name = resource.resource_type, resource.name
+            topic = topics.get(name) if kind == ResourceType.TOPIC else None
+            # Tools describe all topics at once, and most of them have the same settings.
+            key = (tuple(topic.configs.items()), resource.keys) if topic else resource
             try:
-                configs = self._describe(resource, request)
-                found.append(DescribedResource(0, None, kind, name, tuple(configs)))
+                if key not in described:
+                    described[key] = tuple(self._describe(resource, request))
+                found.append(DescribedResource(0, None, kind, name, described[key]))
             except BrokerError as error:
                 found.append(DescribedResource(int(error.code), str(error), kind, name, ()))
         context.answer(DescribeResourcesResponse(tuple(found)))
