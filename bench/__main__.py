@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Final
 
 from . import (
+    access,
     batches,
     compaction,
     failover,
@@ -48,6 +49,7 @@ CLAIMS: Final[dict[str, Callable[[list[str]], int]]] = {
     "group_assignment": group_assignment.main,
     "transactions": transactions.main,
     "replication": replication.main,
+    "access": access.main,
     "failover": failover.main,
     "scale": scale.main,
     "startup": startup.main,

@@ -73,7 +73,7 @@ def round_trips(producer: Producer, seconds: float, flood: Callable[[], Process]
         process = None if flood is None else stack.enter_context(flood())
         if process is not None:
             process.ask("")
-        arrived = end = time.monotonic() + seconds
+        arrived, end = float("inf"), time.monotonic() + seconds
         while time.monotonic() < end if process is None else process.popen.poll() is None:
             start = time.monotonic()
             producer.produce("latency", VALUE, on_delivery=_check)
@@ -86,7 +86,9 @@ def round_trips(producer: Producer, seconds: float, flood: Callable[[], Process]
             arrived = float(process.first_line())
     took.sort()
     early = [ms for ms, start in took if start < arrived]
+    late = [ms for ms, start in took if start >= arrived] or early
     return {
+        "late_p99": late[len(late) * 99 // 100],
         "p99": took[len(took) * 99 // 100][0],
         "early_p99": early[len(early) * 99 // 100],
         "max": took[-1][0],
@@ -195,6 +197,7 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
         session.add(
             pairs.row(f"p99 beside {connections} unfinished logins", "ms", "p99", Wanted(2, True)),
             pairs.row("p99 only while they arrive", "ms", "early_p99"),
+            pairs.row("p99 only after their arrival", "ms", "late_p99"),
             pairs.row("longest round trip", "ms", "max", Wanted(100, True, True)),
             Row("their memory at the peak", "MB", [grown_mb], [], Wanted(200, True, True)),
         )

@@ -1,4 +1,4 @@
-"""One request on its way through permissions and quotas.
+"""The state of one request during the checks of permissions and quotas.
 
 A step can refuse the request, remove elements that the handler must not see, and register edits of
 the response. Handlers therefore contain no access checks.

@@ -310,7 +310,7 @@ class Broker:
         children = [
             tasks.create_task(self._access.run(), name="access"),
             tasks.create_task(self._zk_access.close_znodes(zk), name="znodes"),
-            tasks.create_task(self.control.run(), name="control"),
+            tasks.create_task(self._run_control(), name="control"),
             tasks.create_task(self._admit_kafka_clients(), name="admission"),
             tasks.create_task(run_periodically(jobs, self._clock), name="upkeep"),
             tasks.create_task(self._groups.run(), name="groups"),
@@ -330,6 +330,15 @@ class Broker:
         for child in children:
             child.cancel()
         await asyncio.wait(children)
+
+    async def _run_control(self) -> None:
+        """Register after reading the access rules: until then, other brokers would get no answer."""
+        assert self.control is not None and self.connections is not None
+        gate = self.connections.gate
+        assert gate is not None and self._access is not None
+        if any(map(gate.guards, gate.listeners.values())):
+            await self._access.attempted.wait()
+        await self.control.run()
 
     async def _hand_over(self) -> None:
         """Let other brokers lead the partitions first, so that their clients need not wait."""

@@ -4,12 +4,10 @@ API keys and fields are those of Kafka 3.9, newest version. SaslHandshake select
 SaslAuthenticate message contains one token of that mechanism.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
-from ..apis import AnyApi, Api
-from ..derived_schema import schema_of
+from ..apis import AnyApi
+from ..derived_schema import DerivedApi
 
 
 class SaslHandshakeRequest(NamedTuple):
@@ -42,10 +40,10 @@ class SaslAuthenticateResponse(NamedTuple):
     """Time after which the client must authenticate again (KIP-368); 0 means never."""
 
 
-SASL_HANDSHAKE: Final[AnyApi] = Api(
-    17, "SaslHandshake", schema_of(SaslHandshakeRequest), schema_of(SaslHandshakeResponse)
+SASL_HANDSHAKE: Final[AnyApi] = DerivedApi(
+    17, "SaslHandshake", SaslHandshakeRequest, SaslHandshakeResponse
 )
-SASL_AUTHENTICATE: Final[AnyApi] = Api(
-    36, "SaslAuthenticate", schema_of(SaslAuthenticateRequest), schema_of(SaslAuthenticateResponse)
+SASL_AUTHENTICATE: Final[AnyApi] = DerivedApi(
+    36, "SaslAuthenticate", SaslAuthenticateRequest, SaslAuthenticateResponse
 )
 SASL_APIS: Final[dict[int, AnyApi]] = {api.key: api for api in (SASL_HANDSHAKE, SASL_AUTHENTICATE)}

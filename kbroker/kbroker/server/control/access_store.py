@@ -51,6 +51,8 @@ class AccessStore:
         self._changed: set[str] = set()
         self._wake = asyncio.Event()
         self._reading = asyncio.Lock()
+        self.attempted = asyncio.Event()
+        """Set when the first load has succeeded or failed."""
 
     async def run(self) -> None:
         """Follow the znodes until the task is cancelled."""
@@ -63,12 +65,14 @@ class AccessStore:
                 tasks = [self._zk.spawn("watch access", self._follow(each)) for each in streams]
                 await self._zk.sync("/")
                 await self.refresh([*self._roots, *self._existing], is_recursive=True)
+                self.attempted.set()
                 problem = ""
                 while not any(each.done() for each in tasks):
                     await self._wake.wait()
                     self._wake.clear()
                     await self.refresh()
             except Error as error:
+                self.attempted.set()
                 if str(error) != problem and not error.retriable:
                     self._log.warning("access_rules_not_read", error=str(error))
                 problem = str(error)

@@ -148,6 +148,7 @@ async def test_znodes_have_kafkas_layout_and_invalid_ones_grant_nothing(tmp_path
 
 async def test_requests_wait_until_the_acls_are_loaded(tmp_path, monkeypatch):
     async def late_run(store, run=AccessStore.run):
+        store.attempted.set()  # as after a failed load
         await may_load.wait()
         await run(store)
 
