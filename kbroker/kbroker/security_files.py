@@ -23,14 +23,19 @@ class UsersFile:
         self._log = log
         self._read_state = self._state()
         if path:
-            users.passwords = read_users(path)
+            self._read()
+
+    def _read(self) -> None:
+        passwords = self._users.passwords = read_users(self._path)
+        if padded := [user for user, text in passwords.items() if text != text.strip()]:
+            self._log.warning("passwords_begin_or_end_with_spaces", users=padded[:10])
 
     def current(self) -> Users:
         """Return the users, after reading the file again if it has changed."""
         if (state := self._state()) != self._read_state:
             self._read_state = state
             try:
-                self._users.passwords = read_users(self._path)
+                self._read()
             except ConfigError as error:
                 self._log.warning("users_file_not_read", reason=str(error))
         return self._users

@@ -332,7 +332,7 @@ class Broker:
         await asyncio.wait(children)
 
     async def _run_control(self) -> None:
-        """Register after reading the access rules: until then, other brokers would get no answer."""
+        """Register after reading the access rules: until then, other brokers get no answer."""
         assert self.control is not None and self.connections is not None
         gate = self.connections.gate
         assert gate is not None and self._access is not None
