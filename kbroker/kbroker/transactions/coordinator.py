@@ -210,7 +210,12 @@ class PartitionTransactions:
         if current is not None and request.producer_id >= 0:
             is_retry = producer == current.previous
             if is_retry and current.producer_epoch < MAX_PRODUCER_EPOCH:
-                reply(current)
+                if current.state is State.EMPTY:
+                    reply(current)
+                else:  # the abort of the open transaction has begun the new epoch
+                    timeout_ms = request.transaction_timeout_ms
+                    empty = current._replace(state=State.EMPTY, timeout_ms=timeout_ms)
+                    self._write(transactional_id, empty, lambda code: reply(code or empty))
                 return
             if not is_retry and transitions.producer_problem(current, producer):
                 reply(KafkaErrorCode.PRODUCER_FENCED)
@@ -332,9 +337,10 @@ class PartitionTransactions:
                 )
 
         if transactional_id not in self._changing:
-            self._write(
-                transactional_id, transitions.fence(current, self._clock.wall_ms()), on_written
-            )
+            # No other producer has taken over, so this one may ask for the new epoch (KIP-588).
+            previous = (current.producer_id, current.producer_epoch)
+            fenced = transitions.fence(current, self._clock.wall_ms())
+            self._write(transactional_id, fenced._replace(previous=previous), on_written)
 
     def clean_up(self, transactional_id: str, expiration_ms: int) -> None:
         """Delete an id that has had no transaction for `expiration_ms`."""

@@ -58,8 +58,8 @@ class Transaction(NamedTuple):
     start_timestamp_ms: int
     """-1 if the producer has not begun a transaction."""
     previous: tuple[int, int] | None = None
-    """Producer id and epoch with which the producer has requested this epoch (KIP-360). They
-    identify a retry of that request, until the next transaction begins."""
+    """Producer id and epoch with which the producer has requested this epoch (KIP-360), or whose
+    transaction has timed out. They can get this epoch, until the next transaction begins."""
 
 
 Record = tuple[str, Transaction | None]

@@ -458,25 +458,34 @@ class KafkaDeleteTopicsRequest(NamedTuple):
     timeout_ms: int
 
 
+def _is_unambiguous(topic: TopicReference) -> bool:
+    return (topic.name is None) == bool(topic.topic_id)
+
+
 def _read_delete_topics(
     request: KafkaDeleteTopicsRequest, _version: int, topics: RequestTopics | None
 ) -> broker.DeleteTopicsRequest:
     names: Any = request.topics
     if topics is not None:
-        names = _names(names, topics)
+        names = _names(tuple(filter(_is_unambiguous, names)), topics)
     return broker.DeleteTopicsRequest(names, request.timeout_ms)
 
 
 def _write_delete_topics(
-    _request: KafkaDeleteTopicsRequest,
+    request: KafkaDeleteTopicsRequest,
     response: broker.DeleteTopicsResponse,
     _version: int,
     topics: RequestTopics | None,
 ) -> Any:
-    if not topics:
+    if topics is None:
         return response
+    refusal = (KafkaErrorCode.INVALID_REQUEST, "give either the name or the id of the topic")
+    ambiguous: list[Any] = [
+        (each.name, each.topic_id, *refusal) for each in request.topics if not _is_unambiguous(each)
+    ]
     return (
-        [
+        ambiguous
+        + [
             (None, each.name[len(UNKNOWN_ID_MARK) :], KafkaErrorCode.UNKNOWN_TOPIC_ID, None)
             if each.name.startswith(UNKNOWN_ID_MARK)
             else each
@@ -598,6 +607,7 @@ CONVERSIONS: Final[dict[int, Conversion]] = {
     18: Conversion(response=KafkaApiVersionsResponse, read=versions.read_api_versions),
     19: Conversion(response=KafkaCreateTopicsResponse, write=_write_create_topics),
     20: Conversion(KafkaDeleteTopicsRequest, None, _read_delete_topics, _write_delete_topics),
+    22: Conversion(read=versions.read_init_producer_id),
     24: Conversion(write=versions.write_add_partitions),
     25: Conversion(write=versions.write_old_fencing, last_version=1),
     26: Conversion(write=versions.write_old_fencing, last_version=1),

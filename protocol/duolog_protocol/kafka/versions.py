@@ -157,6 +157,15 @@ def old_fencing_code(code: int) -> int:
     return KafkaErrorCode.INVALID_PRODUCER_EPOCH if code == KafkaErrorCode.PRODUCER_FENCED else code
 
 
+def read_init_producer_id(
+    request: broker.InitProducerIdRequest, _version: int, _topics: RequestTopics | None
+) -> broker.InitProducerIdRequest:
+    """Require both or neither of id and epoch, which requests have from version 3 on (KIP-360)."""
+    if (request.producer_id == -1) != (request.producer_epoch == -1):
+        raise RefusedError(KafkaErrorCode.INVALID_REQUEST, broker.InitProducerIdResponse(-1, -1))
+    return request
+
+
 def write_old_fencing(
     _request: Any, response: Any, _version: int, _topics: RequestTopics | None
 ) -> Any:

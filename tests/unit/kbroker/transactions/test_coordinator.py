@@ -134,6 +134,7 @@ def test_a_producer_can_retry_the_request_for_its_next_epoch() -> None:
     world.write_markers()
     world.restart()
     assert replies == world.init((7, 0)) == [(7, 1)]
+    assert world.coordinator.transactions["t"].state is State.EMPTY
     assert world.init() == [(7, 2)]
     assert world.init((7, 0)) == world.init((7, 1)) == [Code.PRODUCER_FENCED]
 
@@ -169,6 +170,8 @@ def test_the_timeout_survives_a_restart_and_a_failed_append() -> None:
     world.advance(ABORT_RETRY_MS)
     assert world.prepared == [(State.PREPARE_ABORT, 1)]
     assert world.end(True) == [Code.PRODUCER_FENCED]
+    world.write_markers()
+    assert world.init((7, 0)) == [(7, 1)]
 
 
 def test_only_an_idle_id_expires() -> None:
