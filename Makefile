@@ -16,7 +16,7 @@
 # make kazoo         run kazoo's test suite with zkserver (ARGS=--quick for a part, ARGS='--servers 3' for an ensemble)
 # make compat        compare zkserver with Apache ZooKeeper: its shells, a model of Kafka, the guide's examples
 # make kafka-clients run Kafka's clients with kbroker and write docs/kafka-clients.md (ARGS='--only aiokafka')
-# make differential  run random programs on zkserver and Apache ZooKeeper, and compare every reply
+# make differential  run random programs on both servers and on the originals (parts: differential-zk, differential-kafka)
 # make history       record concurrent clients and check the history (ARGS='--server apache')
 # make bench         run the benchmarks (bench/README.md)
 # make install       install zkserver, kbroker and duolog into ~/.local/bin (PREFIX=~/.local)
@@ -33,6 +33,7 @@ JOBS ?= 2
 TEST_JOBS ?= $(if $(filter file,$(origin JOBS)),3,$(JOBS))
 MINUTES ?= 20
 OPERATIONS ?= 100000
+REQUESTS ?= 200000
 ARGS ?=
 PREFIX ?= $(HOME)/.local
 
@@ -40,7 +41,7 @@ PREFIX ?= $(HOME)/.local
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: install run test test-long check sim chaos kazoo compat kafka-clients differential history bench lock clean
-.PHONY: cluster-chaos pipeline compose-check first-use test-browser console-scale registry-check
+.PHONY: differential-zk differential-kafka cluster-chaos pipeline compose-check first-use test-browser console-scale registry-check
 
 # The installation compiles the record walk if there is a C compiler.
 $(VENV)/ready: pyproject.toml requirements.lock protocol/duolog_protocol/batches/record_walk.py
@@ -114,7 +115,13 @@ compat: $(VENV)/ready
 kafka-clients: $(VENV)/ready
 	$(PY) -m tests.compat.kafka $(ARGS)
 
-differential: $(VENV)/ready
+differential: differential-zk differential-kafka
+
+differential-kafka: $(VENV)/ready
+	$(PY) -m tests.oracle.kafka --requests $(REQUESTS) $(ARGS)
+	$(PY) -m tests.oracle.kafka --requests $$(($(REQUESTS) / 4)) --acls $(ARGS)
+
+differential-zk: $(VENV)/ready
 	$(PY) -m tests.oracle.differential --operations $(OPERATIONS) $(ARGS)
 
 history: $(VENV)/ready

@@ -1,0 +1,185 @@
+"""Recognize the differences that the guide lists.
+
+The guide's table is the list of exceptions and has their reasons. Each function here belongs to one
+row, and accepts no more than that row says.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import NamedTuple
+
+from duolog_protocol.error_codes import KafkaErrorCode as Code
+
+from .normal import ABSENT, Difference
+
+GUIDE = Path(__file__).parents[3] / "docs/point-your-kafka-program-at-kbroker.md"
+CLUSTER_DEFAULT, BUILT_IN = 3, 5
+"""Sources of a setting."""
+
+
+class Rule(NamedTuple):
+    subject: str
+    """First column of the row."""
+    accepts: Callable[[Difference], bool]
+    ends_program: bool
+    """Whether the brokers have different states afterwards."""
+
+
+RULES: list[Rule] = []
+
+
+def row(subject: str, *, ends_program: bool = False) -> Callable:
+    return lambda accepts: RULES.append(Rule(subject, accepts, ends_program))
+
+
+def rule_for(difference: Difference) -> Rule | None:
+    return next((each for each in RULES if each.accepts(difference)), None)
+
+
+def missing_rows(guide: str) -> set[str]:
+    """Return the subjects of the rules for which the guide has no row with a reason."""
+    section = guide.partition("\n## Differences from Apache Kafka")[2].partition("\n## ")[0]
+    rows = [line.strip("| ").split(" | ") for line in section.splitlines()]
+    return {each.subject for each in RULES} - {cells[0] for cells in rows if len(cells) == 3}
+
+
+@row("Error messages")
+def _(d: Difference) -> bool:
+    return d.field.endswith("error_message")
+
+
+@row("API versions")
+def _(d: Difference) -> bool:
+    return d.step.api == "ApiVersions" and d.field not in ("error_code", "outcome")
+
+
+def _codes(d: Difference, *apis: str) -> tuple:
+    """Return the error codes of Kafka and kbroker, if the difference is one of these."""
+    return (d.theirs, d.ours) if d.step.api in apis and d.field.endswith("error_code") else ()
+
+
+@row("Set of topic settings")
+def _(d: Difference) -> bool:
+    ours = {"durability", "message.downconversion.enable", "message.format.version"}
+    ours.add("message.timestamp.difference.max.ms")
+    theirs = {"errors.deadletterqueue.group.enable", "max.decompressed.message.bytes"}
+    theirs |= {"remote.copy.lag.bytes", "remote.copy.lag.ms"}
+    return d.field == "configs" and d.path[-1] in (ours if d.theirs == ABSENT else theirs)
+
+
+@row("Defaults of topic settings")
+def _(d: Difference) -> bool:
+    if "min.insync.replicas" in d.path and d.field == "config_source":
+        return (d.theirs, d.ours) == (CLUSTER_DEFAULT, BUILT_IN)
+    return d.path[-1] == f"min.insync.replicas {CLUSTER_DEFAULT}" or d.path[-2:] == (
+        f"log.message.timestamp.after.max.ms {BUILT_IN}",
+        "value",
+    )
+
+
+@row("Fields without a value")
+def _(d: Difference) -> bool:
+    if d.field == "aborted_transactions":
+        return (d.theirs, d.ours) == (None, {})
+    if d.step.api == "DescribeTransactions" and d.their_entry.get("error_code"):
+        return (d.theirs, d.ours) == (0, -1)
+    if d.field == "transaction_start_time_ms":
+        return d.ours == -1 and d.their_entry["transaction_state"].startswith("Complete")
+    if d.field == "replica_election_results":
+        return d.ours == ABSENT and not d.theirs["partition_result"]
+    if d.field == "is_default":
+        return d.ours
+    if d.field == "log_append_time_ms":
+        return d.theirs != "now" and d.ours == -1
+    return d.field == "topic_id" and d.step.fields.get("validate_only") and d.ours is None
+
+
+@row("Invalid batches")
+def _(d: Difference) -> bool:
+    if d.step.note == "batch cut short":
+        return _codes(d, "Produce") == (Code.INVALID_RECORD, Code.CORRUPT_MESSAGE)
+    refusals = (Code.INVALID_RECORD, Code.UNSUPPORTED_COMPRESSION_TYPE)
+    return _codes(d, "Produce") in [(Code.UNKNOWN_SERVER_ERROR, each) for each in refusals]
+
+
+@row("Invalid batches", ends_program=True)
+def _(d: Difference) -> bool:
+    return d.step.note == "append time set" and _codes(d, "Produce") == (Code.INVALID_TIMESTAMP, 0)
+
+
+@row("Offsets in version 0", ends_program=True)
+def _(d: Difference) -> bool:
+    return d.step.version == 0 and _codes(d, "OffsetCommit")[:1] == (Code.UNSUPPORTED_VERSION,)
+
+
+@row("Offsets in version 0")
+def _(d: Difference) -> bool:
+    return d.step.version == 0 and _codes(d, "OffsetFetch")[:1] == (Code.UNSUPPORTED_VERSION,)
+
+
+@row("Removed member", ends_program=True)
+def _(d: Difference) -> bool:
+    is_refused = d.our_entry.get("error_code") == Code.UNKNOWN_MEMBER_ID
+    return d.step.api == "SyncGroup" and d.theirs == "waiting" and is_refused
+
+
+@row("Old record formats")
+def _(d: Difference) -> bool:
+    if (d.step.api, d.field) != ("Fetch", "records") or d.step.version >= 4:
+        return False
+    if d.theirs == ABSENT:
+        return all(offset < d.path[-1] for offset in d.their_entry)
+    return d.ours == ABSENT and d.theirs["is_before_fetch_offset"]
+
+
+@row("Fields beside an error")
+def _(d: Difference) -> bool:
+    code = d.their_entry.get("error_code")
+    if d.step.api == "Produce":
+        return bool(code) and (d.field, d.ours) == ("log_start_offset", -1)
+    if d.step.api != "Fetch" or not code:
+        return False
+    if d.field in ("high_watermark", "last_stable_offset", "log_start_offset"):
+        return (code, d.theirs) == (Code.OFFSET_OUT_OF_RANGE, -1)
+    return (d.field, d.theirs) == ("current_leader", None)
+
+
+@row("Two errors at once")
+def _(d: Difference) -> bool:
+    first = (Code.INVALID_REQUIRED_ACKS, Code.UNSUPPORTED_COMPRESSION_TYPE)
+    return _codes(d, "Produce") in [(Code.UNKNOWN_TOPIC_OR_PARTITION, each) for each in first]
+
+
+@row("Aborted transactions")
+def _(d: Difference) -> bool:
+    if (d.field, d.ours) != ("aborted_transactions", ABSENT):
+        return False
+    _, partition = d.parents[-2]
+    return all(offset < d.theirs["first_offset"] for offset in partition["records"])
+
+
+@row("Fetch sessions (KIP-227)", ends_program=True)
+def _(d: Difference) -> bool:
+    missing = (
+        Code.UNKNOWN_TOPIC_OR_PARTITION,
+        Code.UNKNOWN_TOPIC_ID,
+        Code.TOPIC_AUTHORIZATION_FAILED,
+    )
+    return (d.field, d.ours) == ("session_id", 0) and any(
+        each["error_code"] in missing for each in d.our_entry["responses"].values()
+    )
+
+
+@row("Write outside a transaction")
+def _(d: Difference) -> bool:
+    old, new = Code.INVALID_TXN_STATE, Code.TRANSACTION_ABORTABLE
+    is_new = d.step.version >= (11 if d.step.api == "Produce" else 4)
+    return _codes(d, "Produce", "TxnOffsetCommit") == ((old, new) if is_new else (new, old))
+
+
+@row("Limits of topic settings", ends_program=True)
+def _(d: Difference) -> bool:
+    is_accepted = _codes(d, "IncrementalAlterConfigs") == (Code.INVALID_CONFIG, 0)
+    return is_accepted and "values must not be empty" in d.their_entry["error_message"]
