@@ -9,7 +9,7 @@ gets the error.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from duolog_protocol.batches.markers import Marker, encode_marker
@@ -85,20 +85,19 @@ class RecordWriter(Generic[R]):
 
         If `on_written` gets an error code, the records were not applied.
         """
-        self.write_encoded(map(self._encode, records), records, on_written)
+        self.write_encoded(record_ends(map(self._encode, records)), records, on_written)
 
     def write_encoded(
         self,
-        encoded: Iterable[tuple[bytes, bytes | None]],
+        ends: Sequence[bytes],
         changes: Sequence[Any],
         on_written: Callable[[KafkaErrorCode], None],
         producer: tuple[int, int] | None = None,
     ) -> None:
-        """Append keys and values, pass each of `changes` to `apply`, then call `on_written`.
+        """Append `record_ends`, pass each of `changes` to `apply`, then call `on_written`.
 
         With a producer id and its epoch, the records are part of that producer's transaction.
         """
-        ends = record_ends(encoded)
         assert ends
         size_bytes = sum(map(len, ends)) + MAX_START_BYTES * len(ends)
         self._add(_Decision(changes, ends, size_bytes, on_written, producer))

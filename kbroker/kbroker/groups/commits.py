@@ -1,14 +1,15 @@
 """Turns an OffsetCommit request into records, one change of the state, and a response.
 
-The functions work on the columns of a request. A consumer commits the same partitions again and
-again, so their keys and the response are kept for its next request.
+A consumer commits the same partitions again and again. The broker therefore keeps a layout for its
+next request: the response, and the bytes of each record around the offset and the time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import lru_cache
 from itertools import repeat
+from struct import Struct
 from typing import Final, NamedTuple
 
 from duolog_protocol.broker.group_messages import (
@@ -17,11 +18,20 @@ from duolog_protocol.broker.group_messages import (
     PartitionResult,
 )
 
+from ..coordination.record_batches import record_ends
 from .committed_offsets import PartitionName, TopicIds
-from .offsets_topic_records import NO_TOPIC_ID, OffsetValue, encode_offset_key, encode_offset_value
+from .offsets_topic_records import (
+    NO_TIMESTAMP,
+    NO_TOPIC_ID,
+    OffsetValue,
+    encode_offset_key,
+    encode_offset_value,
+)
 
 _KEPT_PARTITIONS: Final = 64
 _KEPT_NAME_CHARS: Final = 128
+_VARIABLE: Final = Struct(">qibq")
+"""The fields after the version of a value: offset, leader epoch, empty metadata, time."""
 
 
 class Commit(NamedTuple):
@@ -31,35 +41,58 @@ class Commit(NamedTuple):
     values: dict[PartitionName, OffsetValue]
 
 
+class _Layout(NamedTuple):
+    names: list[PartitionName]
+    keys: list[bytes]
+    frames: list[tuple[bytes, bytes]] | None
+    """The bytes of each record before and after `_VARIABLE`; None if a topic has no id."""
+    response: OffsetCommitResponse
+
+
 def prepare_commit(
     group_id: str,
     partitions: Sequence[OffsetCommitPartition],
     id_of: TopicIds,
     now_ms: int,
     expire_ms: int,
-) -> tuple[Commit, Iterator[tuple[bytes, bytes]], OffsetCommitResponse]:
-    """Return the change, its encoded records, and the response for a success."""
-    topics, numbers, _, _, _ = zip(*partitions, strict=True)
-    is_small = len(topics) <= _KEPT_PARTITIONS and len(group_id) <= _KEPT_NAME_CHARS
-    names, keys, response = (_kept_layout if is_small else _layout)(group_id, topics, numbers)
+) -> tuple[Commit, list[bytes], OffsetCommitResponse]:
+    """Return the change, its `record_ends`, and the response for a success."""
+    topics, numbers, offsets, epochs, texts = zip(*partitions, strict=True)
     ids = {topic: id_of(topic) or NO_TOPIC_ID for topic in set(topics)}
+    is_kept = len(topics) <= _KEPT_PARTITIONS and len(group_id) <= _KEPT_NAME_CHARS
+    layout = (_kept_layout if is_kept else _layout)(group_id, topics, numbers, tuple(ids.items()))
     new = tuple.__new__
     values = [
         new(OffsetValue, (offset, epoch, metadata or "", now_ms, expire_ms, ids[topic]))
         for topic, _, offset, epoch, metadata in partitions
     ]
-    commit = Commit(group_id, dict(zip(names, values, strict=True)))
-    return commit, zip(keys, map(encode_offset_value, values), strict=True), response
+    if layout.frames and expire_ms == NO_TIMESTAMP and not any(texts):
+        fields = map(_VARIABLE.pack, offsets, epochs, repeat(1), repeat(now_ms))
+        ends = list(map(bytes.join, fields, layout.frames))
+    else:
+        ends = record_ends(zip(layout.keys, map(encode_offset_value, values), strict=True))
+    return Commit(group_id, dict(zip(layout.names, values, strict=True))), ends, layout.response
 
 
 def _layout(
-    group_id: str, topics: tuple[str, ...], numbers: tuple[int, ...]
-) -> tuple[list[PartitionName], list[bytes], OffsetCommitResponse]:
-    return (
-        list(zip(topics, numbers, strict=True)),
-        list(map(encode_offset_key, repeat(group_id), topics, numbers)),
-        OffsetCommitResponse(tuple(map(PartitionResult, topics, numbers, repeat(0)))),
-    )
+    group_id: str,
+    topics: tuple[str, ...],
+    numbers: tuple[int, ...],
+    ids: tuple[tuple[str, bytes], ...],
+) -> _Layout:
+    keys = list(map(encode_offset_key, repeat(group_id), topics, numbers))
+    frames = None
+    if all(topic_id for _, topic_id in ids):
+        samples = {
+            topic: encode_offset_value(OffsetValue(0, 0, "", 0, NO_TIMESTAMP, topic_id))
+            for topic, topic_id in ids
+        }
+        # The version takes two bytes; one byte, the number of headers, follows the value.
+        start = 2 - len(samples[topics[0]]) - 1
+        ends = record_ends(zip(keys, map(samples.get, topics), strict=True))
+        frames = [(each[:start], each[start + _VARIABLE.size :]) for each in ends]
+    response = OffsetCommitResponse(tuple(map(PartitionResult, topics, numbers, repeat(0))))
+    return _Layout(list(zip(topics, numbers, strict=True)), keys, frames, response)
 
 
 _kept_layout: Final = lru_cache(maxsize=256)(_layout)

@@ -60,8 +60,11 @@ class CommittedOffsets:
         return len(self._values)
 
     def add_pending(self, partitions: Iterable[PartitionName]) -> None:
-        """Add one pending commit to each of these partitions."""
+        """Add one pending commit to each of these partitions, which are all different."""
         pending = self._pending
+        if not pending:
+            self._pending = dict.fromkeys(partitions, 1)
+            return
         for partition in partitions:
             pending[partition] = pending.get(partition, 0) + 1
 
@@ -69,11 +72,8 @@ class CommittedOffsets:
         """Remove one pending commit from each partition, after its success or failure."""
         pending = self._pending
         for partition in partitions:
-            left = pending[partition] - 1
-            if left:
+            if left := pending.pop(partition) - 1:
                 pending[partition] = left
-            else:
-                del pending[partition]
 
     def get(self, partition: PartitionName) -> OffsetValue | None:
         """Return the committed offset of a partition, None if it has none."""

@@ -167,8 +167,6 @@ def encode_offset_value(value: OffsetValue) -> bytes:
         return _OLD_OFFSET_START.pack(1, offset) + encode_string(metadata) + times + topic_id
     if not topic_id:
         return _OFFSET_START.pack(3, offset, epoch) + encode_string(metadata) + _I64.pack(commit_ms)
-    if not metadata:
-        return _USUAL_OFFSET.pack(4, offset, epoch, 1, commit_ms, _ID_TAG, topic_id)
     text, end = metadata.encode(), _I64.pack(commit_ms) + _ID_TAG + topic_id
     return _OFFSET_START.pack(4, offset, epoch) + LENGTHS[len(text) + 1] + text + end
 

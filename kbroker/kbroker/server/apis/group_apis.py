@@ -202,9 +202,13 @@ class GroupApis:
 
     def on_offset_commit(self, context: RequestContext, request: OffsetCommitRequest) -> None:
         """Commit offsets of existing partitions. The response follows when they are stored."""
-        image = self._control.image
+        topics = self._control.image.topics
         known = tuple(
-            [each for each in request.partitions if image.partition(each.topic, each.partition)]
+            [
+                each
+                for each in request.partitions
+                if each.topic in topics and each.partition in topics[each.topic].partitions
+            ]
         )
         reply: Callable[[OffsetCommitResponse], None] = context.answer
         if len(known) < len(request.partitions):

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from duolog_protocol.broker.group_messages import OffsetCommitPartition
+from kbroker.coordination.record_batches import record_ends
 from kbroker.coordination.record_fields import UnreadableRecordError
+from kbroker.groups.commits import prepare_commit
 from kbroker.groups.offsets_topic_records import (
     GroupKey,
     GroupValue,
@@ -128,3 +131,23 @@ def test_the_topic_id_is_a_tagged_field_of_version_4(metadata: str, encoded: str
     start = bytes.fromhex(f"0004 000000000000002a 00000005 {encoded} 0000000000000007 01 00 10")
     assert encode_offset_value(value) == start + b"i" * 16
     assert decode_offset_value(start + b"i" * 16) == value
+
+
+@pytest.mark.parametrize("metadata", [None, "note"])
+def test_a_kept_layout_gives_the_records_of_each_new_commit(metadata: str | None) -> None:
+    names = [("a", 1), ("b" * 200, 70_000), ("a", 0)]
+    for number, topic_id in enumerate([b"i" * 16, b"i" * 16, b"j" * 16, b""]):
+        ids = {"a": topic_id, "b" * 200: b"k" * 16}
+        sent = [OffsetCommitPartition(*at, number + at[1], -number, metadata) for at in names]
+        commit, ends, _ = prepare_commit("g", sent, ids.get, 100 + number, -1)
+        assert commit.values["a", 0] == (
+            number,
+            -number,
+            metadata or "",
+            100 + number,
+            -1,
+            topic_id,
+        )
+        assert ends == record_ends(
+            (encode_offset_key("g", *at), encode_offset_value(commit.values[at])) for at in names
+        )
