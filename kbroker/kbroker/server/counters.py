@@ -72,13 +72,10 @@ class ApiCounters:
 
     def count_errors(self, response: Any) -> None:
         """Count the error codes of a response, and of the topics or partitions in it."""
-        self._count(response)
+        if code := getattr(response, "error_code", 0):
+            self.errors[code] += 1
         for field in response:
             if type(field) is tuple and field and hasattr(field[0], "error_code"):
                 for each in field:
-                    self._count(each)
-
-    def _count(self, result: Any) -> None:
-        code = getattr(result, "error_code", 0)
-        if code:
-            self.errors[code] += 1
+                    if each.error_code:
+                        self.errors[each.error_code] += 1
