@@ -232,6 +232,9 @@ class Cluster:
         registry, self._registry = self._registry, None
         if registry is not None:
             await registry.close()
+        if self._own_directory and isinstance(self._files, TemporaryFiles):
+            # A clean stop would only move leaderships and write files that are deleted next.
+            await asyncio.gather(*map(self.kill, self.brokers))
         for member in self.brokers:
             await self.stop(member)
         await asyncio.gather(*map(self.stop, self.zk_servers))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final, Literal
 
 from duolog.core.zk_session import parse_hosts
@@ -416,7 +417,7 @@ class BrokerConfig:
             if hasattr(self, field_of(broker_name))
         }
         try:
-            return TopicConfig().with_values(given)
+            return _topic_config(tuple(given.items()))
         except InvalidSettingError as error:
             field = field_of(TOPIC_DEFAULTS[error.field])
             raise ConfigError(field, error.value, error.rule) from None
@@ -431,3 +432,8 @@ class BrokerConfig:
             offset_metadata_max_bytes=self.offset_metadata_max_bytes,
             offsets_retention_ms=self.offsets_retention_minutes * 60_000,
         )
+
+
+@lru_cache(maxsize=8)  # each start of a broker asks several times
+def _topic_config(texts: tuple[tuple[str, str], ...]) -> TopicConfig:
+    return TopicConfig().with_values(dict(texts))

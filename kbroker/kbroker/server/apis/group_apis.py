@@ -124,6 +124,8 @@ class GroupApis:
                 f"{TRANSACTION_KEY_TYPE} (transaction)"
             )
         partitions = [host.partition_of(each) for each in request.keys]
+        closed = asyncio.Event()
+        context.on_gone(closed.set)
         try:
             async with asyncio.timeout(COORDINATOR_WAIT_SECONDS):
                 if any(host.topic.coordinator_of(each) is None for each in partitions):
@@ -136,7 +138,9 @@ class GroupApis:
         for key in request.keys if host is self._coordinator else ():
             coordinator = self._coordinator.find(key)
             if not isinstance(coordinator, KafkaErrorCode):
-                coordinator.arrivals.on_asked(key, context.peer, context.client_id)
+                coordinator.arrivals.on_asked(
+                    key, context.peer, context.client_id, is_answered=not closed.is_set()
+                )
         found = [
             self._find_coordinator(context, host.topic, key, partition)
             for key, partition in zip(request.keys, partitions, strict=True)
