@@ -7,6 +7,7 @@ row, and accepts no more than that row says.
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
@@ -15,6 +16,7 @@ from duolog_protocol.error_codes import KafkaErrorCode as Code
 from .normal import ABSENT, Difference
 
 GUIDE = Path(__file__).parents[3] / "docs/point-your-kafka-program-at-kbroker.md"
+DENIED = [each for each in Code if each.name.endswith("_AUTHORIZATION_FAILED")]
 CLUSTER_DEFAULT, BUILT_IN = 3, 5
 """Sources of a setting."""
 
@@ -149,7 +151,22 @@ def _(d: Difference) -> bool:
 @row("Two errors at once")
 def _(d: Difference) -> bool:
     first = (Code.INVALID_REQUIRED_ACKS, Code.UNSUPPORTED_COMPRESSION_TYPE)
-    return _codes(d, "Produce") in [(Code.UNKNOWN_TOPIC_OR_PARTITION, each) for each in first]
+    second = (Code.UNKNOWN_TOPIC_OR_PARTITION, *DENIED)
+    return _codes(d, "Produce") in product(second, first)
+
+
+@row("Two errors at once")
+def _(d: Difference) -> bool:
+    invalid = (Code.INVALID_REQUEST, Code.INVALID_TOPIC_EXCEPTION, Code.CORRUPT_MESSAGE)
+    return _codes(d, d.step.api) in product(invalid, DENIED)
+
+
+@row("Order of entries")
+def _(d: Difference) -> bool:
+    if (d.step.api, d.field) != ("DescribeConfigs", "order of results"):
+        return False
+    results = d.our_entry["results"]
+    return d.theirs == sorted(d.ours, key=lambda each: results[each]["error_code"] in DENIED)
 
 
 @row("Aborted transactions")
