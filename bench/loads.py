@@ -105,8 +105,11 @@ def _on_failure(error: object, _message: object) -> None:
 
 
 def _flush(producer: Producer) -> None:
-    if left := producer.flush(TIMEOUT_S):
-        raise NoFigureError(f"{left} records were not acknowledged within {TIMEOUT_S} s")
+    # Without delivery reports, librdkafka checks only every 10 ms whether a long flush is over.
+    deadline = time.monotonic() + TIMEOUT_S
+    while left := producer.flush(0.001):
+        if time.monotonic() > deadline:
+            raise NoFigureError(f"{left} records were not acknowledged within {TIMEOUT_S} s")
 
 
 def _expect(consumer: Consumer, key: bytes) -> None:
