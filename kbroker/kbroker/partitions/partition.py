@@ -95,6 +95,7 @@ class Partition:
         "is_leader",
         "isr",
         "leader",
+        "leader_epoch",
         "min_isr",
         "partition_epoch",
         "pending_change",
@@ -104,6 +105,7 @@ class Partition:
     def __init__(self, high_watermark: int = 0, min_isr: int = 1) -> None:
         self.leader = NO_LEADER
         """Leader id (-1 if there is none) and the newest leader epoch that this broker knows."""
+        self.leader_epoch = NO_EPOCH
         self.is_leader = False
         """Whether this broker leads the partition."""
         self.isr: tuple[int, ...] = ()
@@ -130,11 +132,6 @@ class Partition:
 
         It never decreases within a leader epoch.
         """
-
-    @property
-    def leader_epoch(self) -> int:
-        """The newest leader epoch that this broker knows."""
-        return self.leader.leader_epoch
 
     @property
     def knows_high_watermark(self) -> bool:
@@ -169,7 +166,7 @@ class Partition:
         """
         assert leader.leader_epoch > self.leader_epoch, (leader, self.leader)
         assert leader.leader_id in isr, (leader, isr)
-        self.leader = leader
+        self.leader, self.leader_epoch = leader, leader.leader_epoch
         self.is_leader = True
         self.stored_end_offset = stored_end_offset
         self.followers = {
@@ -186,7 +183,7 @@ class Partition:
 
     def leave(self, leader: LeaderAndEpoch) -> None:
         """Stop leading: another broker leads the partition, or none."""
-        self.leader = leader
+        self.leader, self.leader_epoch = leader, leader.leader_epoch
         self.is_leader = False
         self.followers = {}
         self._set_isr((), NO_EPOCH)

@@ -189,18 +189,11 @@ class ProducerStates:
         producer.was_active = True
         if header.attributes & (TRANSACTIONAL_BIT | CONTROL_BIT):
             self._replay_transaction(producer, header)
-        if header.base_sequence != NO_SEQUENCE:
-            last_offset = header.last_offset
-            delta = header.last_offset_delta
-            producer.batches.append(
-                _Batch(
-                    header.base_sequence,
-                    next_sequence(header.base_sequence, delta),
-                    last_offset,
-                    delta,
-                    header.max_timestamp,
-                )
-            )
+        sequence, delta = header.base_sequence, header.last_offset_delta
+        if sequence != NO_SEQUENCE:
+            last = (sequence + delta) % SEQUENCE_MODULUS
+            batch = sequence, last, header.base_offset + delta, delta, header.max_timestamp
+            producer.batches.append(tuple.__new__(_Batch, batch))
             if len(producer.batches) > REMEMBERED_BATCHES:
                 del producer.batches[0]
         if len(producers) > self.max_producer_ids:

@@ -8,7 +8,7 @@ holds all deadlines, so that an operation needs no timer and no task. Source: Ka
 from __future__ import annotations
 
 import heapq
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Sequence
 from typing import Any, Protocol
 
 
@@ -41,7 +41,7 @@ class Purgatory:
     def __init__(self, max_operations: int) -> None:
         self.max_operations = max_operations
         self._watched: dict[Hashable, dict[Delayed, None]] = {}
-        self._keys: dict[Delayed, tuple[Hashable, ...]] = {}
+        self._keys: dict[Delayed, Sequence[Hashable]] = {}
         self._deadlines: list[tuple[int, int, Delayed]] = []
         self._listeners: dict[Hashable, dict[Listener, None]] = {}
         self._count = 0
@@ -57,11 +57,11 @@ class Purgatory:
         """Whether the maximum is reached. The caller must then answer a request at once."""
         return len(self._keys) >= self.max_operations
 
-    def watch(self, operation: Delayed, keys: Iterable[Hashable], deadline_ms: int) -> None:
+    def watch(self, operation: Delayed, keys: Sequence[Hashable], deadline_ms: int) -> None:
         """Add an operation whose `try_complete` has just returned false."""
         assert operation not in self._keys
-        assert not self.is_full, self.max_operations
-        watched = tuple(dict.fromkeys(keys))
+        assert len(self._keys) < self.max_operations, self.max_operations
+        watched = keys if len(keys) < 2 else tuple(dict.fromkeys(keys))
         self._keys[operation] = watched
         for key in watched:
             self._watched.setdefault(key, {})[operation] = None

@@ -254,8 +254,9 @@ class RequestCompiler:
             return
         if self._repeats_elements and field.is_flat and field.fields:
             self._cached_elements(cls, field, outer["topic"], result, size)
-        self._line(f"for _ in range({size}):")
+        self._line(f"while {size}:")  # most lists are short, and a range is costly
         self._indent += 1
+        self._line(f"{size} -= 1")
         if field.item:
             item = Field(field.name, field.item, "", (), False, False, 0, 0, None, "")
             values = dict(outer)

@@ -113,12 +113,12 @@ def read_tags(
 
 
 class Lengths(dict[int, bytes]):
-    """Encoded unsigned varints: `LENGTHS[n]`. Those of one byte are stored."""
+    """Encoded unsigned varints: `LENGTHS[n]`. Those of up to two bytes are stored."""
 
     def __missing__(self, value: int) -> bytes:
         """Encode a value that is not stored."""
         if value < 1 << 14:
-            return bytes((value & 0x7F | 0x80, value >> 7))
+            return self.setdefault(value, bytes((value & 0x7F | 0x80, value >> 7)))
         if value < 1 << 21:
             return bytes((value & 0x7F | 0x80, value >> 7 & 0x7F | 0x80, value >> 14))
         return bytes((value & 0x7F | 0x80,)) + self[value >> 7]

@@ -22,6 +22,7 @@ from duolog_protocol.broker.broker_messages import (
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
     ListOffsetsResponse,
+    ProducePartition,
     ProduceRequest,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
@@ -46,6 +47,9 @@ ACKS: Final = (0, 1, -1)
 _REPEATED: Final = int(KafkaErrorCode.INVALID_REQUEST)
 MAX_WAIT_MS: Final = 300_000
 """Maximum time that a request waits for data or acknowledgements, even if it allows more."""
+RUN_BATCHES: Final = 128
+RUN_BYTES: Final = 128 * 1024
+"""A run of produce requests ends at either size, so that the first of them do not wait long."""
 
 
 class DataApis:
@@ -73,6 +77,10 @@ class DataApis:
         self._clock = clock
         self._max_fetch_bytes = max_fetch_bytes
         self._producer_ids = iter(range(0))
+        self._run: list[tuple[RequestContext, ProduceRequest]] = []
+        """The produce requests of this turn of the event loop. They pass each step together."""
+        self._run_batches: list[tuple[ProducePartition, int]] = []
+        self._run_bytes = 0
         self._consumer_fetches = ConsumerFetches(replicas, self._cold_reads, purgatory)
         self._follower_fetches = FollowerFetches(
             replicas, self._cold_reads, purgatory, lambda: control.image.brokers, clock
@@ -99,12 +107,37 @@ class DataApis:
                 raise InvalidRequiredAcksError("acks is 0, must be -1 (all) in a transaction")
             if acks == 1:  # a commit must not include records that a new leader can lack
                 request = request._replace(acks=-1)
+            self._append_run()
             return self._transactions.verifier.produce(
                 request, partial(self._acknowledge, context, request)
             )
-        append = self._replicas.append
-        self._acknowledge(context, request, [append(each, acks) for each in partitions])
+        self._run.append((context, request))
+        for each in partitions:
+            self._run_batches.append((each, acks))
+            self._run_bytes += len(each.records)
+        # With acks=0, the next request of the connection starts when this handler returns.
+        if not acks or self._run_bytes >= RUN_BYTES or len(self._run_batches) >= RUN_BATCHES:
+            self._append_run()
+        elif len(self._run) == 1:
+            self._replicas.defer(self._append_run)
         return None
+
+    def _append_run(self) -> None:
+        """Append the batches of the collected requests, then answer the requests."""
+        run, batches = self._run, self._run_batches
+        if not run:
+            return
+        self._run, self._run_batches, self._run_bytes = [], [], 0
+        try:
+            appended, start = self._replicas.append_all(batches), 0
+            for context, request in run:
+                end = start + len(request.partitions)
+                self._acknowledge(context, request, appended[start:end])
+                start = end
+        except Exception as error:
+            for context, _ in run:  # the results are unknown, so the producers must retry
+                context.close(f"produce failed: {error!r}")
+            raise
 
     def _max_batch_bytes(self, topic: str, partition: int) -> int:
         replica = self._replicas.table.replicas.get((topic, partition))

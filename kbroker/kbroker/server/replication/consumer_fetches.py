@@ -186,7 +186,7 @@ class _ConsumerFetch(DelayedFetch):
     ) -> None:
         subscription, request = self._subscription, self._request
         subscription.fetch = None
-        read = dict(zip(positions, found, strict=True))
+        read = dict(zip(positions, found))  # noqa: B905  # the keyword doubles the cost
         changed = self._report(self._rested | read) if subscription.session_id else ()
         if not (subscription.is_open and subscription.positions):
             subscription.close()

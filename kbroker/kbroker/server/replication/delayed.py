@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
+from operator import itemgetter
 from typing import Any, Final
 
 from duolog_protocol.broker.broker_messages import (
@@ -35,6 +36,7 @@ Answer = Callable[[Any], None]
 MAX_COLD_READS: Final = 1_000
 """Maximum number of fetches that wait for the disk thread. It is far below the limit of the disk
 thread's queue, so that fetches from a stalled disk leave room for syncs and checkpoints."""
+_key_of: Final = itemgetter(0, 1)
 _new: Final = tuple.__new__
 
 
@@ -116,7 +118,7 @@ class DelayedProduce:
 
     def keys(self) -> list[tuple[str, int]]:
         """Return the partitions whose changes can complete the request."""
-        return [each[:2] for each in self._partitions]
+        return [*map(_key_of, self._partitions)]
 
     def try_complete(self, missing_code: int | None = None) -> bool:
         """Answer if every batch is acknowledged or has failed; the others get `missing_code`."""
@@ -168,6 +170,7 @@ class DelayedFetch:
         "_counted",
         "_errors",
         "_missing_bytes",
+        "_only_stable",
         "_read_partition",
         "_request",
     )
@@ -180,17 +183,19 @@ class DelayedFetch:
         answer: Answer,
     ) -> None:
         self._request = request
-        self._missing_bytes = min(request.min_bytes, max(request.max_bytes, 1))
+        self._missing_bytes = request.min_bytes
+        if request.min_bytes > request.max_bytes:
+            self._missing_bytes = min(request.min_bytes, max(request.max_bytes, 1))
         self._counted: dict[FetchPartition, FetchPartition] = {}
         """For each position: the offset and the room after the records that were counted."""
-        self._read_partition = replicas.read
+        self._only_stable = request.isolation_level == READ_COMMITTED
+        self._read_partition: Callable[[FetchPartition, int, bool, bool], Read] = replicas.read
         if request.replica_id >= 0:
-            self._read_partition = partial(replicas.read_as_follower, request.replica_id)
-        elif request.isolation_level == READ_COMMITTED:
-            self._read_partition = partial(replicas.read, only_stable=True)
-        if request.rack_id and request.replica_id < 0:
-            near = replicas.brokers_in(request.rack_id)
-            self._read_partition = partial(self._read_partition, near=near)
+            self._read_partition = lambda position, limit, is_first, _: replicas.read_as_follower(
+                request.replica_id, position, limit, min_one_batch=is_first
+            )
+        elif request.rack_id:
+            self._read_partition = partial(replicas.read, near=replicas.brokers_in(request.rack_id))
         self._cold_reads = cold_reads
         self._answer = answer
         self._errors = replicas.read_errors
@@ -234,7 +239,9 @@ class DelayedFetch:
             rest = self._counted.get(position, position)
             topic, partition, epoch, _, _, _, room = rest
             limit = max(min(room, self._missing_bytes), 0)
-            read = self._read_partition(rest, limit, min_one_batch=room > 0 or rest is position)
+            read = self._read_partition(
+                rest, limit, room > 0 or rest is position, self._only_stable
+            )
             found = read.slice
             if found is None:
                 if read.needs_answer:
@@ -264,7 +271,7 @@ class DelayedFetch:
         for position in self._positions():
             limit = position.partition_max_bytes
             limit = limit if 0 <= limit <= left else max(min(limit, left), 0)
-            read = self._read_partition(position, limit, min_one_batch=is_empty)
+            read = self._read_partition(position, limit, is_empty, self._only_stable)
             if read.slice is not None:
                 left -= read.slice.size_bytes
                 is_empty, is_over = False, True

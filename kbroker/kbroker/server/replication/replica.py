@@ -11,14 +11,16 @@ Source: Kafka `Partition.appendRecordsToLeader`, `Partition.fetchRecords`, `Unif
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 from enum import Enum
+from struct import Struct
 from typing import Final, NamedTuple
 
 from duolog_protocol.batches.markers import decode_marker
 from duolog_protocol.batches.record_validation import NO_LIMIT, check_client_records
 from duolog_protocol.batches.records import (
     HEADER_BYTES,
+    LOG_OVERHEAD_BYTES,
     TRANSACTIONAL_BIT,
     BatchHeader,
     check_batch,
@@ -51,6 +53,7 @@ NO_OFFSET: Final = -1
 ACKS_ALL: Final = -1
 READ_COMMITTED: Final = 1
 _NONE_ABORTED: Final[tuple[AbortedTransaction, ...]] = ()
+_batch_length: Final = Struct(">8xi").unpack_from
 _new: Final = tuple.__new__
 """Creates a named tuple directly, which takes half the time of a call of its class."""
 
@@ -62,6 +65,12 @@ class Origin(Enum):
     """A producer whose transaction includes the partition (KIP-890)."""
     COORDINATOR = 2
     """The coordinator of groups or of transactions. Its batches have no sequence numbers."""
+
+
+# Python 3.11 looks up the members of an enum slowly.
+_COORDINATOR: Final = Origin.COORDINATOR
+_CREATE_TIME: Final = TimestampType.CREATE_TIME
+_FSYNC: Final = Durability.FSYNC
 
 
 class Appended(NamedTuple):
@@ -102,6 +111,10 @@ class Read(NamedTuple):
     def needs_answer(self) -> bool:
         """Whether the reader must act on this result, so that its fetch must not wait."""
         return self.error_code != 0 or self.diverging is not None or self.preferred_replica >= 0
+
+
+Checked = tuple[bytearray, BatchHeader]
+"""A batch that `Replica.check` has accepted."""
 
 
 def refused(code: int, message: str, leader: LeaderAndEpoch = NO_LEADER) -> Appended:
@@ -190,10 +203,7 @@ class Replica:
     def stored_end_offset(self) -> int:
         """End offset (exclusive) of the records that are stored as `durability` requires."""
         log = self.log
-        if (
-            self.config.durability is Durability.FSYNC
-            or self._sync_end_offset > log.durable_end_offset
-        ):
+        if self.config.durability is _FSYNC or self._sync_end_offset > log.durable_end_offset:
             return log.durable_end_offset
         return log.log_end_offset
 
@@ -214,14 +224,17 @@ class Replica:
 
     # ---- the leader and its clients ------------------------------------------------------------
 
-    def append(
+    def check(
         self,
         records: bytes | bytearray | memoryview,
         acks: int,
         wall_ms: int,
         origin: Origin | None = None,
-    ) -> Appended:
-        """Append a batch as the leader. Raises CorruptBatchError, BrokerError, StorageError."""
+    ) -> Checked | Appended:
+        """Return a copy of a batch for `append`, or its refusal.
+
+        Raises CorruptBatchError, BrokerError.
+        """
         state, log, config = self.state, self.log, self.config
         if not state.is_leader:
             return self._refuse_as_follower()
@@ -233,8 +246,8 @@ class Replica:
             )
         batch = bytearray(records)
         size = len(batch)
-        if origin is not None and origin is Origin.COORDINATOR:
-            return self._append_as_coordinator(batch, wall_ms)
+        if origin is _COORDINATOR:
+            return self._check_as_coordinator(batch)
         if self.key.topic in INTERNAL_TOPICS:
             return refused(
                 KafkaErrorCode.INVALID_TOPIC_EXCEPTION, f"only brokers write to {self.key.topic}"
@@ -245,7 +258,7 @@ class Replica:
                 f"batch of {size} bytes exceeds max.message.bytes={config.max_message_bytes}",
             )
         compacted = None if log.config.compaction is None else f"{self.key[0]}-{self.key[1]}"
-        is_create_time = config.message_timestamp_type is TimestampType.CREATE_TIME
+        is_create_time = config.message_timestamp_type is _CREATE_TIME
         header = check_client_records(
             batch,
             wall_ms=wall_ms,
@@ -259,21 +272,14 @@ class Replica:
                 KafkaErrorCode.RECORD_LIST_TOO_LARGE,
                 f"batch of {size} bytes exceeds segment.bytes={config.segment_bytes}",
             )
-        if header.producer_id >= 0:
-            if header.is_transactional and origin is None:
-                return refused(
-                    KafkaErrorCode.INVALID_RECORD,
-                    "a batch of a transaction needs a request with its transactional id",
-                )
-            seen = self.producers.check(header)
-            if isinstance(seen, Duplicate):
-                time_ms = -1 if is_create_time else seen.timestamp_ms
-                return self._accepted(seen.base_offset, seen.last_offset + 1, time_ms)
-            if seen is not None:
-                return _refused_producer(seen, header)
-        return self._store(batch, header, is_create_time, wall_ms)
+        if header.attributes & TRANSACTIONAL_BIT and header.producer_id >= 0 and origin is None:
+            return refused(
+                KafkaErrorCode.INVALID_RECORD,
+                "a batch of a transaction needs a request with its transactional id",
+            )
+        return batch, header
 
-    def _append_as_coordinator(self, batch: bytearray, wall_ms: int) -> Appended:
+    def _check_as_coordinator(self, batch: bytearray) -> Checked | Appended:
         header, config = read_header(batch), self.config
         limit = min(config.max_message_bytes, config.segment_bytes)
         if len(batch) > limit and not header.is_control:
@@ -284,49 +290,86 @@ class Replica:
         if problem is not None:
             return _refused_producer(problem, header)
         self.producers.on_high_watermark(self.state.high_watermark)
-        return self._store(batch, header, True, wall_ms)
+        return batch, header
+
+    def append(
+        self, checked: Sequence[Checked], wall_ms: int, origin: Origin | None = None
+    ) -> list[Appended]:
+        """Append checked batches in one write. Raises StorageError, and then appends none.
+
+        A producer id may occur only once, because its sequence advances with the write.
+        """
+        log, leader = self.log, self.state.leader
+        epoch, start, offset = leader.leader_epoch, log.log_start_offset, log.log_end_offset
+        is_client = origin is not _COORDINATOR
+        sets_time = is_client and self.config.message_timestamp_type is not _CREATE_TIME
+        time_ms = wall_ms if sets_time else -1
+        results: list[Appended] = []
+        batches: list[bytearray] = []
+        headers: list[BatchHeader] = []
+        for batch, header in checked:
+            if is_client and header.producer_id >= 0:
+                seen = self.producers.check(header)
+                if seen is not None:
+                    results.append(self._not_appended(seen, header, sets_time))
+                    continue
+            stamp(batch, offset, epoch)
+            stamped = _new(BatchHeader, (offset, header.batch_length, epoch) + header[3:])  # noqa: RUF005
+            if sets_time:
+                stamp_log_append_time(batch, wall_ms)
+                stamped = stamped._replace(max_timestamp=wall_ms)
+            batches.append(batch)
+            headers.append(stamped)
+            end = offset + header.last_offset_delta + 1
+            results.append(_new(Appended, (0, None, offset, end, time_ms, start, leader, ())))
+            offset = end
+        if batches:
+            self._store(batches, headers, wall_ms, origin)
+        return results
+
+    def _not_appended(
+        self, seen: Duplicate | KafkaErrorCode, header: BatchHeader, sets_time: bool
+    ) -> Appended:
+        if not isinstance(seen, Duplicate):
+            return _refused_producer(seen, header)
+        log, time_ms = self.log, seen.timestamp_ms if sets_time else -1
+        assert seen.base_offset <= seen.last_offset < log.log_end_offset, seen
+        offsets = seen.base_offset, seen.last_offset + 1
+        return Appended(0, None, *offsets, time_ms, log.log_start_offset, self.state.leader)
 
     def _store(
-        self, batch: bytearray, header: BatchHeader, is_create_time: bool, wall_ms: int
-    ) -> Appended:
-        state, log, config = self.state, self.log, self.config
-        base_offset = log.log_end_offset
-        stamp(batch, base_offset, state.leader_epoch)
-        stamped = BatchHeader._make(
-            (base_offset, header.batch_length, state.leader_epoch, *header[3:])
-        )
-        log_append_time_ms = -1
-        if not is_create_time:
-            log_append_time_ms = wall_ms
-            stamp_log_append_time(batch, wall_ms)
-            stamped = stamped._replace(max_timestamp=wall_ms)
-        needs_sync = config.durability is Durability.FSYNC or log.is_unsynced
-        info = log.append([batch], [stamped], wall_ms=wall_ms)
-        assert info.base_offset == base_offset, (info, base_offset)
-        if header.attributes & TRANSACTIONAL_BIT and self._syncs_transactions():
-            self._sync_end_offset = info.end_offset
-        self.appends_count += 1
-        self.received_count += info.end_offset - base_offset
-        self.received_bytes += len(batch)
+        self,
+        batches: list[bytearray],
+        headers: list[BatchHeader],
+        wall_ms: int,
+        origin: Origin | None,
+    ) -> None:
+        state, log = self.state, self.log
+        needs_sync = self.config.durability is _FSYNC or log.is_unsynced
+        base_offset, end_offset, size_bytes, rolled = log.append(batches, headers, wall_ms=wall_ms)
+        if origin is not None:
+            self._note_transactions(headers)
+        self.appends_count += len(batches)
+        self.received_count += end_offset - base_offset
+        self.received_bytes += size_bytes
         if state.followers:
             self._on_appended(self.key)
         self._on_stored()
-        if needs_sync or info.rolled or self._sync_end_offset > log.durable_end_offset:
+        if needs_sync or rolled or self._sync_end_offset > log.durable_end_offset:
             self._sync_soon(log, self._on_synced)
-        return self._accepted(base_offset, info.end_offset, log_append_time_ms)
+
+    def _note_transactions(self, headers: list[BatchHeader]) -> None:
+        """Require a sync of the last append if it has batches of transactions that need one."""
+        for header in headers:
+            if header.attributes & TRANSACTIONAL_BIT and self._syncs_transactions():
+                self._sync_end_offset = self.log.log_end_offset
+                return
 
     def _refuse_as_follower(self) -> Appended:
         leader = self.state.leader
         name = f"{self.key.topic}-{self.key.partition}"
         message = f"this broker is not the leader of {name}; the leader is {leader.leader_id}"
         return refused(KafkaErrorCode.NOT_LEADER_OR_FOLLOWER, message, leader)
-
-    def _accepted(self, base_offset: int, end_offset: int, time_ms: int) -> Appended:
-        log = self.log
-        assert base_offset < end_offset <= log.log_end_offset, (base_offset, end_offset)
-        return Appended(
-            0, None, base_offset, end_offset, time_ms, log.log_start_offset, self.state.leader
-        )
 
     def _on_synced(self, _durable_end_offset: int) -> None:
         if self.state.is_leader:
@@ -340,7 +383,6 @@ class Replica:
         self,
         request: FetchPartition,
         max_bytes: int,
-        *,
         min_one_batch: bool,
         only_stable: bool = False,
         near: Container[int] = (),
@@ -458,7 +500,10 @@ class Replica:
             return Read(0, high_watermark, start, None, leader, diverging)
         end = log.log_end_offset
         found = log.read(offset, max_bytes=max_bytes, end_offset=end, min_one_batch=min_one_batch)
-        return Read(0, high_watermark, start, found if found.size_bytes else None, leader)
+        records = found if found.size_bytes else None
+        return _new(
+            Read, (0, high_watermark, start, records, leader, None, None, None, (), -1, False)
+        )
 
     def _follower_problem(self, replica_id: int, request: FetchPartition) -> KafkaErrorCode | None:
         """Return the error for a fetch of a broker that does not follow in this leader epoch."""
@@ -509,8 +554,7 @@ class Replica:
         if headers:
             is_unsynced = log.is_unsynced
             info = log.append([batches], headers, wall_ms=wall_ms)
-            if any(each.is_transactional for each in headers) and self._syncs_transactions():
-                self._sync_end_offset = info.end_offset
+            self._note_transactions(headers)
             needs_sync = is_unsynced or info.rolled or not self.is_stored
         state.on_leader_high_watermark(high_watermark, log.log_end_offset)
         self.producers.on_high_watermark(state.high_watermark)
@@ -530,7 +574,8 @@ def _new_batches(records: Buffer, log_end_offset: int) -> tuple[memoryview, list
     headers: list[BatchHeader] = []
     start = position = 0
     while len(view) - position >= HEADER_BYTES:
-        if position + read_header(view, position).size_bytes > len(view):
+        if position + LOG_OVERHEAD_BYTES + _batch_length(view, position)[0] > len(view):
+            read_header(view, position)  # raises if the batch is damaged, not only truncated
             break
         header = check_batch(view, position)
         position += header.size_bytes

@@ -8,7 +8,8 @@ Source: Kafka `ReplicaManager`.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
+from typing import Final
 
 from duolog_protocol.batches.records import CorruptBatchError
 from duolog_protocol.broker.broker_messages import (
@@ -18,6 +19,7 @@ from duolog_protocol.broker.broker_messages import (
     ListOffsetsPartitionResponse,
     ProducePartition,
 )
+from duolog_protocol.codec import Piece
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import (
     BrokerError,
@@ -41,9 +43,15 @@ from ...storage.log import LogSlice
 from ..logs.log_manager import LogManager
 from .follower_news import FollowerNews
 from .isrs import Isrs
-from .replica import ACKS_ALL, NO_OFFSET, Appended, Origin, Read, Replica, refused, unread
+from .replica import ACKS_ALL, NO_OFFSET, Appended, Checked, Origin, Read, Replica, refused, unread
 from .replica_roles import ReplicaRoles, Replication
 from .replica_table import ReplicaTable
+
+JOINED_BYTES: Final = 16 * 1024
+"""A larger batch begins a new write: its copy would cost more than the write saves."""
+_PENDING: Final = refused(KafkaErrorCode.UNKNOWN_SERVER_ERROR, "the batch is not written yet")
+_Write = tuple[Replica, list[Checked], list[int], set[int]]
+"""Batches that share a write, with the indexes of their results and their producer ids."""
 
 
 class ReplicaManager:
@@ -138,30 +146,81 @@ class ReplicaManager:
         self, request: ProducePartition, acks: int = ACKS_ALL, origin: Origin | None = None
     ) -> Appended:
         """Append a batch as the leader. Errors are reported in the result."""
-        topic, partition, records = request
-        replica = self._replicas.get((topic, partition))
-        if replica is None:
-            code, leader = self._elsewhere(topic, partition)
-            return refused(code, f"{topic}-{partition} has no replica on this broker", leader)
-        if self.table.fenced is not None and replica.state.is_leader:
-            return refused(KafkaErrorCode.BROKER_NOT_AVAILABLE, self.table.fenced)
-        try:
-            return replica.append(records, acks, self._clock.wall_ms(), origin)
-        except CorruptBatchError as error:
+        return self.append_all([(request, acks)], origin)[0]
+
+    def append_all(
+        self, requests: Sequence[tuple[ProducePartition, int]], origin: Origin | None = None
+    ) -> list[Appended]:
+        """Append batches, each with its `acks`. Small batches of one partition share a write."""
+        wall_ms, fenced = self._clock.wall_ms(), self.table.fenced
+        results: list[Appended] = [_PENDING] * len(requests)
+        writes: list[_Write] = []
+        joinable: dict[Replica, _Write] = {}
+        for index, ((topic, partition, records), acks) in enumerate(requests):
+            replica = self._replicas.get((topic, partition))
+            if replica is None:
+                code, leader = self._elsewhere(topic, partition)
+                results[index] = refused(
+                    code, f"{topic}-{partition} has no replica on this broker", leader
+                )
+                continue
+            if fenced is not None and replica.state.is_leader:
+                results[index] = refused(KafkaErrorCode.BROKER_NOT_AVAILABLE, fenced)
+                continue
+            try:
+                checked = replica.check(records, acks, wall_ms, origin)
+            except Exception as error:
+                checked = self._refusal(replica, error, records)
+            if isinstance(checked, Appended):
+                results[index] = checked
+                continue
+            write, producer_id = joinable.get(replica), checked[1].producer_id
+            if (
+                write is None
+                or len(records) > JOINED_BYTES
+                or (producer_id >= 0 and producer_id in write[3])
+            ):
+                joinable[replica] = write = (replica, [checked], [index], {producer_id})
+                writes.append(write)
+            else:
+                write[1].append(checked)
+                write[2].append(index)
+                write[3].add(producer_id)
+        for replica, batches, indexes, _ in writes:
+            try:
+                appended = replica.append(batches, wall_ms, origin)
+            except Exception as error:
+                appended = [self._refusal(replica, error)] * len(batches)
+            for at, index in enumerate(indexes):
+                results[index] = appended[at]
+        return results
+
+    def _refusal(
+        self,
+        replica: Replica,
+        error: Exception,
+        records: Piece = b"",
+    ) -> Appended:
+        """Return the result for an error, which must not affect the other batches."""
+        if isinstance(error, CorruptBatchError):
             return refused(KafkaErrorCode.CORRUPT_MESSAGE, str(error))
-        except BrokerError as error:
+        if isinstance(error, BrokerError):
             if error.code not in RECORD_ERROR_CODES:
                 return refused(error.code, str(error))
             found, errors = record_errors(
                 records, replica.key, replica.config, self._clock.wall_ms()
             )
             return refused(found or error.code, str(error))._replace(record_errors=errors)
-        except DiskFullError as error:
+        if isinstance(error, DiskFullError):
             self._log.warning("append_refused", partition=replica.key, error=str(error))
-            return refused(KafkaErrorCode.KAFKA_STORAGE_ERROR, str(error))
-        except StorageError as error:
+        elif isinstance(error, StorageError):
             self._logs.halt(error)  # closes all connections, so the response is not sent
-            return refused(KafkaErrorCode.KAFKA_STORAGE_ERROR, str(error))
+        elif isinstance(error, AssertionError):
+            raise error
+        else:
+            self._log.error("append_failed", partition=replica.key, error=repr(error))
+            return refused(KafkaErrorCode.UNKNOWN_SERVER_ERROR, repr(error))
+        return refused(KafkaErrorCode.KAFKA_STORAGE_ERROR, str(error))
 
     def acknowledgement(
         self, key: tuple[str, int], appended: Appended, acks: int = ACKS_ALL
@@ -182,7 +241,6 @@ class ReplicaManager:
         self,
         request: FetchPartition,
         max_bytes: int,
-        *,
         min_one_batch: bool,
         only_stable: bool = False,
         near: Container[int] = (),
@@ -192,9 +250,7 @@ class ReplicaManager:
         if replica is None:
             return unread(*self._elsewhere(request.topic, request.partition))
         try:
-            return replica.read(
-                request, max_bytes, min_one_batch=min_one_batch, only_stable=only_stable, near=near
-            )
+            return replica.read(request, max_bytes, min_one_batch, only_stable, near)
         except (StorageError, OSError) as error:
             self._log.error("read_failed", partition=replica.key, error=str(error))
             return unread(KafkaErrorCode.KAFKA_STORAGE_ERROR, replica.state.leader)
