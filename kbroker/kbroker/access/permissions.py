@@ -282,6 +282,11 @@ def _delete_offsets(check: Check) -> None:
     check.response = None  # the coordinator reports an unknown group even without partitions
 
 
+def _delete_groups(check: Check) -> None:
+    check.request = check.request._replace(groups=tuple(dict.fromkeys(check.request.groups)))
+    check.apply(Needs(Op.DELETE, GROUP, each="groups"))
+
+
 def _group_operations(check: Check) -> None:
     def amend(found: Any) -> Any:
         operations = NO_OPERATIONS if found.error_code else found.authorized_operations
@@ -307,7 +312,10 @@ def _add_partitions(check: Check) -> None:
         or len(transactions) != 1
         or transactions[0].verify_only
     ):
-        check.require(Op.CLUSTER_ACTION)
+        if check.version == NATIVE:
+            check.require(Op.CLUSTER_ACTION)
+        elif not check.rights.check(Op.CLUSTER_ACTION):
+            check.response = txn.AddPartitionsToTxnResponse(DENIED[CLUSTER][0], ())
         return
     (wanted,) = transactions
     check.require(Op.WRITE, TRANSACTION, wanted.transactional_id)
@@ -382,7 +390,7 @@ PERMISSIONS: Final[dict[int, tuple[Step, ...]]] = {
     group.OFFSET_DELETE.key: (Needs(Op.DELETE, GROUP, "group_id"), _delete_offsets),
     group.DESCRIBE_GROUPS.key: (Needs(Op.DESCRIBE, GROUP, each="groups"), _group_operations),
     group.LIST_GROUPS.key: (_list_groups,),
-    group.DELETE_GROUPS.key: (Needs(Op.DELETE, GROUP, each="groups"),),
+    group.DELETE_GROUPS.key: (_delete_groups,),
     txn.ADD_PARTITIONS_TO_TXN.key: (_add_partitions,),
     txn.ADD_OFFSETS_TO_TXN.key: (_WRITE_TRANSACTION, _READ_GROUP),
     txn.END_TXN.key: (_WRITE_TRANSACTION,),

@@ -274,8 +274,10 @@ ERROR_RESPONSES: Final[dict[int, ErrorResponse]] = {
             ]
         ),
     ),
-    admin.LIST_REASSIGNMENTS.key: lambda _, code, text: admin.ListReassignmentsResponse(
-        code, text, ()
+    admin.LIST_REASSIGNMENTS.key: lambda request, code, text: admin.ListReassignmentsResponse(
+        code,
+        text,
+        tuple([admin.Reassignment(t, n, (), (), ()) for t, n in request.partitions or ()]),
     ),
     admin.ELECT_LEADERS.key: _elect_leaders,
     admin.DESCRIBE_LOG_DIRS.key: lambda _, code, _text: admin.DescribeLogDirsResponse(code, ()),

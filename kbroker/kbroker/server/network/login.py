@@ -1,9 +1,9 @@
 """The SASL requests of one connection.
 
     no mechanism --SaslHandshake--> exchange --SaslAuthenticate ...--> logged in
-    logged in --SaslHandshake--> exchange, for the same user and mechanism (KIP-368)
+    logged in --SaslHandshake--> exchange, if the session expires; same user and mechanism (KIP-368)
 
-Each failure closes the connection after its response. After version 0 of Kafka's SaslHandshake,
+A failed login closes the connection after its response. After version 0 of Kafka's SaslHandshake,
 tokens have no request header, and a failure has no response.
 """
 
@@ -49,6 +49,9 @@ class Login:
         # The delay counts from now, so that it hides the work for a known user.
         failure_s = gate.loop.time() + gate.config.connection_failed_authentication_delay_ms / 1000
         code = KafkaErrorCode.ILLEGAL_SASL_STATE
+        if self.user is not None and self.expiry_ms is None:
+            request.refuse(code, "the connection is logged in, and its session does not expire")
+            return
         try:
             if is_handshake == self._is_exchanging:
                 raise LoginError(f"{request.call.name} is not expected now")
