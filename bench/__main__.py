@@ -25,6 +25,7 @@ from . import (
     security,
     selftest,
     shapes,
+    stalls,
     startup,
     transactions,
     zk_compatible,
@@ -52,6 +53,7 @@ CLAIMS: Final[dict[str, Callable[[list[str]], int]]] = {
     "access": access.main,
     "failover": failover.main,
     "scale": scale.main,
+    "stalls": stalls.main,
     "startup": startup.main,
 }
 NAMES: Final = ["selftest", *CLAIMS]

@@ -31,6 +31,7 @@ MUST_REACH = {
         "crash point",
         "duplicate",
         "failed sync",
+        "journal replayed",
         "no room for a partition",
         "read from the disk",
         "records deleted",

@@ -33,7 +33,7 @@ from kbroker.storage.log import Log
 from kbroker.storage.log_types import NO_ROOM, LogConfig, ProducerStates
 from kbroker.storage.memory_tail import TailBudget
 from kbroker.storage.producer_restore import restore_producers
-from kbroker.storage.scan import WALK_CHUNK_BYTES, scan_batches, scan_headers
+from kbroker.storage.scan import WALK_CHUNK_BYTES, read_batches, scan_headers
 from kbroker.storage.segment import (
     CLEANED_SUFFIX,
     DELETED_SUFFIX,
@@ -361,7 +361,7 @@ class _Recovery:
     def _scan_segment(self, segment: Segment, latest_epoch: int) -> tuple[int, int]:
         """Check the batches of a segment; return the size of the file and the last leader epoch."""
         size_bytes = segment.start_recovery()
-        for _, header in scan_batches(segment.file, 0, size_bytes):
+        for _, _, header in read_batches(segment.file, 0, size_bytes):
             if header.base_offset < segment.end_offset:
                 break
             if header.last_offset - segment.base_offset > MAX_RELATIVE_OFFSET:

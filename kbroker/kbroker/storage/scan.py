@@ -10,12 +10,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from duolog_protocol.batches.records import (
+    CRC_START,
     HEADER_BYTES,
     BatchHeader,
     CorruptBatchError,
-    check_batch,
     read_header,
 )
+from duolog_protocol.checksums import crc32c
 from duolog_runtime.files import File
 
 LOOKUP_CHUNK_BYTES = 4096
@@ -73,15 +74,18 @@ def read_batches(
             if at + HEADER_BYTES > len(chunk):
                 chunk = file.pread(min(chunk_bytes, end_position - position), position)
                 at = 0
-            size_bytes = read_header(chunk, at).size_bytes
+            header = read_header(chunk, at)
+            size_bytes = header.size_bytes
             if position + size_bytes > end_position:
                 return
             if at + size_bytes > len(chunk):
                 wanted = min(max(size_bytes, chunk_bytes), end_position - position)
                 chunk = file.pread(wanted, position)
                 at = 0
-            header = check_batch(chunk, at, at + size_bytes)
         except CorruptBatchError:
+            return
+        end = at + size_bytes
+        if end > len(chunk) or crc32c(memoryview(chunk)[at + CRC_START : end]) != header.crc:
             return
         yield chunk, at, header
         position += size_bytes
