@@ -155,7 +155,7 @@ async def test_native_requests_take_values_as_large_as_those_of_kafka():
             wide = NewTopic("wide", -1, -1, replica_assignments=assignments)
             await admin.create_topics([wide], validate_only=True)
         async with (
-            Producer(bootstrap_servers=servers, transactional_id="x" * 8000) as producer,
+            Producer(bootstrap_servers=servers, transactional_id="x" * 32_767) as producer,
             producer.transaction(),
         ):
             assert (await producer.send_and_wait("t", b"v")).offset == 0

@@ -62,9 +62,10 @@ from .settings import MAX_TIMEOUT_MS, GroupSettings
 from .subscriptions import CONSUMER_PROTOCOL_TYPE
 from .surroundings import Surroundings
 
-MAX_NAME_LENGTH: Final = 8_000
-"""Maximum length of names that clients choose, in characters. A member id contains such a name and
-a UUID, and must fit into a string of a record, which has at most 32767 bytes."""
+MAX_NAME_BYTES: Final = 0x7FFF
+"""Maximum size of names that clients choose: a string of a stored record."""
+_MEMBER_SUFFIX_BYTES: Final = 37
+"""A member id consists of such a name, a hyphen and a UUID."""
 TOMBSTONES_AT_ONCE: Final = 100
 """Maximum number of tombstones that must share a batch; they fit also with the longest names."""
 
@@ -447,4 +448,4 @@ def _fits_into_records(request: JoinGroupRequest, client: Client) -> bool:
         request.protocol_type,
         *[each.name for each in request.protocols],
     )
-    return max(map(len, names)) <= MAX_NAME_LENGTH
+    return max(len(name.encode()) for name in names) <= MAX_NAME_BYTES - _MEMBER_SUFFIX_BYTES

@@ -25,7 +25,7 @@ TURN_BYTES: Final = 4 * 1024 * 1024 if IS_COMPILED else 128 * 1024
 """Uncompressed bytes of new requests that one turn of the loop checks: up to about 30 ms."""
 _SHARE_BYTES: Final = TURN_BYTES // 16
 """The same for each request that has not fitted into its first turn."""
-_STEP_BYTES: Final = 1024
+_STEP_BYTES: Final = 4096
 """Cost of a step besides its bytes. A stream can consist of empty blocks."""
 _ALONE_BYTES: Final = 8 * 1024 * 1024
 """Requests that expand further continue one at a time: a zstd window can take 128 MiB."""

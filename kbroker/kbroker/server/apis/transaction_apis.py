@@ -26,7 +26,7 @@ from duolog_runtime.logs import Logger
 
 from ...config import BrokerConfig
 from ...controller.topic_names import CONSUMER_OFFSETS, name_problem
-from ...groups.coordinator import MAX_NAME_LENGTH
+from ...groups.coordinator import MAX_NAME_BYTES
 from ...transactions.state_records import State, Transaction
 from ...transactions.transitions import OPEN
 from ..coordinators.group_coordinator import GroupCoordinator
@@ -99,10 +99,10 @@ class TransactionApis:
     ) -> InitProducerIdResponse:
         """Answer InitProducerId with a transactional id. Raises BrokerError."""
         transactional_id = request.transactional_id or ""
-        if not 0 < len(transactional_id) <= MAX_NAME_LENGTH:
+        if not 0 < len(transactional_id.encode()) <= MAX_NAME_BYTES:
             raise InvalidRequestError(
-                f"transactional id has {len(transactional_id)} characters, "
-                f"must have 1 to {MAX_NAME_LENGTH}"
+                f"transactional id has {len(transactional_id.encode())} bytes, "
+                f"must have 1 to {MAX_NAME_BYTES}"
             )
         if (request.producer_id < 0) != (request.producer_epoch < 0):
             raise InvalidRequestError(

@@ -17,7 +17,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
 
-from ...groups.coordinator import MAX_NAME_LENGTH, PartitionCoordinator
+from ...groups.coordinator import MAX_NAME_BYTES, PartitionCoordinator
 from ...groups.offsets_topic_records import stored_topic_id
 from ...groups.replay import Replay
 from ...groups.settings import GroupSettings
@@ -78,7 +78,7 @@ class GroupCoordinator(CoordinatorHost[PartitionCoordinator]):
 
         The group with the empty name can have offsets but no members (`may_be_unnamed`).
         """
-        if not (group_id or may_be_unnamed) or len(group_id) > MAX_NAME_LENGTH:
+        if not (group_id or may_be_unnamed) or len(group_id.encode()) > MAX_NAME_BYTES:
             return KafkaErrorCode.INVALID_GROUP_ID
         return self.find_partition(self.partition_of(group_id))
 

@@ -19,7 +19,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
 
-from ...groups.coordinator import MAX_NAME_LENGTH
+from ...groups.coordinator import MAX_NAME_BYTES
 from ...groups.replay import Replay
 from ...transactions.coordinator import PartitionTransactions
 from ...transactions.state_records import State, Transaction, decode_record
@@ -53,7 +53,7 @@ class TransactionCoordinator(CoordinatorHost[PartitionTransactions]):
 
     def find(self, transactional_id: str) -> PartitionTransactions | KafkaErrorCode:
         """Return the coordinator of an id, or the error if this broker cannot serve the id."""
-        if not 0 < len(transactional_id) <= MAX_NAME_LENGTH:
+        if not 0 < len(transactional_id.encode()) <= MAX_NAME_BYTES:
             return KafkaErrorCode.INVALID_REQUEST
         partition = self.partition_of(transactional_id)
         if self.topic.coordinator_of(partition) is None:

@@ -16,6 +16,7 @@ from enum import Enum
 from struct import Struct
 from typing import Final, NamedTuple
 
+from duolog_protocol.batches.batch_rewriting import without_empty_markers
 from duolog_protocol.batches.markers import decode_marker
 from duolog_protocol.batches.record_validation import NO_LIMIT, check_client_records
 from duolog_protocol.batches.records import (
@@ -550,6 +551,8 @@ class Replica:
         Returns whether the log needs a sync. Raises CorruptBatchError, StorageError.
         """
         log, state, needs_sync = self.log, self.state, False
+        if log.config.compaction is not None:  # the leader can be of an earlier release
+            records = without_empty_markers(records)
         batches, headers = _new_batches(records, log.log_end_offset)
         if headers:
             is_unsynced = log.is_unsynced

@@ -139,7 +139,7 @@ async def test_the_group_without_a_name_has_offsets_but_no_members() -> None:
         )
         invalid = KafkaErrorCode.INVALID_GROUP_ID
         assert (await server.ask(gm.JOIN_GROUP, request)).error_code == invalid
-        long = request._replace(group_id="g" * 8_001)
+        long = request._replace(group_id="é" * 16_384)
         assert (await server.ask(gm.JOIN_GROUP, long)).error_code == invalid
 
 
