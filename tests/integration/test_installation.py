@@ -68,6 +68,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.mark.parametrize("command", ["zkserver", "kbroker", "duolog"])
+@pytest.mark.long
 def test_each_command_runs(installed: Path, command: str) -> None:
     environment = {**os.environ, "PYTHONPATH": str(installed)}
     found = run(
@@ -77,6 +78,7 @@ def test_each_command_runs(installed: Path, command: str) -> None:
     assert ("(record walk: " in found) == (command != "zkserver")
 
 
+@pytest.mark.long
 def test_the_fixtures_work(installed: Path, tmp_path: Path) -> None:
     (tmp_path / "test_orders.py").write_text(TEST)
     (tmp_path / "test_shop.py").write_text(readme_test())

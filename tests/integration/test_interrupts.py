@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import select
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from multiprocessing.connection import wait
 from pathlib import Path
 
 import pytest
@@ -71,7 +71,7 @@ def interrupted(*words: str, after: bytes) -> bytes:
     errors = b""
     try:
         while after not in errors:
-            assert select.select([process.stderr], [], [], SECONDS)[0], errors
+            assert wait([process.stderr], SECONDS), errors
             errors += process.stderr.read(1000)
         process.send_signal(signal.SIGINT)
         assert process.wait(SECONDS) == 130

@@ -400,6 +400,7 @@ async def test_the_answer_to_a_word_that_is_not_allowed(tmp_path: Path) -> None:
     ],
 )
 @pytest.mark.one_loop
+@pytest.mark.sweep
 async def test_errors_name_invalid_settings(
     tmp_path: Path, arguments: list[str], says: str
 ) -> None:

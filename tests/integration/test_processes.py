@@ -60,6 +60,7 @@ def run(module: str, *arguments: str) -> subprocess.CompletedProcess[str]:
         ("kbroker", ["--data", "D", "--config", "/nowhere.toml"], "cannot be read"),
     ],
 )
+@pytest.mark.sweep
 def test_errors_name_the_invalid_setting_and_its_rule(
     module: str, arguments: list[str], words: str, tmp_path: Path
 ) -> None:
@@ -112,6 +113,7 @@ def test_a_broker_reports_a_port_in_use(setting: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.one_loop
+@pytest.mark.long
 async def test_a_broker_refuses_the_directory_of_another_cluster_or_broker(
     zk: Daemon, tmp_path: Path
 ) -> None:

@@ -33,6 +33,7 @@ def source_roots(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("scenario", ["plain", "sessions", "types", "acls", "ensemble"])
 @pytest.mark.one_loop
+@pytest.mark.sweep
 async def test_an_imported_tree_is_served(scenario: str, tmp_path: Path) -> None:
     expected = golden.expected_of(scenario)
     assert run("import", "--from", golden.GOLDEN / scenario, "--data", tmp_path / "zk")[0] == 0
@@ -112,6 +113,7 @@ def shown(expected: str) -> re.Pattern[str]:
     return re.compile("".join(pieces))
 
 
+@pytest.mark.long
 def test_the_examples_of_the_document(tmp_path: Path) -> None:
     shutil.copytree(golden.GOLDEN / "sessions", tmp_path / "zookeeper")
     make_directory(tmp_path / "server-data")

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import select
 import signal
 import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from multiprocessing.connection import wait
 from pathlib import Path
 from typing import Any
 
@@ -147,6 +147,7 @@ def test_data_in_a_given_directory_is_used_by_the_next_start(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("victim", ["zkserver", "kbroker"])
+@pytest.mark.sweep
 def test_up_reports_a_killed_server_and_stops_the_other(victim: str, tmp_path: Path) -> None:
     with started("up", "--port", "0", "--json", temporary=tmp_path) as process:
         told = ready(process)
@@ -158,6 +159,7 @@ def test_up_reports_a_killed_server_and_stops_the_other(victim: str, tmp_path: P
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 def test_an_ensemble_continues_without_one_server_and_keeps_its_data(tmp_path: Path) -> None:
     data = tmp_path / "kept"
     with started("up", "--port", "0", "--data", str(data), "--zk", "3", "--json") as process:
@@ -216,6 +218,7 @@ def test_three_brokers_continue_without_one_and_keep_their_number(tmp_path: Path
         Pair(str(tmp_path), brokers=2)
 
 
+@pytest.mark.long
 def test_up_ends_when_the_ensemble_loses_its_quorum(tmp_path: Path) -> None:
     with started("up", "--port", "0", "--zk", "3", "--json", temporary=tmp_path) as process:
         told = ready(process)
@@ -229,6 +232,7 @@ def test_up_ends_when_the_ensemble_loses_its_quorum(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("flag", ["--port", "--zk-port"])
+@pytest.mark.sweep
 def test_a_port_in_use_is_reported_and_no_files_remain(flag: str, tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
@@ -268,7 +272,7 @@ def test_watching_and_ephemeral_znodes_last_until_ctrl_c(tmp_path: Path) -> None
             assert first_line(creating) == "/w/e\n"
             assert run(zk.exists("/w/e")).ephemeral_owner != 0
             # The watch may have been set after the creation, so repeat changes until one is shown.
-            while not select.select([watching.stdout], [], [], 0.05)[0]:
+            while not wait([watching.stdout], 0.05):
                 run(zk.set("/w", b"x"))
             assert first_line(watching).split()[1] in {"/w", "/w/e"}
             for process in (creating, watching):

@@ -43,6 +43,7 @@ async def test_an_ensemble_continues_without_its_leader_which_joins_again(tmp_pa
 
 
 @pytest.mark.one_loop
+@pytest.mark.long
 async def test_an_ensemble_without_a_quorum_serves_no_clients(tmp_path: Path) -> None:
     async with asyncio.timeout(SECONDS), ZkEnsemble(str(tmp_path)) as ensemble:
         leader_id = await ensemble.until_leader()
@@ -58,6 +59,7 @@ async def test_an_ensemble_without_a_quorum_serves_no_clients(tmp_path: Path) ->
 
 
 @pytest.mark.one_loop
+@pytest.mark.long
 async def test_data_of_an_ensemble_is_used_only_with_the_same_number_of_servers(
     tmp_path: Path,
 ) -> None:
@@ -79,6 +81,7 @@ async def test_data_of_an_ensemble_is_used_only_with_the_same_number_of_servers(
 
 
 @pytest.mark.one_loop
+@pytest.mark.long
 async def test_a_member_does_not_start_as_a_standalone_server(tmp_path: Path) -> None:
     """Otherwise one epoch could have two histories, and one of them would be lost."""
     data = tmp_path / "kept"
@@ -106,6 +109,7 @@ async def test_a_member_does_not_start_as_a_standalone_server(tmp_path: Path) ->
 
 
 @pytest.mark.one_loop
+@pytest.mark.long
 async def test_a_new_member_does_not_start_as_a_standalone_server(tmp_path: Path) -> None:
     """Its log does not contain the members yet, but its directory names the ensemble."""
     ensemble = ZkEnsemble(str(tmp_path))
@@ -123,6 +127,7 @@ async def test_a_new_member_does_not_start_as_a_standalone_server(tmp_path: Path
 
 
 @pytest.mark.one_loop
+@pytest.mark.long
 async def test_observers_follow_and_ports_are_consecutive(tmp_path: Path) -> None:
     port = free_ports(1)[0]
     ensemble = ZkEnsemble(str(tmp_path), 1, observers=1, port=port)

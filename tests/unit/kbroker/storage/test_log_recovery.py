@@ -77,6 +77,7 @@ def expected_producers(prefix: bytes) -> list[ProducerEntry]:
     return sorted(store.producers.snapshot())
 
 
+@pytest.mark.long
 def test_a_file_cut_at_every_byte_yields_the_longest_prefix_twice() -> None:
     store, _log = filled()
     paths = log_files(store.files)
@@ -314,6 +315,7 @@ def test_a_log_that_ends_before_its_start_offset_restarts_there() -> None:
 
 
 @pytest.mark.parametrize("seed", range(150))
+@pytest.mark.sweep
 def test_after_power_loss_what_was_durable_is_there_and_nothing_is_missing_in_between(
     seed: int,
 ) -> None:

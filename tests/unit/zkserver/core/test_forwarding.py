@@ -79,6 +79,7 @@ def long_requests() -> dict[str, tuple[int, Any]]:
 
 
 @pytest.mark.parametrize("name", long_requests())
+@pytest.mark.sweep
 def test_learner_and_leader_answer_a_long_request_equally(name: str) -> None:
     op, message = long_requests()[name]
     pair = Pair()
@@ -183,6 +184,7 @@ def test_request_too_long_for_a_message_fails_in_order(monkeypatch: pytest.Monke
     assert pair.learner.state.tree.nodes["/a"].data == b"2"
 
 
+@pytest.mark.long
 def test_request_with_the_maximum_frame_size() -> None:
     pair = Pair()
     client = pair.client(pair.learner)
