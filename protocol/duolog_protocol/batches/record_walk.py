@@ -352,7 +352,12 @@ class KeyTable:
     def _grown(self, part: Any) -> Any:
         slots_count: i64 = len(part) // 2
         share: i64 = self._max_keys // _PARTS_COUNT * 3 // 2
-        slots_count = min(4 * slots_count, share) if slots_count < share else slots_count * 5 // 4
+        if slots_count >= share:
+            slots_count = slots_count * 5 // 4  # the keys are not divided evenly
+        elif 8 * slots_count >= share:
+            slots_count = share  # a small last step would move many keys for little room
+        else:
+            slots_count *= 4
         grown = _new_part(slots_count)
         words: list[Any] = part.tolist()
         index: i64 = 0
