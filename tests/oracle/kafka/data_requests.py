@@ -53,6 +53,7 @@ def produce(d: Draft, step: Step) -> dict:
     if step.actor == "client" and step.version >= 3 and d.chance(0.15):
         batch = topics[0]["partition_data"][0]["records"]
         acks = acks if acks in (1, -1) else 1
+        batch.records = [(PAST_MS + d.randrange(1000), b"k", b"v", []) for _ in batch.records]
         step.note = batch.flaw = d.choice(FLAWS)
         if batch.flaw.startswith("unknown"):  # Kafka then refuses all partitions
             del topics[1:], topics[0]["partition_data"][1:]
@@ -105,6 +106,8 @@ def fetch(d: Draft, step: Step) -> dict:
         epoch = Learned("session_epoch", "session", 0)
         fields["session_id"] = Learned("session_id", "session", 0)
         fields["session_epoch"] = d.pick(epoch, epoch, d.mostly(epoch, 999, -1), 0)
+        if d.is_secure:  # every change of ACLs, also by another program, ends kbroker's sessions
+            fields["session_epoch"] = 0
         if len(topics) > 1 and d.chance():
             name = fields["topics"].pop()["topic"]
             forgotten = {"topic": name, "topic_id": topic_id(name), "partitions": [0]}

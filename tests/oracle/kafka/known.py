@@ -14,6 +14,7 @@ from typing import NamedTuple
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 
 from .normal import ABSENT, Difference
+from .steps import INT32_MAX
 
 GUIDE = Path(__file__).parents[3] / "docs/point-your-kafka-program-at-kbroker.md"
 DENIED = [each for each in Code if each.name.endswith("_AUTHORIZATION_FAILED")]
@@ -200,3 +201,22 @@ def _(d: Difference) -> bool:
 def _(d: Difference) -> bool:
     is_accepted = _codes(d, "IncrementalAlterConfigs") == (Code.INVALID_CONFIG, 0)
     return is_accepted and "values must not be empty" in d.their_entry["error_message"]
+
+
+@row("Size of a fetch")
+def _(d: Difference) -> bool:
+    if (
+        d.step.api != "Fetch"
+        or d.theirs != ABSENT
+        or d.step.fields.get("max_bytes", INT32_MAX) == INT32_MAX
+    ):
+        return False
+    topic = d.step.fields["topics"][0]
+    if (
+        d.field == "responses"
+        or d.path[1] == f"{topic['topic']} {topic['partitions'][0]['partition']}"
+    ):
+        return False
+    their_partition, _ = d.parents[-2]
+    offset = d.path[-1] if d.field == "records" else d.ours["first_offset"]
+    return all(each < offset for each in their_partition["records"])

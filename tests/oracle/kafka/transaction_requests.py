@@ -36,6 +36,9 @@ def init_producer_id(d: Draft, step: Step) -> dict:
     fields = _sender(d, step)
     if d.chance():
         fields |= {"producer_id": -1, "producer_epoch": d.mostly(-1, 0)}
+    elif d.subject == "transactions" and fields != producer(step.actor):
+        # With a wrong epoch, Kafka would abort the open transaction before it refuses the request.
+        d.steps.insert(-1, Step("EndTxn", 3, producer(step.actor)))
     return fields | {
         "transactional_id": d.mostly(f"@{step.actor}", "") if d.subject == "transactions" else None,
         "transaction_timeout_ms": d.mostly(TIMEOUT_MS, TIMEOUT_MS + 1, 0, -1),
