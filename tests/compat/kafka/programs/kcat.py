@@ -32,7 +32,7 @@ def kcat(broker: Broker, *arguments: str, text: str = "") -> str:
         check=False,
     )
     if done.returncode:
-        raise AssertionError(f"kcat {' '.join(arguments)}: {done.stderr}")
+        raise AssertionError(f"{done.stderr} from kcat {' '.join(arguments)}")
     return done.stdout
 
 

@@ -132,7 +132,7 @@ public final class Scenarios {
     System.out.println("version " + System.getProperty("client.version"));
     ExecutorService threads = Executors.newCachedThreadPool();
     for (String name : names) {
-      Scenario one = name.startswith("security-") ? () -> Security.run(name) : scenarios.get(name);
+      Scenario one = name.startsWith("security-") ? () -> Security.run(name) : scenarios.get(name);
       System.out.println(name + " " + outcome(threads, one));
     }
     System.out.flush();
