@@ -8,7 +8,7 @@
 Owns the handshake, its size limit and the encryption of both directions. Links without TLS do not
 use this module and have no additional cost. Data is decrypted directly into the read buffer of the
 link, so that one read of the socket causes one call of the link, as without TLS. Data that is
-flushed together is encrypted together and sent with one write. Back-pressure is that of the
+flushed together is sent with one write for each `_WRITE_BYTES`. Back-pressure is that of the
 socket's transport and counts encrypted bytes. The owner limits the time of the handshake by
 aborting the link.
 """
@@ -35,6 +35,9 @@ _SLICE_BYTES: Final = 4096
 """Number of bytes passed to OpenSSL at a time during the handshake."""
 _JOIN_BYTES: Final = 16 * 1024
 """Shorter pieces are joined before the encryption. This is the maximum size of a TLS record."""
+_WRITE_BYTES: Final = 128 * 1024
+"""Longer data is encrypted and sent in parts. The peer decrypts one part while this side encrypts
+the next, and OpenSSL's buffer, which never shrinks, stays small."""
 _UNEXPECTED_MESSAGE: Final = bytes.fromhex("1503030002020a")
 """A fatal alert, which shows a client that the port uses TLS."""
 
@@ -180,7 +183,7 @@ class TlsLayer(asyncio.Transport, asyncio.BufferedProtocol):
         self.writelines((data,))
 
     def writelines(self, list_of_data: Iterable[Piece]) -> None:
-        """Encrypt and send data with one write."""
+        """Encrypt and send several pieces."""
         if self._state is TlsState.CLOSED:
             return
         assert self._state is TlsState.OPEN, "written before the handshake was over"
@@ -328,12 +331,14 @@ class TlsLayer(asyncio.Transport, asyncio.BufferedProtocol):
     def _encrypt(self, data: Piece) -> None:
         view = memoryview(data)
         while view:
-            view = view[self._ssl.write(view) :]
+            view = view[self._ssl.write(view[:_WRITE_BYTES]) :]
+            if self._outgoing.pending >= _WRITE_BYTES:
+                self._send()
 
     def _send(self) -> None:
         """Write the output of OpenSSL to the socket."""
         data = self._outgoing.read()
-        if data:
+        if data and not self._socket.is_closing():
             self._socket.write(data)
 
     def _fail(self, error: ssl.SSLError) -> None:
