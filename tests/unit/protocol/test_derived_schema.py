@@ -46,7 +46,7 @@ def test_messages_survive_the_wire(api, count, with_null):
 
 def test_a_type_without_a_layout_is_refused():
     class Wrong(NamedTuple):
-        ratio: float
+        ratio: complex
 
-    with pytest.raises(TypeError, match="float"):
+    with pytest.raises(TypeError, match="complex"):
         schema_of(Wrong)

@@ -228,8 +228,8 @@ class Connections:
                 self._add_guard(link, client)
             else:
                 client.guard.on_rules_changed()
-            if self.gate.rules.acls is not None:
-                client.detach()
+                if client.guard.rights is not None and client.guard.rights.acls is not None:
+                    client.detach()  # a fetch session may have lost its permission
             if client.backlog:
                 self._resume(link)
 
