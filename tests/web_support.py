@@ -2,9 +2,12 @@
 
 import base64
 import json
-from contextlib import closing
+from contextlib import AsyncExitStack, closing, contextmanager
 from functools import partialmethod
 from http.client import HTTPConnection
+
+from duolog_cluster.cli import console
+from duolog_cluster.server_thread import ServerThread
 
 
 class Http:
@@ -40,3 +43,16 @@ def record(name="Order", /, **fields):
         dict(zip(("name", "type", "default"), (n, *p), strict=False)) for n, p in parts.items()
     ]
     return {"type": "record", "name": name, "fields": listed}
+
+
+@contextmanager
+def console_of(cluster, *flags):
+    """Run a console for a `BlockingCluster`, and yield its URL."""
+    words = ["-b", cluster.bootstrap_servers, "-z", cluster.zookeeper, "--port=0", *flags]
+    words += ["--command-config", cluster.environment.get("DUOLOG_COMMAND_CONFIG", "")]
+    server, stack = console.server_of(console._parser().parse_args(words)), AsyncExitStack()
+    with closing(ServerThread("console")) as thread:
+        try:
+            yield thread.call(stack.enter_async_context(server))
+        finally:
+            thread.call(stack.aclose())

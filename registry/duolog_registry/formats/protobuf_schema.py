@@ -145,7 +145,7 @@ def _compile(text: str, known: bytes, name: str) -> bytes:
         if status:
             errors.seek(0)
             lines = errors.read(4000).decode(errors="replace").splitlines()
-            found = [each.replace(f"{own}:", "line ") for each in lines if each.startswith(own)]
+            found = [f"line {each.partition(own)[2][1:]}" for each in lines if f"{own}:" in each]
             raise ValueError(" ".join((found or lines)[:3]))
         return Path(folder, "out").read_bytes()
 

@@ -7,6 +7,7 @@ import re
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+import msgpack
 from aiohttp import web
 
 from ..brokers import Brokers
@@ -24,7 +25,8 @@ async def body_of(request: web.Request) -> Json:
     data = await request.read()
     try:
         body = load(data.decode(json.detect_encoding(data)))
-    except ValueError as error:
+        msgpack.packb(body)  # refuses lone surrogates and integers above 64 bits
+    except (ValueError, OverflowError) as error:
         raise web.HTTPBadRequest(text=f"The body is no valid JSON: {error}") from error
     if not isinstance(body, dict):
         raise web.HTTPBadRequest(text="The body must be a JSON object")

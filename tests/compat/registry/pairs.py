@@ -12,9 +12,6 @@ from pathlib import Path
 from duolog_cluster.blocking import BlockingCluster
 from tests.web_support import Http
 
-KNOWN = {}
-"""Description of a pair -> the difference, as docs/schema-registry.md names it."""
-
 
 def listed_pairs(root):
     for kind, pattern in ("JSON", "json-*/**/diff-*.json"), ("PROTOBUF", "proto*/**/diff-*es.json"):
@@ -62,7 +59,7 @@ def verdict_of(http, subject, kind, level, earlier, new):
 
 
 def main(root):
-    agreed, documented, unexplained = Counter(), 0, 0
+    agreed = Counter()
     with BlockingCluster() as cluster:
         http = Http(cluster.schema_registry_url)
         http.put("/config", {"compatibility": "NONE"})
@@ -71,13 +68,10 @@ def main(root):
             found = verdict_of(http, f"pair-{at}", kind, *case)
             if found == expected:
                 agreed[kind] += 1
-                continue
-            documented += name in KNOWN
-            unexplained += name not in KNOWN
-            print(f"{KNOWN.get(name, 'DIFFERENT')}: {kind} {name!r}: {found}, not {expected}")
-    print(f"{agreed.total()} of {len(pairs)} verdicts agree (target: 200): {dict(agreed)}")
-    print(f"differences: {documented} documented, {unexplained} others (target: 0)")
-    return unexplained > 0 or agreed.total() < 200
+            else:
+                print(f"{kind} {name!r}: {found}, not {expected}")
+    print(f"{agreed.total()} of {len(pairs)} verdicts agree (target: all): {dict(agreed)}")
+    return agreed.total() < max(len(pairs), 200)
 
 
 if __name__ == "__main__":

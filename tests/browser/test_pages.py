@@ -1,0 +1,264 @@
+"""The console in Chromium. A script error or a violation of the security policy fails a test."""
+
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import time
+from contextlib import closing
+from urllib.parse import quote
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+from kazoo.client import KazooClient
+from playwright.sync_api import expect
+
+from duolog_cluster.blocking import BlockingCluster
+from tests.browser.chromium import chromium
+from tests.web_support import Http, console_of, record
+
+MARKUP = "\"'><img src=x onerror=alert(1)><u>&lt;#?%"
+expect.set_options(timeout=15_000)
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with BlockingCluster(topics={"orders": 1, "marked": 1}) as found:
+        producer = Producer(found.confluent_settings())
+        for number in range(5000):
+            producer.produce("orders", json.dumps({"item": f"item-{number}.", "id": 2**60 + 1}))
+        assert producer.flush(20) == 0
+        yield found
+
+
+@pytest.fixture(scope="module")
+def url(cluster):
+    with console_of(cluster) as found:
+        yield found
+
+
+@pytest.fixture
+def page(browser, url):
+    problems = []
+    with browser.new_context(base_url=url, reduced_motion="reduce") as context:
+        found = context.new_page()
+        found.set_default_timeout(15_000)
+        found.on("pageerror", lambda error: problems.append(error.stack))
+        found.on("console", lambda line: "Policy" in line.text and problems.append(line.text))
+        yield found
+    assert not problems
+
+
+def press(page, name):
+    page.get_by_role("button", name=name, exact=True).last.press("Enter")
+
+
+def submit(page, opener, verb, **fields):
+    press(page, opener)
+    for name, value in fields.items():
+        page.locator(f"dialog [name={name}]").fill(value)
+    press(page, verb)
+    expect(page.locator("dialog")).to_have_count(0)
+
+
+def shows(page, text, where="main"):
+    expect(page.locator(where)).to_contain_text(text)
+
+
+def log_in(page, user, password):
+    page.get_by_label("User", exact=True).fill(user)
+    page.get_by_label("Password").fill(password)
+    press(page, "Log in")
+
+
+def test_find_a_record_by_keyboard(page):
+    page.goto("/topics")
+    page.get_by_role("link", name="orders").press("Enter")
+    press(page, "Next")
+    shows(page, "item-4949.")
+    page.keyboard.type("/ITEM-77.\n")
+    shows(page, "1 record · examined 5,000 of 5,000")
+    press(page, "77")
+    page.reload()
+    shows(page, f'"item": "item-77.", "id": {2**60 + 1}', "dialog")
+
+
+def test_cancel_a_search_and_lose_the_console(page):
+    page.route("**/scan", lambda route: route.abort())
+    page.goto("/topic?name=orders&search=item-5.")
+    press(page, "Cancel")
+    page.unroute("**/scan")
+    press(page, "Continue")
+    shows(page, "item-5.")
+    page.context.set_offline(True)
+    shows(page, "last known state")
+    page.context.set_offline(False)
+    expect(page.get_by_text("last known state")).to_be_hidden()
+
+
+def test_the_life_of_a_topic(page, url):
+    page.goto("/topics")
+    submit(page, "Create topic", "Create", name="new", settings="retention.ms = 7200000")
+    page.get_by_label("Start").select_option("live")
+    for value in ("first", "second"):
+        Http(url).post("/api/topic/produce", {"name": "new", "value": value})
+        shows(page, value)
+    shows(page, "2 records")
+    page.goto("/topic?name=new&tab=settings&filter=7200000")
+    submit(page, "Edit", "Save", value="72000000")
+    shows(page, "20 h")
+    submit(page, "Delete topic", "Cancel")
+    submit(page, "Delete topic", "Delete")
+    page.go_back()
+    shows(page, "does not exist")
+
+
+def test_watch_lag_fall_and_reset_the_group(page, cluster):
+    lag = page.locator("dt:text-is('Lag') + dd")
+    with closing(Consumer({**cluster.confluent_settings(), "group.id": "billing"})) as consumer:
+        consumer.commit(offsets=[TopicPartition("orders", 0, 1000)], asynchronous=False)
+        page.goto("/group?name=billing")
+        expect(lag).to_have_text("4,000")
+        consumer.commit(offsets=[TopicPartition("orders", 0, 4990)], asynchronous=False)
+        expect(lag).to_have_text("10")
+        press(page, "Reset offsets")
+        page.get_by_label("Reset to").select_option("shift")
+        page.get_by_label("Shift").fill("-90")
+        press(page, "Preview")
+        expect(page.locator("dialog td")).to_have_text(["orders", "0", "4,990", "4,900", "100"])
+        assert consumer.committed([TopicPartition("orders", 0)])[0].offset == 4990
+        press(page, "Apply")
+        expect(lag).to_have_text("100")
+
+
+def test_edit_a_znode(page, cluster, request):
+    zk = KazooClient(cluster.zookeeper)
+    zk.start()
+    request.addfinalizer(lambda: (zk.stop(), zk.close()))
+    zk.create("/app", b"one")
+    page.goto("/znodes?path=/app")
+    press(page, "Edit data")
+    zk.set("/app", b"two")
+    press(page, "Save")
+    shows(page, "Another client has changed", "dialog")
+    page.keyboard.press("Escape")
+    shows(page, "two", "pre")
+    submit(page, "Edit data", "Save", data="three")
+    assert zk.get("/app")[0] == b"three"
+    shows(page, "/app changed")
+    submit(page, "Set identity", "Use", user="ann", password="a")
+    submit(page, "Edit ACL", "Save", acls="auth::cdrwa")
+    shows(page, "digest:ann:")
+    submit(page, "Identity: ann", "Use")
+    shows(page, "does not let you read")
+
+
+def is_text(page, count, where="main"):
+    shows(page, re.compile(f"(?:{re.escape(MARKUP)}.*){{{count}}}", re.S), where)
+    assert page.locator("u, img[onerror]").count() == 0
+
+
+def test_markup_stays_text(page, cluster):
+    producer = Producer({**cluster.confluent_settings(), "transactional.id": MARKUP})
+    producer.init_transactions()
+    producer.begin_transaction()
+    producer.produce("marked", json.dumps({MARKUP: MARKUP}), MARKUP, headers={MARKUP: MARKUP})
+    producer.flush()
+    page.goto("/transactions")
+    is_text(page, 2)
+    submit(page, "Abort", "Abort")
+    shows(page, "No reader is blocked")
+    page.goto(f"/topic?name=marked&record=0-0&search={quote(MARKUP)}")
+    is_text(page, 5, "dialog")
+    is_text(page, 3)
+    shows(page, "aborted")
+
+    names = {"group.id": MARKUP, "client.id": MARKUP, "auto.offset.reset": "earliest"}
+    with closing(Consumer(cluster.confluent_settings() | names)) as consumer:
+        consumer.subscribe(["orders"])
+        assert consumer.poll(20)
+        page.goto("/groups")
+        page.get_by_role("link", name=MARKUP).click()
+        shows(page, f"Member {MARKUP}")  # the reason for the rebalance
+        is_text(page, 5)
+
+    page.goto("/schemas")
+    schema = json.dumps({**record(), "doc": MARKUP})
+    submit(page, "Register schema", "Register", subject=MARKUP, schema=schema)
+    is_text(page, 2)
+    page.goto("/znodes")
+    submit(page, "Create child", "Create", name=MARKUP, data=MARKUP)
+    is_text(page, 3)
+    press(page, "Delete znode")
+    is_text(page, 1, "dialog")
+    for path in ("/topic?name=", "/topics?filter=", "/schemas?filter=", "/broker?id="):
+        page.goto(path + quote(MARKUP))
+        page.locator("[aria-busy=false]").wait_for()
+        is_text(page, 1)
+
+
+def test_a_user_without_rights_sees_and_changes_nothing(page):
+    with (
+        BlockingCluster(security="SASL_SSL", users={"bob": "b"}, topics={"secret": 1}) as cluster,
+        console_of(cluster) as url,
+    ):
+        page.goto(f"{url}/security")
+        log_in(page, "admin", cluster.client_settings()["sasl_plain_password"])
+        submit(page, "Create user", "Save", name=MARKUP, password="long enough")
+        is_text(page, 1)
+        page.get_by_role("link", name="ACLs").click()
+        submit(page, "Create ACL", "Create", principal=f"User:{MARKUP}", resource_name=MARKUP)
+        is_text(page, 2)
+        submit(page, "Delete", "Delete")
+        shows(page, "No ACLs")
+        page.get_by_role("link", name="Znodes").click()
+        shows(page, "brokers")
+        press(page, "Log out admin")
+        log_in(page, "bob", "wrong")
+        expect(page.get_by_role("alert")).not_to_be_empty()
+        log_in(page, "bob", "b")
+        for section, text in {
+            "Overview": "Broker 1001",
+            "Groups": "No groups",
+            "Transactions": "No open transactions",
+            **dict.fromkeys(("Schemas", "Security", "Znodes"), "No permission"),
+            "Topics": "No topics",
+        }.items():
+            page.get_by_role("link", name=section).click()
+            shows(page, text)
+            assert not re.search("secret|zkserver", page.content())
+        press(page, "Create topic")
+        page.keyboard.type("mine\n")
+        shows(page, "uthorization failed", "dialog")
+        assert "partition mine" not in cluster.describe()
+
+
+def test_a_killed_leader_is_replaced(page, capsys):
+    words = ["up", "--console", "--brokers=3", "--port=0", "--json"]
+    command = [sys.executable, "-m", "duolog_cluster", *words]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as up:
+        try:
+            ready = json.loads(up.stdout.readline())
+            Http(ready["console_url"]).post("/api/topic/create", {"name": "t", "partitions": 1})
+            page.goto(ready["console_url"])
+            shows(page, "healthy")
+            leader = ".node:has([title='t-0: leader'])"
+            name = page.locator(leader).get_attribute("aria-label")
+            os.kill(ready["pids"][name.replace("Broker ", "kbroker-")], signal.SIGKILL)
+            killed_at = time.monotonic()
+            page.locator(f"{leader}:not([aria-label='{name}'])").wait_for()
+            seconds = time.monotonic() - killed_at
+            with capsys.disabled():
+                print(f"\nthe new leader was shown after {seconds:.2f} s (target: 2)")
+            shows(page, f"{name} is down", ".health")
+            shows(page, "now leads partition t-0", ".timeline")
+        finally:
+            up.terminate()

@@ -1,0 +1,146 @@
+"""The calls of the console's pages, and the logins of both servers. tests/browser has the pages."""
+
+import pytest
+
+from duolog import Admin, Producer, TopicPartition
+from duolog_cluster.blocking import BlockingCluster
+from tests.web_support import Http, console_of, record
+
+pytestmark = [pytest.mark.one_loop, pytest.mark.duolog(topics={"pages": 3, "wide": 40})]
+
+
+@pytest.fixture(scope="module")
+def http(duolog_module_cluster):
+    with console_of(duolog_module_cluster) as url:
+        yield Http(url)
+
+
+def scanned(http, name, origin, **query):
+    query |= {"name": name, "from": origin}
+    found, rows = http.post("/api/topic/ranges", query), []
+    while found["unread"]:
+        found = http.post("/api/topic/scan", {**query, "unread": found["unread"]})
+        assert len(found["rows"]) <= 50
+        rows += found["rows"]
+    return rows
+
+
+async def test_pages_contain_each_record_once(http, duolog_module_cluster):
+    async with Producer(**duolog_module_cluster.client_settings()) as producer:
+        for n in range(1, 301):
+            await producer.send("pages", b"N%d;" % n, partition=n % 3, timestamp_ms=n)
+            await producer.send("wide", b"x" * 9000, partition=min(n, 39), timestamp_ms=n)
+
+    def times(*arguments, **query):
+        return [each["time"] for each in scanned(http, *arguments, **query)]
+
+    everything = list(range(1, 301))
+    assert times("pages", "oldest") == times("pages", "newest")[::-1] == everything
+    assert sorted(times("wide", "oldest")) == sorted(times("wide", "newest")) == everything
+    assert times("pages", "time", time=299) == [299, 300]
+    assert times("pages", "offset", offset=98, partition=0) == [297, 300]
+    assert times("pages", "newest", search="n17;") == [17]
+    async with Admin(**duolog_module_cluster.client_settings()) as admin:
+        await admin.delete_records({TopicPartition("pages", 0): 99})
+    found = http.post("/api/topic/scan", {"name": "pages", "unread": [[0, 0, 100, 50]]})
+    assert [each["offset"] for each in found["rows"]] == [99]
+
+
+async def test_records_show_their_transactions(http, duolog_module_cluster):
+    async with Producer(
+        **duolog_module_cluster.client_settings(), transactional_id="t"
+    ) as producer:
+        for end in (producer.abort_transaction, producer.commit_transaction, producer.flush):
+            await producer.begin_transaction()
+            await producer.send_and_wait("money", b"1")
+            await end()
+        states = [each["transaction"] for each in scanned(http, "money", "newest")]
+        assert states == ["unstable", "committed", "aborted"]
+        http.post("/api/topic/produce", {"name": "money"})
+        (blocked,) = http.post("/api/transactions", {})["blocked"]
+        assert blocked == {"topic": "money", "partition": 0, "stable": 4, "hidden": 2, "by": "t"}
+        await producer.abort_transaction()
+
+
+def test_formats_are_detected(http):
+    http.post("/api/topic/create", {"name": "f"})
+    http.post("/api/registry/subjects/f-value/versions", {"schema": '"long"'})
+    given = {
+        "text": "ä",
+        "JSON": '["\\u00c4"]',
+        "msgpack": '{"a": 1}',
+        "hex": "00 ff",
+        "schema": "7",
+    }
+    for style, value in given.items():
+        http.post("/api/topic/produce", {"name": "f", "value": value, "valueFormat": style})
+    given["Avro"] = given.pop("schema")
+    assert {r["value"]["format"]: r["value"]["text"] for r in scanned(http, "f", "oldest")} == given
+    assert len(scanned(http, "f", "oldest", search="Ä")) == 2
+
+
+def test_wrong_arguments_are_refused(http):
+    for call, values in [
+        ("topic/create", {"name": "a b"}),
+        ("topic/create", {"name": "a" * 70_000}),
+        ("topic/create", {"name": "a", "partitions": 2**40}),
+        ("topic/create", {"name": "a", "settings": "retention"}),
+        ("topic/produce", {"name": "pages", "value": "x", "valueFormat": "hex"}),
+        ("topic/scan", {"name": "pages", "unread": [[0, 0, 9, 0]]}),
+        ("group", {"name": "\ud800"}),
+        ("group/reset", {"name": "g", "offsets": [["pages", 0, 2**70]]}),
+        ("acl/create", {"principal": 1}),
+        ("znode", {"path": "no/slash"}),
+        ("znode/set", {"path": "/brokers"}),
+        ("znode/acls", {"path": "/brokers", "acls": "world:anyone", "version": 0}),
+    ]:
+        assert http.post(f"/api/{call}", values)["error_code"] == 400, (call, values)
+
+
+def test_a_read_only_console_refuses_every_change(duolog_module_cluster):
+    from duolog_console import server, znodes
+
+    with console_of(duolog_module_cluster, "--read-only") as url:
+        for name in (*server.WRITES, *znodes.WRITES, "registry/subjects/a/versions"):
+            assert "read-only" in Http(url).post(f"/api/{name}", {})["message"]
+        assert Http(url).post("/api/topic", {"name": "pages"})["partitionCount"] == 3
+
+
+def test_users_have_their_own_rights():
+    from duolog_console import server, znodes
+
+    users, acls = {"ann": "a", "bob": "b"}, [("ann", "READ", "TOPIC", "_schemas")]
+    with (
+        BlockingCluster(security="SASL_SSL", users=users, acls=acls, topics={"t": 1}) as cluster,
+        console_of(cluster) as url,
+    ):
+        registry, password = cluster.schema_registry_url, "sasl_plain_password"
+        admin = Http(registry, f"admin:{cluster.client_settings()[password]}")
+        assert admin.register("s", record())["id"] == 1
+        assert Http(registry, "ann:a").get("/subjects") == ["s"]
+        assert Http(registry, "ann:a").register("x", record())["error_code"] == 40301
+        for login, code in (None, 401), ("ann:wrong", 401), ("bob:b", 40301):
+            assert Http(registry, login).get("/schemas/ids/1")["error_code"] == code
+
+        assert Http(url).post("/api/topics", {})["error_code"] == 401
+        token = Http(url).post("/api/login", {"user": "bob", "password": "b"})["token"]
+        bob = Http(url, **{"X-Session": token})
+        assert bob.post("/api/topics", {}) == []
+        values = {
+
+                "name": "t",
+                "setting": "retention.ms",
+                "partitions": 2,
+                "password": "p",
+                "id": 1001
+            ,
+            "principal": "User:bob", "operation": "ALL", "permission": "ALLOW", "host": "*",
+            "resource_type": "TOPIC", "resource_name": "t", "pattern_type": "LITERAL",
+            "offsets": [["t", 0, 0]],
+        }
+        reads = ("topic", "topic/scan", "group", "users", "acls", "znode", "broker")
+        for name in (*reads, *server.WRITES, *znodes.WRITES, "registry/subjects/s"):
+            found = bob.post(f"/api/{name}", values)
+            assert bob.response.status == 403, (name, found)
+        bob.post("/api/logout", {})
+        assert bob.post("/api/topics", {})["error_code"] == 401

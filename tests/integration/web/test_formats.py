@@ -1,0 +1,117 @@
+"""Rules of compatibility, the printer of descriptors, the codecs and the worker's limit."""
+
+import json
+from contextlib import aclosing
+from importlib import import_module
+
+import pytest
+
+from duolog_registry.errors import RegistryError
+from duolog_registry.schemas import Schema
+from duolog_registry.worker import Worker
+from tests.web_support import record
+
+INTEGER, NUMBER, CLOSED = {"type": "integer"}, {"type": "number"}, {"additionalProperties": False}
+
+
+def parsed(kind, schema, **imports):
+    text = schema if isinstance(schema, str) else json.dumps(schema)
+    module = import_module(f"duolog_registry.formats.{kind}_schema")
+    return module.Parsed(Schema(kind.upper(), text, tuple(imports.items())))
+
+
+def chain(item):
+    return {"properties": {"next": {"$ref": "#"}, "item": item}}
+
+
+@pytest.mark.parametrize(
+    ("wide", "narrow"),
+    [
+        (NUMBER, INTEGER),
+        (NUMBER, {"$ref": "count"}),
+        ({"type": ["integer", "null"]}, INTEGER),
+        ({"type": "string", "enum": ["a", "b"]}, {"type": "string", "const": "a"}),
+        ({"multipleOf": 0.1}, {"multipleOf": 0.3}),
+        ({"maxLength": 3}, {"maxLength": 2}),
+        ({"minimum": 2}, {"minimum": 3}),
+        ({"not": INTEGER}, {"not": NUMBER}),
+        ({"items": [NUMBER]}, {"items": [NUMBER, NUMBER]}),
+        ({"type": "object"}, {"properties": {"a": NUMBER}}),
+        ({"properties": {"a": NUMBER}, **CLOSED}, CLOSED),
+        (chain(NUMBER), chain(INTEGER)),
+        (chain(NUMBER), {**chain(NUMBER), "required": ["item"]}),
+        ({"dependencies": {"a": ["b"]}}, {"dependencies": {"a": ["b", "c"]}}),
+    ],
+)
+def test_only_the_wider_json_schema_reads_the_other(wide, narrow):
+    wide, narrow = (parsed("json", each, count=json.dumps(INTEGER)) for each in (wide, narrow))
+    assert narrow.problems_reading(wide)
+    assert not wide.problems_reading(narrow)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "problem"),
+    [
+        ("int32 a = 1; A b = 2; bool c = 3;", "int64 x = 1; A b = 2; bool d = 4;", None),
+        ("int32 a = 1;", "oneof o { int32 a = 1; int32 b = 2; }", None),
+        ("map<string, int32> a = 1;", "map<string, sint32> b = 1;", "has sint32"),
+        ("optional int32 a = 1;", "repeated int32 a = 1;", "another label"),
+        ("message B {}", "", "no message A.B"),
+        ("bool a = 1; bool b = 2;", "oneof o { bool a = 1; bool b = 2; }", "shares a oneof"),
+        ("oneof o { bool a = 1; bool b = 2; }", "oneof o { bool a = 1; }", "missing"),
+    ],
+)
+def test_changes_of_a_message(old, new, problem):
+    old, new = (parsed("protobuf", f'syntax="proto3"; message A {{ {x} }}') for x in (old, new))
+    found = new.problems_reading(old)
+    assert problem in found[0] if problem else not found
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        """syntax = "proto3"; package a.b; option java_package = "x";
+        import "google/type/money.proto"; import "confluent/meta.proto"; import public "other";
+        message A {
+          message First {} map<string, First> m = 1; message Last {} reserved 7, 9 to max;
+          optional google.type.Money price = 2 [(confluent.field_meta) = {tags: ["ä", "b"]}];
+          oneof o { Other x = 3; bytes y_z = 4 [json_name = "Y"]; } reserved "old";
+        }
+        service S { rpc Get(A) returns (stream A) { option deprecated = true; } }""",
+        r"""message A {
+          required string s = 1 [default = "a\"\n"]; optional bytes b = 2 [default = "\377"];
+          repeated group G = 3 { optional E e = 1 [default = X]; } extensions 10 to 20;
+        }
+        enum E { X = -1; reserved 2 to 3; } extend A { optional int32 more = 10; }""",
+        'edition = "2023"; message A { int32 a = 1 [features.field_presence = IMPLICIT]; }',
+    ],
+    ids=["proto3", "proto2", "edition"],
+)
+def test_a_printed_descriptor_compiles_to_itself(source):
+    def again(text):
+        return parsed("protobuf", text, other='syntax = "proto3"; message Other {}')
+
+    descriptor = again(source).formatted("serialized")
+    assert again(again(descriptor).text(False)).formatted("serialized") == descriptor
+
+
+def test_avro_encodes_what_it_has_decoded():
+    price = {"type": "bytes", "logicalType": "decimal", "precision": 5, "scale": 2}
+    at = {"type": "long", "logicalType": "timestamp-millis"}
+    schema = parsed("avro", record(price=price, at=at, raw="bytes", next=(["null", "Order"], None)))
+    value = {"price": "1.50", "at": "2024-05-01T10:00:00+00:00", "raw": "\xff"}
+    for inner in value, {"Order": value}:
+        data = schema.encode(json.dumps({**value, "next": inner}), "")
+        assert json.loads(schema.decode(data)) == {**value, "next": {**value, "next": None}}
+    with pytest.raises(ValueError, match="'price' must have the type bytes, but is missing"):
+        schema.encode("{}", "")
+
+
+@pytest.mark.long
+@pytest.mark.one_loop
+async def test_an_endless_call_ends_only_the_worker():
+    schema = Schema("JSON", '{"pattern": "^(a+)+$"}')
+    async with aclosing(Worker(cpu_seconds=1.5)) as worker:
+        with pytest.raises(RegistryError, match=r"more than 1\.5 s"):
+            await worker.call("encode", schema, f'"{"a" * 99}b"', "")
+        assert await worker.call("encode", schema, '"a"', "") == b'"a"'
