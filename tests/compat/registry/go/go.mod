@@ -1,5 +1,5 @@
 module registryclients
 
-go 1.26.8
+go 1.26.0
 
 require github.com/twmb/franz-go/pkg/sr v1.9.0
