@@ -7,9 +7,11 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from duolog import AuthorizationError, TopicPartition
+from duolog import AuthorizationError, Error, TopicPartition
 from duolog.admin_transactions import OPEN_STATES
+from duolog.coordinator_calls import Coordinators
 from duolog.values import OffsetSpec
+from duolog_protocol.broker import group_messages as gm
 
 from .calls import Call, Handler
 from .samples import Group, Offsets, read_offsets
@@ -35,8 +37,15 @@ async def _group(call: Call) -> Any:
     group = monitor.groups.get(name, Group("", {}))
     lags = monitor.lags(group)
     owners = {tp: each.client_id for each in described.members for tp in each.assignment}
+    rebalance = None
+    with contextlib.suppress(Error):  # older brokers do not have this request
+        found = await Coordinators(call.brokers.cluster).ask_one(
+            gm.DESCRIBE_REBALANCE, name, gm.DescribeRebalanceRequest(name), timeout_ms=1000
+        )
+        rebalance = None if found.error_code else found.result._asdict()
     return {
         **described._asdict(),
+        "rebalance": rebalance,
         "members": [each._asdict() for each in described.members],
         "lag": sum(lags.values()),
         "history": monitor.lag.points(name),

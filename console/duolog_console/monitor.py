@@ -16,7 +16,6 @@ from contextlib import AbstractAsyncContextManager
 from typing import Final
 
 from duolog import AuthorizationError, Error
-from duolog.coordinator_calls import Coordinators
 from duolog.values import ClusterDescription, ConfigValue, LogDirDescription, OffsetSpec
 from duolog_cluster.cli.cluster_state import reason_of
 from duolog_registry.brokers import Brokers
@@ -172,7 +171,7 @@ class Monitor:
         topics, partitions = self.layout.topics, self.layout.partitions
         async with self._connect() as brokers:
             with contextlib.suppress(Error):
-                self.groups = await read_groups(brokers, Coordinators(brokers.cluster))
+                self.groups = await read_groups(brokers, self.groups)
             new = [each for each in partitions if each not in self.starts]
             self.starts.update(await read_offsets(brokers, new, OffsetSpec.EARLIEST))
             ends = await read_offsets(brokers, partitions, OffsetSpec.LATEST)

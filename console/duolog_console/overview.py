@@ -82,6 +82,7 @@ def overview(monitor: Monitor) -> Json:
         ],
         "partitions": [{"name": p.name, **p.state._asdict()} for p in drawn[:_DRAWN_PARTITIONS]],
         "partitionCount": len(drawn),
+        "internalCount": len(states) - len(drawn),
         "topicCount": sum(name[0] != "_" for name in monitor.layout.topics),
         "groupCount": len(monitor.groups),
         "size": sum(sizes.values()) if sizes else None,

@@ -67,11 +67,16 @@ async def read_offsets(
     return found
 
 
-async def read_groups(brokers: Brokers, coordinators: Coordinators) -> dict[str, Group]:
-    """Read all groups with two requests to each broker. Raises Error."""
+async def read_groups(brokers: Brokers, known: dict[str, Group]) -> dict[str, Group]:
+    """Read all groups with two requests to each broker. Raises Error.
+
+    No broker lists a group while it moves, so a `known` one stays as long as it has offsets.
+    """
     listed = await brokers.list_consumer_groups(timeout=ANSWER_SECONDS)
     states = {each.group_id: each.state for each in listed}
-    found = await coordinators.ask(
+    unlisted = {name: each.state for name, each in known.items() if name not in states}
+    states = dict(sorted((states | unlisted).items()))
+    found = await Coordinators(brokers.cluster).ask(
         gm.OFFSET_FETCH,
         list(states),
         lambda part: gm.OffsetFetchRequest(
@@ -84,7 +89,8 @@ async def read_groups(brokers: Brokers, coordinators: Coordinators) -> dict[str,
     for name, state in states.items():
         stored = () if found[name].error_code else found[name].result.partitions
         offsets = {TopicPartition(p.topic, p.partition): p.offset for p in stored if p.offset >= 0}
-        groups[name] = Group(state, offsets)
+        if offsets or name not in unlisted:
+            groups[name] = Group(state, offsets)
     return groups
 
 

@@ -25,7 +25,7 @@ def layout_events(old: Layout, new: Layout) -> Iterator[Event]:
         if names := sorted(has.topics.keys() - lacks.topics.keys()):
             yield "info", f"{verb} {_listed(names, 'topic')}"
     changes: defaultdict[Event, list[str]] = defaultdict(list)
-    for topic in sorted(new.topics.values(), key=lambda each: each.is_internal):
+    for topic in sorted(new.topics.values(), key=lambda each: each.name[0] == "_"):
         earlier = old.topics.get(topic.name, topic).partitions
         for number, state in topic.partitions.items():
             was, name = earlier.get(number, state), f"{topic.name}-{number}"
@@ -44,7 +44,7 @@ def layout_events(old: Layout, new: Layout) -> Iterator[Event]:
 def ensemble_events(old: Sequence[Json], new: Sequence[Json]) -> Iterator[Event]:
     """Yield the changes of the zkservers' roles."""
     roles = {each["address"]: each["role"] for each in old}
-    for each in new:
+    for each in sorted(new, key=lambda each: each["serves"]):
         if roles.get(each["address"], each["role"]) != each["role"]:
             yield "good" if each["serves"] else "bad", f"{each['name']} is now {each['role']}"
 

@@ -20,7 +20,7 @@ from .calls import INT32_MAX, Arguments
 from .rendering import bytes_of, rendered
 
 _PAGE: Final = 100
-_NEIGHBOURS: Final = 12
+_NEIGHBOURS: Final = 20
 _CACHED_NAMES: Final = 300_000
 _WATCHES: Final = 8
 _WATCH_SECONDS: Final = 10
@@ -83,7 +83,7 @@ class Tree:
 
 
 async def _znode(tree: Tree, call: Arguments) -> Any:
-    path, zk = call.text("path"), tree.zk
+    path, zk = _path(call), tree.zk
     found: Json = {"changes": await tree.changes(path)}
     try:
         data, stat = await zk.get(path)
@@ -110,7 +110,22 @@ async def _znode(tree: Tree, call: Arguments) -> Any:
     wanted, start = call.get("filter", str).lower(), max(call.number("page", 0), 0) * _PAGE
     names = await tree.children(path)
     names = [each for each in names if wanted in each.lower()] if wanted else names
-    return found | {"children": names[start : start + _PAGE], "matches": len(names)}
+    page = names[start : start + _PAGE]
+    shown = [
+        "/".join(["", *parts[:depth], name])
+        for depth, level in enumerate([*found["levels"], {"names": page}])
+        for name in level["names"]
+    ]
+    stats = await asyncio.gather(*map(zk.exists, shown), return_exceptions=True)
+    counts = {p: s.num_children for p, s in zip(shown, stats, strict=True) if isinstance(s, Stat)}
+    return found | {"children": page, "matches": len(names), "counts": counts}
+
+
+def _path(call: Arguments) -> str:
+    path = call.text("path")
+    if path != "/" and (path[0] != "/" or {"", ".", ".."} & {*path[1:].split("/")}):
+        raise web.HTTPBadRequest(text=f"{path[:200]!r} is no path of the form /a/b")
+    return path
 
 
 def _data(call: Arguments) -> bytes | None:
@@ -130,11 +145,11 @@ async def _unless_changed(change: Awaitable[object]) -> None:
 
 
 async def _set(tree: Tree, call: Arguments) -> None:
-    await _unless_changed(tree.zk.set(call.text("path"), _data(call), _version(call)))
+    await _unless_changed(tree.zk.set(_path(call), _data(call), _version(call)))
 
 
 async def _create(tree: Tree, call: Arguments) -> None:
-    path = call.text("path")
+    path = _path(call)
     acls, _ = await tree.zk.get_acls(path.rpartition("/")[0] or "/")
     # Without the permission ADMIN, digests are masked; "auth" stands for the user's identities.
     acl = [Acl(a.perms, "auth", "") if a.id.endswith(":x") else a for a in acls]
@@ -149,11 +164,11 @@ async def _set_acls(tree: Tree, call: Arguments) -> None:
         if not separator or {*letters} - _LETTERS.keys():
             raise web.HTTPBadRequest(text=f"Write SCHEME:ID:cdrwa, not {line[:80]!r}")
         acls.append(Acl(sum(_LETTERS[each] for each in {*letters}), scheme, name))
-    await _unless_changed(tree.zk.set_acls(call.text("path"), acls, _version(call)))
+    await _unless_changed(tree.zk.set_acls(_path(call), acls, _version(call)))
 
 
 async def _delete(tree: Tree, call: Arguments) -> None:
-    path, version = call.text("path"), _version(call)
+    path, version = _path(call), _version(call)
     if path == "/":
         raise web.HTTPBadRequest(text="The root cannot be deleted")
     await _unless_changed(tree.zk.check(path, version))

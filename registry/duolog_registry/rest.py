@@ -17,7 +17,7 @@ from . import changes
 from .brokers import Brokers
 from .errors import Code, RegistryError
 from .registration import Registrar, property_of, schema_of
-from .schemas import TYPES, Json, type_of
+from .schemas import TYPES, Json, is_base64, type_of
 from .state import MAX_NUMBER, Record, State, guid_of
 from .store import Store
 from .web.requests import BROKERS, body_of, flag, number
@@ -121,7 +121,10 @@ class Api:
     async def _shown(self, request: web.Request, state: State, entry: Json) -> Json:
         names = ("subject", "version", "id", "schemaType", "references", "metadata", "ruleSet")
         found = {name: entry[name] for name in (*names, "schema", "deleted") if entry.get(name)}
-        if (style := request.query.get("format")) and type_of(entry) != "JSON":
+        style = request.query.get("format")
+        if request.method == "POST" and is_base64((await body_of(request))["schema"]):
+            style = "serialized"  # confluent-kafka caches this answer for its deserializers
+        if style and type_of(entry) != "JSON":
             text = await self._worker.call("formatted", await schema_of(state, entry), style)
             found["schema"] = text or entry["schema"]
         return {**found, "guid": guid_of(entry)}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple
 
@@ -46,6 +47,11 @@ async def resolve(entry: Json, version_of: Callable[[str, int], Awaitable[Json]]
         text = f"The references of the schema have more than {MAX_TOTAL_BYTES} bytes"
         raise RegistryError(Code.TOO_LARGE, text)
     return Schema(type_of(entry), entry["schema"], tuple(imports.items()))
+
+
+def is_base64(text: str) -> bool:
+    """Return whether a Protobuf schema is a descriptor instead of source."""
+    return len(text) % 4 == 0 and re.fullmatch(r"[A-Za-z0-9+/]+=*", text) is not None
 
 
 def type_of(entry: Json) -> str:

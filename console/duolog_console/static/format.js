@@ -11,6 +11,9 @@ export const compact = (value) => short.format(value);
 export const counted = (count, noun) => `${number(count)} ${noun}${count === 1 ? "" : "s"}`;
 export const sentence = (text) => text.replace(/^(?!zk)./, (first) => first.toUpperCase());
 
+/** Shows the parts of a text that stand in backticks as code. */
+export const prose = (text) => text.split("`").map((part, at) => (at % 2 ? h("code", part) : part));
+
 export function bytes(count) {
   if (count == null) return NONE;
   const power = Math.min(Math.floor(Math.log2(count || 1) / 10), 4);

@@ -17,6 +17,7 @@ const ICONS = {
   empty: "M3 13l3-8h12l3 8v6H3zM3 13h5l1 3h6l1-3h5",
   theme: "M20 14A8 8 0 1 1 10 4c-2 7 3 12 10 10",
   leave: "M10 4H5v16h5M10 12h10M16 8l4 4-4 4",
+  leaf: "M12 11a1 1 0 1 0 .01 0",
   closed: "M10 7l5 5-5 5",
   open: "M7 10l5 5 5-5",
 };

@@ -389,6 +389,7 @@ PERMISSIONS: Final[dict[int, tuple[Step, ...]]] = {
     group.OFFSET_FETCH.key: (Needs(Op.DESCRIBE, GROUP, each="groups"), _committed_offsets),
     group.OFFSET_DELETE.key: (Needs(Op.DELETE, GROUP, "group_id"), _delete_offsets),
     group.DESCRIBE_GROUPS.key: (Needs(Op.DESCRIBE, GROUP, each="groups"), _group_operations),
+    group.DESCRIBE_REBALANCE.key: (Needs(Op.DESCRIBE, GROUP, "group_id"),),
     group.LIST_GROUPS.key: (_list_groups,),
     group.DELETE_GROUPS.key: (_delete_groups,),
     txn.ADD_PARTITIONS_TO_TXN.key: (_add_partitions,),

@@ -78,6 +78,7 @@ class Membership:
         "_unsynced",
         "generation_id",
         "group_id",
+        "last_rebalance",
         "members",
         "protocol_name",
         "protocol_type",
@@ -92,6 +93,8 @@ class Membership:
         self.state = GroupState.EMPTY
         self.state_timestamp_ms = around.clock.wall_ms()
         """Time when the group entered its state; -1: unknown."""
+        self.last_rebalance = ("", -1)
+        """Reason and time of the latest rebalance; they are not stored."""
         self.generation_id = 0
         self.protocol_type: str | None = None
         """None for a group that never had members."""
@@ -301,6 +304,7 @@ class Membership:
             self._initial_delay = InitialDelay(around, wait_ms)
             wait_ms = around.settings.group_initial_rebalance_delay_ms
         self._enter(GroupState.PREPARING)
+        self.last_rebalance = (reason[:1000], self.state_timestamp_ms)
         around.timers.arm(self._phase_timer, wait_ms)
         around.log.info(
             "group_rebalancing",
@@ -523,7 +527,7 @@ class Membership:
         is_waiting = member.join_reply is not None or member.sync_reply is not None
         if member.is_new or not is_waiting:
             self._drop(member, "its session expired")
-            self._on_removed(f"member {member.member_id} was removed")
+            self._on_removed(f"member {member.member_id} was removed: its session expired")
 
     def _on_pending_expired(self, member_id: str) -> None:
         self._forget_pending(member_id)

@@ -359,6 +359,20 @@ class OffsetDeleteResponse(NamedTuple):
     partitions: tuple[PartitionResult, ...]
 
 
+class DescribeRebalanceRequest(NamedTuple):
+    """Ask why a group last rebalanced. Kafka's protocol has no such request."""
+
+    group_id: str
+
+
+class DescribeRebalanceResponse(NamedTuple):
+    """The reason is empty and the time is -1 unless this coordinator has seen a rebalance."""
+
+    error_code: int
+    reason: str
+    time_ms: int
+
+
 OFFSET_COMMIT: Final = DerivedApi(8, "OffsetCommit", OffsetCommitRequest, OffsetCommitResponse)
 OFFSET_FETCH: Final = DerivedApi(9, "OffsetFetch", OffsetFetchRequest, OffsetFetchResponse)
 FIND_COORDINATOR: Final = DerivedApi(
@@ -374,11 +388,15 @@ DESCRIBE_GROUPS: Final = DerivedApi(
 LIST_GROUPS: Final = DerivedApi(16, "ListGroups", ListGroupsRequest, ListGroupsResponse)
 DELETE_GROUPS: Final = DerivedApi(42, "DeleteGroups", DeleteGroupsRequest, DeleteGroupsResponse)
 OFFSET_DELETE: Final = DerivedApi(47, "OffsetDelete", OffsetDeleteRequest, OffsetDeleteResponse)
+DESCRIBE_REBALANCE: Final = DerivedApi(
+    2015, "DescribeRebalance", DescribeRebalanceRequest, DescribeRebalanceResponse
+)
 
 GROUP_APIS: Final[dict[int, AnyApi]] = {
     api.key: api
     for api in (
         *(OFFSET_COMMIT, OFFSET_FETCH, FIND_COORDINATOR, JOIN_GROUP, HEARTBEAT, LEAVE_GROUP),
         *(SYNC_GROUP, DESCRIBE_GROUPS, LIST_GROUPS, DELETE_GROUPS, OFFSET_DELETE),
+        DESCRIBE_REBALANCE,
     )
 }

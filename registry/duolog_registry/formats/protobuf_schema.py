@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
 from grpc_tools import protoc
 
-from ..schemas import Schema
+from ..schemas import Schema, is_base64
 from .protobuf_compatibility import file_problems
 from .protobuf_text import source_of
 
@@ -31,10 +31,10 @@ class Parsed:
         for name, text in (*schema.imports, (_NAME, schema.text)):
             if name not in self._files:
                 self._add(name, text)
-        self._source = None if _is_base64(schema.text) else schema.text
+        self._source = None if is_base64(schema.text) else schema.text
 
     def _add(self, name: str, text: str) -> None:
-        if _is_base64(text):
+        if is_base64(text):
             file = descriptor_pb2.FileDescriptorProto.FromString(base64.b64decode(text))
             self._add_built_ins(" ".join(file.dependency))
         else:
@@ -107,10 +107,6 @@ class Parsed:
     def _class(self, names: list[str]) -> Any:
         found = self._pool.FindMessageTypeByName(".".join(filter(None, names)))
         return message_factory.GetMessageClass(found)
-
-
-def _is_base64(text: str) -> bool:
-    return len(text) % 4 == 0 and re.fullmatch(r"[A-Za-z0-9+/]+=*", text) is not None
 
 
 def _built_in(name: str) -> str | None:

@@ -127,15 +127,18 @@ def test_users_have_their_own_rights():
         bob = Http(url, **{"X-Session": token})
         assert bob.post("/api/topics", {}) == []
         values = {
-
-                "name": "t",
-                "setting": "retention.ms",
-                "partitions": 2,
-                "password": "p",
-                "id": 1001
-            ,
-            "principal": "User:bob", "operation": "ALL", "permission": "ALLOW", "host": "*",
-            "resource_type": "TOPIC", "resource_name": "t", "pattern_type": "LITERAL",
+            "name": "t",
+            "setting": "retention.ms",
+            "partitions": 2,
+            "password": "p",
+            "id": 1001,
+            "principal": "User:bob",
+            "operation": "ALL",
+            "permission": "ALLOW",
+            "host": "*",
+            "resource_type": "TOPIC",
+            "resource_name": "t",
+            "pattern_type": "LITERAL",
             "offsets": [["t", 0, 0]],
         }
         reads = ("topic", "topic/scan", "group", "users", "acls", "znode", "broker")

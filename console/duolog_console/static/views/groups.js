@@ -2,7 +2,7 @@
 
 import { chart, sparkline } from "../charts.js";
 import { h } from "../dom.js";
-import { duration, number, sentence } from "../format.js";
+import { duration, number, sentence, time } from "../format.js";
 import { confirm, dialog, input, select } from "../forms.js";
 import { api, go } from "../page.js";
 import {
@@ -28,7 +28,7 @@ export const groups = () => ({
     const count = (ending) => number(rows.filter((each) => each.state.endsWith(ending)).length);
     const columns = [
       column("Name", "name", groupLink), column("State", "state", stateBadge), column("Topics", "topics", some),
-      numeric("", "trend", sparkline), numeric("Lag", "lag"),
+      numeric("Trend", "trend", sparkline), numeric("Lag", "lag"),
     ];
     return [
       stats({
@@ -56,7 +56,8 @@ export const group = ({ name = "" }) => ({
       column("Client", "client_id", (id, row) => [h("b", id), h("small", row.member_id)]),
       column("Instance", "group_instance_id"), column("Host", "host"), column("Partitions", "assignment", partitionNames),
     ];
-    const reason = data.rebalance_reason && h("span.muted", "Last rebalance: ", sentence(data.rebalance_reason));
+    const last = data.rebalance;
+    const reason = last?.reason && h("small", `Last rebalance ${time(last.time_ms)} · `, sentence(last.reason));
     return [
       stats({ State: stateBadge(data.state), Lag: number(data.lag), Members: data.members.length, Assignor: data.assignor || "–" }),
       chart("Lag", "records", data.history, "amber"),

@@ -18,7 +18,7 @@ export const overview = () => ({
     stats({
       "Brokers up": `${data.brokers.filter((each) => each.isUp).length} of ${data.brokers.length}`,
       Topics: number(data.topicCount),
-      Partitions: number(data.partitionCount),
+      Partitions: [number(data.partitionCount), data.internalCount > 0 && h("small", ` + ${number(data.internalCount)} internal`)],
       Groups: number(data.groupCount),
       "Size of all replicas": bytes(data.size),
     }),

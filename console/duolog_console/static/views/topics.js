@@ -2,7 +2,7 @@
 
 import { chart } from "../charts.js";
 import { h } from "../dom.js";
-import { bytes, counted, duration, number } from "../format.js";
+import { bytes, counted, duration, number, prose } from "../format.js";
 import { confirm, dialog, input, select, textarea } from "../forms.js";
 import { api, go, parameters, url } from "../page.js";
 import {
@@ -102,7 +102,7 @@ function settings(rows, edit) {
     return [h("code", text || "–"), unit && text >= 1000 && text < 2 ** 53 && h("small", unit(Number(text)))];
   };
   const columns = [
-    column("Setting", "name", (name, row) => [h("b", name), h("small", row.documentation)], "half"),
+    column("Setting", "name", (name, row) => [h("b", name), h("small", prose(row.documentation))], "half"),
     column("Value", "value", value),
     column("Source", "is_default", (isDefault) => (isDefault ? badge("default") : badge("changed", "info"))),
     actions(edit),
@@ -125,7 +125,7 @@ function create() {
 
 function alter(name, setting) {
   dialog(setting.name, "Save",
-    [h("p.muted", setting.documentation), input("Value (empty restores the default)", "value", { value: setting.value })],
+    [h("p.muted", prose(setting.documentation)), input("Value (empty restores the default)", "value", { value: setting.value })],
     (values) => api("topic/alter", { name, setting: setting.name, ...values }));
 }
 

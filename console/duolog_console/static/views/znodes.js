@@ -32,12 +32,14 @@ function change({ time: ms, type, path }) {
   return { time: ms, tone: { created: "good", deleted: "bad" }[verb] ?? "info", text: [h("code", path), ` ${verb}`] };
 }
 
-function tree(path, { levels, children, matches }) {
+function tree(path, { levels, children, matches, counts }) {
   const branch = (own, name, depth) => {
     const isOpen = own === path || path.startsWith(child(own, ""));
     const { names, more } = levels[depth] ?? { names: children };
     return h("li",
-      h("a", { href: at(own), title: name, "aria-current": own === path && "page" }, icon(isOpen ? "open" : "closed"), name),
+      h("a", { href: at(own), title: name, "aria-current": own === path && "page" },
+        counts[own] > 0 && h("small", number(counts[own])),
+        icon(counts[own] === 0 ? "leaf" : isOpen ? "open" : "closed"), name),
       isOpen && h("ul", names.map((each) => branch(child(own, each), each, depth + 1)),
         more > 0 && h("li", h("a.muted", { href: at(own) }, `${number(more)} more …`))));
   };

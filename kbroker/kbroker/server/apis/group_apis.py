@@ -16,6 +16,7 @@ from typing import Any, Final
 from duolog_protocol.broker.group_messages import (
     DELETE_GROUPS,
     DESCRIBE_GROUPS,
+    DESCRIBE_REBALANCE,
     FIND_COORDINATOR,
     GROUP_KEY_TYPE,
     HEARTBEAT,
@@ -34,6 +35,8 @@ from duolog_protocol.broker.group_messages import (
     DescribedGroup,
     DescribeGroupsRequest,
     DescribeGroupsResponse,
+    DescribeRebalanceRequest,
+    DescribeRebalanceResponse,
     FindCoordinatorRequest,
     FindCoordinatorResponse,
     HeartbeatRequest,
@@ -102,6 +105,7 @@ class GroupApis:
             LEAVE_GROUP.key: self.on_leave_group,
             SYNC_GROUP.key: self.on_sync_group,
             DESCRIBE_GROUPS.key: self.on_describe_groups,
+            DESCRIBE_REBALANCE.key: self.on_describe_rebalance,
             LIST_GROUPS.key: self.on_list_groups,
             DELETE_GROUPS.key: self.on_delete_groups,
             OFFSET_DELETE.key: self.on_offset_delete,
@@ -278,6 +282,18 @@ class GroupApis:
         if isinstance(coordinator, KafkaErrorCode):
             return DescribedGroup(int(coordinator), None, group_id, "", "", "", ())
         return coordinator.describe_group(group_id)
+
+    def on_describe_rebalance(
+        self, context: RequestContext, request: DescribeRebalanceRequest
+    ) -> None:
+        """Report the reason for the last rebalance of a group."""
+        coordinator = self._coordinator.find(request.group_id, may_be_unnamed=True)
+        if isinstance(coordinator, KafkaErrorCode):
+            context.answer(DescribeRebalanceResponse(int(coordinator), "", -1))
+            return
+        group = coordinator.groups.get(request.group_id)
+        last = ("", -1) if group is None else group.membership.last_rebalance
+        context.answer(DescribeRebalanceResponse(0, *last))
 
     def on_list_groups(self, context: RequestContext, request: ListGroupsRequest) -> None:
         """List the groups that this broker coordinates."""

@@ -33,7 +33,7 @@ KAFKAS_TABLE = {
     "DESCRIBE_CONFIGS TOPIC x": "DescribeConfigs DescribeResources",
     "ALTER_CONFIGS TOPIC x": "AlterConfigs",
     "READ GROUP x": "JoinGroup SyncGroup Heartbeat LeaveGroup",
-    "DESCRIBE GROUP x": "FindCoordinator DescribeGroups ListGroups",
+    "DESCRIBE GROUP x": "FindCoordinator DescribeGroups DescribeRebalance ListGroups",
     "DELETE GROUP x": "DeleteGroups",
     "READ GROUP x, READ TOPIC x": "OffsetCommit",
     "DESCRIBE GROUP x, DESCRIBE TOPIC x": "OffsetFetch",
@@ -95,6 +95,8 @@ def body_of(fields, version, values):
 def forms(api, topic_id="", **changed):
     """Yield (Kafka's key, version, body) of the first and last version, then the native request."""
     native = kb.DescribeConfigsRequest(("x",))
+    if api is group.DESCRIBE_REBALANCE:
+        native = group.DescribeRebalanceRequest("x")
     for layout in [each for each in KAFKA_APIS.values() if each.native_key == api.key]:
         last = 3 if api.name == "AddPartitionsToTxn" and not changed else layout.max_version
         values = (

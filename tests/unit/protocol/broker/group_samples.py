@@ -85,6 +85,7 @@ GROUP_REQUESTS: dict[int, list[Any]] = {
     group.DESCRIBE_GROUPS.key: [
         group.DescribeGroupsRequest(("billing",), include_authorized_operations=False)
     ],
+    group.DESCRIBE_REBALANCE.key: [group.DescribeRebalanceRequest("billing")],
     group.LIST_GROUPS.key: [
         group.ListGroupsRequest(states=("Stable", "Empty"), types=()),
     ],
@@ -166,6 +167,7 @@ GROUP_RESPONSES: dict[int, list[Any]] = {
             )
         )
     ],
+    group.DESCRIBE_REBALANCE.key: [group.DescribeRebalanceResponse(0, "member a joined", 1000)],
     group.LIST_GROUPS.key: [
         group.ListGroupsResponse(
             0, (group.ListedGroup("billing", "consumer", "Stable", "classic"),)
