@@ -24,7 +24,7 @@ TIMEOUT_S: Final = 30
 
 async def with_aiokafka(servers: str) -> set[bytes]:
     """Produce, consume in a group and commit, with the library's defaults."""
-    from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
+    from aiokafka import AIOKafkaConsumer, AIOKafkaProducer  # type: ignore[import-untyped]
 
     async with asyncio.timeout(TIMEOUT_S):
         async with AIOKafkaProducer(bootstrap_servers=servers) as producer:

@@ -127,7 +127,7 @@ async def test_repeated_lookups_of_a_partition_are_refused(client: Client) -> No
     assert [each["ErrorCode"] for each in found] == [refused, 0, refused]
 
 
-async def test_a_repeated_resource_is_described_once(client: Client) -> None:
+async def test_a_repeated_resource_is_described_again_in_order(client: Client) -> None:
     await create(client, "t")
     resources = [
         {"ResourceType": 2, "ResourceName": name, "ConfigurationKeys": None}
@@ -135,5 +135,4 @@ async def test_a_repeated_resource_is_described_once(client: Client) -> None:
     ]
     body = {"Resources": resources, "IncludeSynonyms": False}
     found = (await client.ask(Codec(32, 1), body))["Results"]
-    assert {each["ResourceName"] for each in found} == {"t", "u"}
-    assert len(found) == 2
+    assert [each["ResourceName"] for each in found] == ["t", "u", "t", "t"]

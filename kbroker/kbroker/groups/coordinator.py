@@ -67,7 +67,7 @@ MAX_NAME_BYTES: Final = 0x7FFF
 _MEMBER_SUFFIX_BYTES: Final = 37
 """A member id consists of such a name, a hyphen and a UUID."""
 TOMBSTONES_AT_ONCE: Final = 100
-"""Maximum number of tombstones that must share a batch; they fit also with the longest names."""
+"""Maximum number of tombstones in one decision. A batch must not exceed `max.message.bytes`."""
 
 OK: Final = KafkaErrorCode.NONE
 

@@ -1,7 +1,7 @@
 """Administrative requests that wait for the control task, in the order of their arrival.
 
 The timeout of a request limits only the wait for its answer: the work continues, also if the
-client is gone. A long request is divided into steps, between which the controller elects leaders.
+client disconnects. A long request has several steps, between which the controller elects leaders.
 
 Source: Kafka `ControllerEventManager`, `DelayedCreatePartitions`.
 """

@@ -11,7 +11,7 @@ import pytest
 from duolog_cluster.cluster import Cluster
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import BrokerRequestTimedOutError, InvalidPartitionsError
+from duolog_protocol.errors import BrokerError, BrokerRequestTimedOutError
 from kbroker.config import BrokerConfig
 from kbroker.controller.metadata_image import EMPTY_IMAGE
 from kbroker.server.control import topic_creation
@@ -126,6 +126,7 @@ async def test_the_offsets_topic_is_compacted_and_created_once(
 
 async def test_an_internal_topic_that_cannot_be_created_is_an_error(cluster: Cluster) -> None:
     control = cluster.brokers[0].server.control
-    config = BrokerConfig(data="/", offsets_topic_num_partitions=10_001)
-    with pytest.raises(InvalidPartitionsError, match="cannot be created: a topic has 1 to"):
+    await control.create_topics((kb.NewTopicRequest("__consumer.offsets", 1, 1, (), ()),), 0, False)
+    config = BrokerConfig(data="/")
+    with pytest.raises(BrokerError, match="cannot be created: topic '__consumer_offsets' differs"):
         await TopicCreation(control, config).ensure_internal_topic("__consumer_offsets")

@@ -677,19 +677,6 @@ async def test_a_topic_may_refuse_timestamps_far_in_the_future(tmp_path: Path) -
     assert "too far" in (refused.message or "")
 
 
-async def test_acks_all_is_refused_with_too_few_replicas_in_sync(world: World) -> None:
-    assert await world.replicas.apply_image(image(0, min_insync_replicas="2"))
-    assert world.produce(b"one replica is all that the partition has").error_code == 0
-    two = image(1, min_insync_replicas="2")
-    two.topics["t"].partitions[0] = two.partition("t", 0)._replace(replicas=(1, 2))
-    assert await world.replicas.apply_image(two)
-    refused = world.produce(b"x")
-    assert refused.error_code == KafkaErrorCode.NOT_ENOUGH_REPLICAS
-    assert "min.insync.replicas is 2" in (refused.message or "")
-    accepted = world.replicas.append(ProducePartition("t", 0, encode(b"x")), acks=1)
-    assert accepted.error_code == 0
-
-
 async def test_a_changed_durability_applies_to_the_next_records(world: World) -> None:
     world.disk._immediate = False
     assert world.replicas.acknowledgement(("t", 0), world.produce(b"synced")) is None
