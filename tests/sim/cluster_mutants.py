@@ -24,7 +24,7 @@ from kbroker.server.control.isr_writer import IsrWriter
 from kbroker.server.control.topic_changes import TopicChanges
 from kbroker.server.control.znode_writer import ZnodeWriter
 from kbroker.server.logs.log_manager import LogManager
-from kbroker.server.replication import replica
+from kbroker.server.replication import replica, replica_fetcher
 from kbroker.server.replication.follower_fetches import FollowerFetches
 from kbroker.server.replication.replica import Replica
 from kbroker.server.replication.replica_fetcher import ReplicaFetcher
@@ -112,7 +112,12 @@ _mutant(
     "truncates_to_leaders_end",
     "A follower ignores where the common epoch ends in its own log (KIP-279).",
     scenarios.leaders_alternate,
-    Edit(replica, "truncation_offset", "leader.end_offset, end_offset, ", "leader.end_offset, "),
+    Edit(
+        replica_fetcher,
+        "truncation_offset",
+        "leader.end_offset, end_offset, ",
+        "leader.end_offset, ",
+    ),
 )
 _mutant(
     "epoch_not_recorded",
