@@ -45,7 +45,7 @@ class AclFilter(NamedTuple):
 class QuotaEntity(NamedTuple):
     """The owner of quotas: a user, a client id, both, or an IP address.
 
-    The name "<default>" stands for each user, client id or address without a quota of its own.
+    The name "<default>" means each user, client id or address that has no other quota.
     """
 
     user: str | None = None
