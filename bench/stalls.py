@@ -277,7 +277,7 @@ class Operations:
     def recover_and_truncate(self) -> None:
         """Restart the subject with a full segment, whose last records its leader does not have."""
         subject, leader, count = self.subject, self.other, self.batches_count
-        self.create("big", [[leader, subject]])
+        self.create("big", [[leader, subject]], segment_ms=str(HOUR_MS))
         with NativeClient(leader.port) as client:
             expect("error", produce(client, "big", [0], Batch(1, 10).bytes), 0)
         self.kill(subject)

@@ -23,6 +23,8 @@ from .files import Buffer, File, Files
 
 T = TypeVar("T")
 NO_DESCRIPTOR: Final = (errno.EMFILE, errno.ENFILE)
+FREED_BYTES: Final = 8 * 1024 * 1024
+"""Space of a removed file that one call frees."""
 
 
 def default_pool_size() -> int:
@@ -93,8 +95,29 @@ class FilePool:
                 self._by_path.setdefault(target, set()).add(file)
 
     def unlink(self, path: str) -> None:
+        """Remove a file. Frees its space in steps, unless it is open here or has another name."""
+        file = None
+        if path not in self._by_path:
+            with suppress(OSError):
+                file = self._files.open(path)
         self._detach(path)
-        self._files.unlink(path)
+        try:
+            self._files.unlink(path)
+            if file is not None:
+                self._free_in_steps(file, path)
+        finally:
+            if file is not None:
+                file.close()
+
+    def _free_in_steps(self, file: File, path: str) -> None:
+        """A disk that discards a gigabyte at once delays the syncs of all other files."""
+        size_bytes, descriptor = file.size(), file.fileno()
+        if size_bytes <= FREED_BYTES or descriptor is None or os.fstat(descriptor).st_nlink:
+            return
+        self.sync_dir(os.path.dirname(path))  # a crash must not leave a shortened file
+        with suppress(OSError):  # closing frees the rest
+            for left_bytes in range(size_bytes - FREED_BYTES, 0, -FREED_BYTES):
+                file.truncate(left_bytes)
 
     def sync_dir(self, path: str) -> None:
         try:

@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from duolog_cluster.sim.disk import DiskFaults, SimDisk
-from duolog_runtime.file_pool import FilePool
+from duolog_runtime.file_pool import FREED_BYTES, FilePool
 from duolog_runtime.files import RealFiles
 
 
@@ -45,3 +45,14 @@ def test_after_a_failed_sync_no_sync_of_the_file_succeeds():
             file.sync()
         pool.close_descriptors()
     assert pool.has_failed_sync
+
+
+@pytest.mark.parametrize("has_backup", [False, True])
+def test_a_large_file_is_freed_in_steps_unless_it_has_another_name(tmp_path, has_backup):
+    with (tmp_path / "a").open("wb") as file:
+        file.truncate(3 * FREED_BYTES)
+        if has_backup:
+            os.link(tmp_path / "a", tmp_path / "backup")
+        FilePool(RealFiles(), 1).unlink(f"{tmp_path}/a")
+        assert os.fstat(file.fileno()).st_size == (3 if has_backup else 1) * FREED_BYTES
+    assert not (tmp_path / "a").exists()

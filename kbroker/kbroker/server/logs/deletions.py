@@ -181,7 +181,7 @@ class Deletions:
                 try:
                     yield from blocking(partial(log.unlink_deleted, deleted))
                 except (OSError, StorageError) as error:
-                    self._log.warning("unlink_failed", error=str(error))
+                    self._failures.on_background_error("unlink_failed", error)
                 if self._is_stopped:
                     break
             self._is_unlinking = False

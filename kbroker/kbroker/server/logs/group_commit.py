@@ -103,7 +103,9 @@ class GroupCommit:
 
     def _start_rounds(self) -> None:
         self._is_deferred = False
-        if self._is_stopped or self._failures.has_failed_sync:
+        if self._failures.has_failed_sync and not self._is_stopped:
+            self._fail(OSError("another sync has failed before"), [])
+        if self._is_stopped:
             return
         if self._dirty and not self._is_writing:
             self._write_journal()

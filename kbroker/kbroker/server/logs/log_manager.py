@@ -523,6 +523,7 @@ class LogManager:
 
     def _remove_directory(self, name: str) -> None:
         path = self._path(name)
-        for each in self.files.list(path):
-            self.files.unlink(f"{path}/{each}")
+        with self.marking_failed_syncs():
+            for each in self.files.list(path):
+                self.files.unlink(f"{path}/{each}")
         self.files.rmdir(path)
