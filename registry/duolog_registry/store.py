@@ -15,9 +15,11 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from duolog import NewTopic, TopicPartition
+from duolog.values import OffsetSpec
 from duolog_protocol import errors
 from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.batches.records import BatchBuilder, iter_headers, read_header
+from duolog_protocol.broker.broker_messages import METADATA, MetadataRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import RealClock
 
@@ -52,18 +54,28 @@ class Store:
 
     async def read(self, brokers: Brokers, timeout_ms: int = TIMEOUT_MS) -> State:
         """Replay all that was acknowledged before this call. Raises Error."""
-        metadata = await brokers.cluster.fetch_metadata((TOPIC,), timeout_ms=timeout_ms)
-        (topic,) = metadata.topics
-        if topic.error_code == KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
+        cluster, unknown = brokers.cluster, KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+        (topic,) = (await cluster.fetch_metadata((TOPIC,), timeout_ms=timeout_ms)).topics
+        if topic.error_code == unknown:  # other brokers learn of a new topic later
+            request = MetadataRequest((TOPIC,), False, False)
+            response = await cluster.call_controller(METADATA, request, timeout_ms=timeout_ms)
+            (topic,) = response.topics
+        if topic.error_code == unknown:
             return State()
         if not topic.error_code and topic.topic_id != self._topic_id:
             self._reset(topic.topic_id)
+        # Unlike a fetch, this waits until a new leader knows the high watermark (KIP-207).
+        known_end, latest = self._offset, {_PARTITION: OffsetSpec.LATEST}
+        end = (await brokers.list_offsets(latest, timeout=timeout_ms / 1000))[_PARTITION].offset
+        if end < known_end:
+            logging.warning("%s has lost the offsets from %d; reading it again", TOPIC, end)
+            self._reset(self._topic_id)
         while True:
             state, wanted = self.state, {_PARTITION: self._offset}
             (found,) = (await brokers.fetch(wanted, timeout_ms=timeout_ms)).values()
             if state is self.state:
                 self._replay(bytes(found.records))
-                if self._offset >= found.high_watermark or not found.records:
+                if self._offset >= end or not found.records:
                     return state
 
     def _replay(self, data: bytes) -> None:

@@ -207,7 +207,9 @@ def test_markup_stays_text(page, cluster):
 
 def test_a_user_without_rights_sees_and_changes_nothing(page):
     with (
-        BlockingCluster(security="SASL_SSL", users={"bob": "b"}, topics={"secret": 1}) as cluster,
+        BlockingCluster(
+            security="SASL_SSL", users={"bob": "b"}, acls=[], topics={"secret": 1}
+        ) as cluster,
         console_of(cluster) as url,
     ):
         page.goto(f"{url}/security")

@@ -8,6 +8,8 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from duolog import RequestTimeoutError
+
 from ..brokers import TIMEOUT_MS, Brokers
 
 _CONNECT_SECONDS: Final = 3.0
@@ -63,8 +65,11 @@ class Logins:
         login = self._logins[credentials] = self._logins.pop(credentials, _Login())
         login.use_count += 1
         try:
-            async with login.lock:
-                brokers = await self._verified(login, credentials, verify)
+            try:
+                async with asyncio.timeout(TIMEOUT_MS / 1000), login.lock:
+                    brokers = await self._verified(login, credentials, verify)
+            except TimeoutError:
+                raise RequestTimeoutError(f"no broker answered within {TIMEOUT_MS} ms") from None
             yield brokers
         finally:
             login.use_count -= 1

@@ -157,9 +157,9 @@ def test_serializers_and_commands_read_each_other(duolog_module_cluster, kind, t
         data = write(value, context)
         assert main(["produce", *options, *more, str(tmp_path / "in")]) == 1
         assert re.search("in:3: .*field", capsys.readouterr().err)
-        producer = Producer({"bootstrap.servers": servers})
-        producer.produce(kind, data)
-        assert producer.flush(20) == 0
+        with Producer({"bootstrap.servers": servers}) as producer:
+            producer.produce(kind, data)
+            assert producer.flush(20) == 0
         with Consumer({"bootstrap.servers": servers, "group.id": kind}) as consumer:
             consumer.assign([TopicPartition(kind, 0, 0)])
             assert read(consumer.poll(20).value(), context) == value
