@@ -54,7 +54,7 @@ $(VENV)/ready: pyproject.toml requirements.lock protocol/duolog_protocol/batches
 # An environment of its own, because many systems do not let pip change the one of the system.
 install:
 	$(PYTHON) -m venv --clear $(PREFIX)/share/duolog
-	$(PREFIX)/share/duolog/bin/python -m pip install --quiet --disable-pip-version-check .
+	$(PREFIX)/share/duolog/bin/python -m pip install --quiet --disable-pip-version-check '.[console]'
 	@mkdir -p $(PREFIX)/bin
 	@for name in zkserver kbroker duolog; do ln -sf $(PREFIX)/share/duolog/bin/$$name $(PREFIX)/bin/$$name; done
 	@echo "installed zkserver, kbroker and duolog in $(PREFIX)/bin"

@@ -5,6 +5,8 @@
 #              from this machine             from containers in the network duolog_default
 # Kafka        127.0.0.1:9092, 9093, 9094    kbroker-1:19092, kbroker-2:19092, kbroker-3:19092
 # ZooKeeper    127.0.0.1:2181, 2182, 2183    zkserver-1:2181, zkserver-2:2181, zkserver-3:2181
+# Console    http://127.0.0.1:8080
+# Registry   http://127.0.0.1:8081         http://registry:8081
 #
 # Clients are not authenticated, so the ports are published on 127.0.0.1 only.
 # docs/kbroker-cluster.md describes how to operate the cluster.
@@ -64,10 +66,16 @@ x-kbroker: &kbroker
     <<: *healthcheck
     test: [CMD, duolog-ready, "7071"]
 
+x-web: &web
+  <<: *daemon
+  environment: *addresses
+  depends_on: [kbroker-1, kbroker-2, kbroker-3]
+  tmpfs: [/tmp]  # for protoc
+
 services:
   zkserver-1:
     <<: *zkserver
-    build:  # the image of all six services
+    build:  # the image of all services
       context: .
       args:
         BASE: ${DUOLOG_BASE:-python:3.13-slim}
@@ -99,6 +107,20 @@ services:
     command: kbroker --broker-id 3 --advertised-listeners INTERNAL://kbroker-3:19092,HOST://127.0.0.1:9094
     ports: ["127.0.0.1:9094:9092"]
     volumes: ["kbroker-3:/data"]
+  console:
+    <<: *web
+    command: duolog console --host 0.0.0.0 --insecure
+    ports: ["127.0.0.1:8080:8080"]
+    healthcheck:
+      <<: *healthcheck
+      test: [CMD, duolog-ready, "8080"]
+  registry:
+    <<: *web
+    command: duolog registry --host 0.0.0.0 --insecure --allow-host registry
+    ports: ["127.0.0.1:8081:8081"]
+    healthcheck:
+      <<: *healthcheck
+      test: [CMD, duolog-ready, "8081"]
 
 volumes:
   zkserver-1:

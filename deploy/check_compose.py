@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
+from urllib.request import urlopen
 
 from confluent_kafka import Consumer, Producer
 from kazoo.client import KazooClient
@@ -133,14 +134,24 @@ def _compare(found: list[int], sent: range) -> None:
         expect(f"partition {partition} is in order", numbers == sorted(numbers), True)
 
 
+def post(port: int, path: str, **body: str) -> Any:
+    """Call the console or the registry from the host."""
+    with urlopen(f"http://127.0.0.1:{port}{path}", json.dumps(body).encode(), SECONDS) as response:
+        return json.load(response)
+
+
 def steps() -> Iterator[str]:
     """Run the check, and yield one line for each step that has passed."""
     yield f"built and started; {up('--build')}"
-    expect("users", inspect(".Config.User"), ["10001:10001"] * 6)
+    expect("users", inspect(".Config.User"), ["10001:10001"] * 8)
     duolog(f"topic create {TOPIC} -p {PARTITIONS}")
     records = Records()
     records.send()
     yield records.verify()
+    schema = {"schemaType": "PROTOBUF", "schema": "message A {}"}
+    expect("id of a schema", post(8081, "/subjects/a/versions", **schema)["id"], 1)
+    expect("id in the console", post(8080, "/api/registry/subjects/a", **schema)["id"], 1)
+    yield "the registry and the console serve"
 
     controller_id = json.loads(duolog("cluster describe --json"))["controller_id"]
     broker, survivor = f"kbroker-{controller_id}", f"kbroker-{controller_id % 3 + 1}"
@@ -167,11 +178,11 @@ def steps() -> Iterator[str]:
     records.send()
     yield records.verify()
 
-    expect("restarts after crashes", inspect(".RestartCount"), ["0"] * 6)
+    expect("restarts after crashes", inspect(".RestartCount"), ["0"] * 8)
     compose("stop")
-    expect("exit statuses", inspect(".State.ExitCode"), ["0"] * 6)
+    expect("exit statuses", inspect(".State.ExitCode"), ["0"] * 8)
     compose("down")
-    yield "down; all six daemons ended with status 0"
+    yield "down; all eight services ended with status 0"
     yield f"up again; {up()}"
     with zookeeper() as client:
         expect("data of the znode", client.get("/check")[0], b"kept")

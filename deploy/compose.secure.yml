@@ -29,6 +29,13 @@ x-secured-kbroker: &kbroker
     KBROKER_LISTENER_SECURITY_PROTOCOL_MAP: INTERNAL:SASL_SSL,HOST:SASL_SSL
   volumes: ["kbroker-secrets:/secrets/kbroker:ro", "credentials:/secrets/credentials:ro"]
 
+# Users log in with their own credentials, over HTTP: add HTTPS before you publish these ports further.
+x-secured-web: &web
+  <<: *secured
+  environment:
+    DUOLOG_COMMAND_CONFIG: credentials/client.properties
+  volumes: ["credentials:/secrets/credentials:ro"]
+
 services:
   secrets:  # each start renews the certificates, and keeps the authority and the passwords
     image: duolog:local
@@ -51,6 +58,8 @@ services:
   kbroker-1: *kbroker
   kbroker-2: *kbroker
   kbroker-3: *kbroker
+  console: *web
+  registry: *web
 
 volumes:
   authority:
