@@ -17,7 +17,14 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Final
 
-from confluent_kafka import admin
+from confluent_kafka.admin import (  # type: ignore[attr-defined]
+    AclBinding,
+    AclOperation,
+    AclPermissionType,
+    AdminClient,
+    ResourcePatternType,
+    ResourceType,
+)
 
 from duolog_cluster.security.files import ADMIN, SecurityFiles
 
@@ -34,20 +41,20 @@ REPLICATED: Final = {"durability": "replicated"}
 
 def create_acls(port: int) -> None:
     """Create literal and prefixed ACLs of many users; two of them apply to the client's topics."""
-    literal, prefixed = admin.ResourcePatternType.LITERAL, admin.ResourcePatternType.PREFIXED
-    read, write = admin.AclOperation.READ, admin.AclOperation.WRITE
+    literal, prefixed = ResourcePatternType.LITERAL, ResourcePatternType.PREFIXED
+    read, write = AclOperation.READ, AclOperation.WRITE
     rules = [(ADMIN, "bench-", prefixed, each) for each in (read, write)]
     rules += [
         (f"user-{each % 50}", f"bench-{each}", (literal, prefixed)[each % 2], read)
         for each in range(ACLS - len(rules))
     ]
-    topic, allow = admin.ResourceType.TOPIC, admin.AclPermissionType.ALLOW
+    topic, allow = ResourceType.TOPIC, AclPermissionType.ALLOW
     acls = [
-        admin.AclBinding(topic, name, pattern, f"User:{user}", "*", operation, allow)
+        AclBinding(topic, name, pattern, f"User:{user}", "*", operation, allow)
         for user, name, pattern, operation in rules
     ]
     rdkafka.wait_for_brokers(port, 1)
-    client = admin.AdminClient({"bootstrap.servers": f"127.0.0.1:{port}", "log_level": 0})
+    client = AdminClient({"bootstrap.servers": f"127.0.0.1:{port}", "log_level": 0})
     for each in client.create_acls(acls).values():
         each.result(rdkafka.UP_S)
 

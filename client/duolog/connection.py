@@ -51,6 +51,8 @@ SOFTWARE_VERSION: Final = "0.1"
 DEFAULT_PORT: Final = 9092
 STABLE_MS: Final = 1000
 """If a connection ends after at least this time, the next attempt starts without a delay."""
+TLS_CLOSE_SECONDS: Final = 2.0
+"""Maximum time for the brokers to confirm the end of TLS connections."""
 REFUSALS: Final = (WrongServerError, TlsError, AuthenticationFailedError)
 """Errors of a new connection that need a change of the settings on one side."""
 
@@ -127,6 +129,7 @@ class Connections:
         self._endpoints: dict[tuple[Address, Purpose], _Endpoint] = {}
         self._scratch = new_scratch()
         self._closed = False
+        self._link_ended = asyncio.Event()
 
     def ready(self, address: Address, purpose: Purpose = Purpose.REQUESTS) -> ClientLink | None:
         """Return the open connection; None if there is none, or while it is throttled.
@@ -238,6 +241,15 @@ class Connections:
         links = [each.link for each in self._endpoints.values() if each.link is not None]
         for link in links:
             link.close()
+        if self._security.ssl_context is not None:
+            try:
+                async with asyncio.timeout(TLS_CLOSE_SECONDS):
+                    while any(each.link for each in self._endpoints.values()):
+                        self._link_ended.clear()
+                        await self._link_ended.wait()
+            except TimeoutError:
+                for link in links:
+                    link.abort()
         # let the transports call `connection_lost` before the event loop is closed
         for _ in range(3):
             await asyncio.sleep(0)
@@ -323,6 +335,7 @@ class Connections:
         def on_closed(_reason: BaseException | None) -> None:
             if link is not None and endpoint.link is link:
                 endpoint.link = None
+                self._link_ended.set()
                 now_ms = self._clock.now_ms()
                 # the broker accepts connections but closes them
                 if now_ms - endpoint.opened_ms < STABLE_MS:

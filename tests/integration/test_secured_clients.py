@@ -55,6 +55,15 @@ async def test_wrong_settings_are_explained(cluster, change, error, words):
         await Admin(**cluster.client_settings() | change).start(5)
 
 
+async def test_stop_waits_for_the_end_of_tls(cluster):
+    async with Admin(**cluster.client_settings()) as admin:
+        link = admin._cluster.link_to(cluster.brokers[0].broker_id)
+        socket = link.transport.get_extra_info("socket")
+        cluster.pause(cluster.brokers[0])
+        asyncio.get_running_loop().call_later(0.02, cluster.resume, cluster.brokers[0])
+    assert socket.fileno() == -1
+
+
 async def test_an_open_broker_is_explained(cluster):
     async with Cluster() as plain:
         settings = cluster.client_settings() | plain.client_settings()
