@@ -3,25 +3,18 @@
 Adjacent fields of fixed size, with the length or count that follows them, are decoded by one
 `struct` call. Before each call, the function checks that these fields are within the request. This
 check also detects that the string before them was too long.
-
-Consumers repeat the positions of their idle partitions in each Fetch request, so a cache maps the
-bytes of a position to its message.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
-from functools import lru_cache
-from itertools import repeat
 from struct import Struct, unpack_from
 from types import NoneType
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
 from .layout import ABSENT, EMPTY_LIST, INLINE, LIST, STRUCTURE, TRUE, Field, in_version
+from .repeats import MAX_NAME_LENGTH, RepeatedPositions
 from .wire import (
-    CACHED_ELEMENTS,
-    MAX_CACHED_NAME,
     MAX_LIST_ELEMENTS,
     Problems,
     RequestTopics,
@@ -80,7 +73,6 @@ class RequestCompiler:
             "read_tags": read_tags,
             "topic_id_text": topic_id_text,
             "unpack_from": unpack_from,
-            "repeat": repeat,
             "new": tuple.__new__,
         }
         self._count = 0
@@ -289,12 +281,11 @@ class RequestCompiler:
             f"    return {self._new(cls, field.fields, values | {'topic': 'topic'})}",
             self._names,
         )
-        decode = self._constant("decode", lru_cache(CACHED_ELEMENTS)(self._names["element"]))
-        split = self._constant("split", re.compile(b"(?s).{%d}" % step).findall)
+        decode = self._constant("decode", RepeatedPositions(self._names["element"], step).decode)
         untagged = f" and b[p + {step - 1}:e:{step}].count(0) == {size}" * self._is_flexible
         self._line(f"e = p + {size} * {step}")
-        self._line(f"if len({topic}) <= {MAX_CACHED_NAME}{untagged}:")
-        self._line(f"    {result} += map({decode}, repeat({topic}), {split}(b, p, e))")
+        self._line(f"if len({topic}) <= {MAX_NAME_LENGTH}{untagged}:")
+        self._line(f"    {result} += {decode}({topic}, b[p:e], {size})")
         self._line(f"    p = e; {size} = 0")
 
     def _flat(self, element: type[Any], field: Field, inner: Field, path: str, result: str) -> None:

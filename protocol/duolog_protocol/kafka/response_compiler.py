@@ -1,14 +1,12 @@
 """Compiles the layout of a response to one Python function that encodes it.
 
 The function appends encoded pieces to a list. Adjacent fields of fixed size are encoded by one
-`struct` call. Record batches are never copied: each one is a separate piece of the response. A
-cache has the encoded answers for partitions without records, which Fetch responses repeat.
+`struct` call. Record batches are never copied: each one is a separate piece of the response.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from functools import lru_cache
 from struct import Struct
 from typing import Any, Final
 
@@ -22,11 +20,10 @@ from .layout import (
     Field,
     in_version,
 )
+from .repeats import RepeatedAnswers
 from .request_compiler import element_class
 from .wire import (
-    CACHED_ELEMENTS,
     LENGTHS,
-    MAX_CACHED_NAME,
     by_topic,
     pack_integers,
     tagged,
@@ -264,13 +261,11 @@ class ResponseCompiler:
             self._flush()
             entry = self._variable("entry")
             has_records = bool(flat.fields) and flat.fields[-1].kind == "r"
-            if has_records:
-                self._line(f"empty = b'' if len({group}[0][0]) <= {MAX_CACHED_NAME} else None")
-            self._line(f"for {entry} in {group}:")
+            entries = f"{self._cached(element, flat)}({group})" if has_records else group
+            self._line(f"for {entry} in {entries}:")
             self._indent += 1
             if has_records:
-                at, encode = element._fields.index("records"), self._cached(element, flat)
-                self._line(f"if {entry}[{at}] is empty: out.append({encode}({entry})); continue")
+                self._line(f"if type({entry}) is bytes: out.append({entry}); continue")
             values = self._unpack(element, entry)
             if flat.item:
                 self._field(element, flat._replace(kind=flat.item, item=""), values)
@@ -282,14 +277,15 @@ class ResponseCompiler:
             self._fixed.append(("B", "0"))
 
     def _cached(self, element: type[Any], flat: Field) -> str:
-        """Return the name of a function with a cache that encodes an element without records."""
+        """Return the name of a function that encodes the elements without records."""
+        assert element._fields[-1] == "records", element
         outer, self._lines, self._indent = (self._lines, self._indent), [], 1
         self._structure(element, flat.fields, self._unpack(element, "entry"))
         self._flush()
         self._line("return b''.join(out)")
         exec("def element(entry):\n    out = []\n" + "\n".join(self._lines), self._names)
         self._lines, self._indent = outer
-        return self._constant("encode", lru_cache(CACHED_ELEMENTS)(self._names["element"]))
+        return self._constant("encode", RepeatedAnswers(self._names["element"]).encode)
 
     def _tagged(self, fields: list[Field], values: dict[str, str]) -> None:
         """Write tagged structures. Omits those that are None or have a negative first field."""

@@ -18,10 +18,6 @@ ZERO_ID: Final = bytes(16)
 UNKNOWN_ID_MARK: Final = ":"
 """First character of the placeholder name for an unknown topic id. It is invalid in topic names."""
 _first: Final = itemgetter(0)
-CACHED_ELEMENTS: Final = 4096
-"""Size of each cache for the partitions of Fetch; an entry takes about 400 bytes."""
-MAX_CACHED_NAME: Final = 255
-"""Longer topic names are invalid, and do not enter a cache."""
 
 
 class Problems:

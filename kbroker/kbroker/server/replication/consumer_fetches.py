@@ -267,7 +267,8 @@ class ConsumerFetches:
             and not is_new_session
         ):
             return None
-        if not subscription.replace(request.partitions):
+        partitions = request.partitions
+        if len(partitions) > self.replicas.count or not subscription.replace(partitions):
             subscription.close()
             return None
         subscription.session_id = 0
