@@ -234,12 +234,12 @@ def _chosen_replicas(
     rng: random.Random,
 ) -> dict[int, tuple[int, ...]] | Refusal:
     count = default_partitions if request.num_partitions == -1 else request.num_partitions
-    if not 1 <= count <= MAX_PARTITIONS_PER_TOPIC:
+    factor = 1 if request.replication_factor == -1 else request.replication_factor
+    if factor >= 1 and not 1 <= count <= MAX_PARTITIONS_PER_TOPIC:
         return Refusal(
             KafkaErrorCode.INVALID_PARTITIONS,
             f"a topic has 1 to {MAX_PARTITIONS_PER_TOPIC} partitions, not {count}",
         )
-    factor = 1 if request.replication_factor == -1 else request.replication_factor
     refusal = replication_problem(factor, image)
     if refusal is not None:
         return refusal

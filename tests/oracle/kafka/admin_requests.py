@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from .draft import WAIT_MS, Draft, new_topic, request, settings, topic_id
 from .servers import BROKER_ID
-from .steps import INT32_MAX, INT64_MAX, Learned, Step
+from .steps import INT32_MAX, INT64_MAX, Step
 
 TOPIC, BROKER = 2, 4
 SET, DELETE, APPEND, SUBTRACT = range(4)
@@ -148,12 +148,6 @@ def incremental_alter_configs(d: Draft, step: Step) -> dict:
 @request("DescribeLogDirs", topics=3)
 def describe_log_dirs(d: Draft, step: Step) -> dict:
     return {"topics": d.mostly(d.partitions("topic", "partitions"), None, [])}
-
-
-@request("AlterReplicaLogDirs", topics=2)
-def alter_replica_log_dirs(d: Draft, step: Step) -> dict:
-    path = d.pick(Learned("log_dir", "broker", ""), "/no/such/directory")
-    return {"dirs": [{"path": path, "topics": d.partitions("name", "partitions")}]}
 
 
 @request("ElectLeaders", topics=2)

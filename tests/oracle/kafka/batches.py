@@ -41,7 +41,7 @@ HEADER_FLAWS = {
     "wrong last offset": lambda h: {"last_offset_delta": h.count},
     "base offset not 0": lambda h: {"base_offset": 7},
     "leader epoch set": lambda h: {"leader_epoch": 9},
-    "understated timestamp": lambda h: {"max_timestamp": PAST_MS - 5},
+    "understated timestamp": lambda h: {"max_timestamp": h.first_timestamp},
     "overstated timestamp": lambda h: {"max_timestamp": PAST_MS + 5000},
     "control batch": lambda h: {"attributes": h.attributes | 32},
     "append time set": lambda h: {"attributes": h.attributes | 8},

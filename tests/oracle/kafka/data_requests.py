@@ -106,7 +106,7 @@ def fetch(d: Draft, step: Step) -> dict:
         epoch = Learned("session_epoch", "session", 0)
         fields["session_id"] = Learned("session_id", "session", 0)
         fields["session_epoch"] = d.pick(epoch, epoch, d.mostly(epoch, 999, -1), 0)
-        if d.is_secure:  # every change of ACLs, also by another program, ends kbroker's sessions
+        if step.user:  # every change of ACLs, also by another program, ends this session
             fields["session_epoch"] = 0
         if len(topics) > 1 and d.chance():
             name = fields["topics"].pop()["topic"]

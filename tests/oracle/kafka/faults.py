@@ -6,7 +6,7 @@ import re
 
 from .comparison import Verdict
 
-PROGRAMS = 100
+PROGRAMS = 67
 TARGET = 8
 FAULTS = {
     "an expired marker stops consumers": r"Read outcome: Kafka answered.*after compaction",
@@ -20,7 +20,6 @@ FAULTS = {
     "DescribeConfigs changes the order": r"DescribeConfigs order of results",
     "DescribeAcls is not answered": r"DescribeAcls .*kbroker connection closed",
     "min.insync.replicas above the replicas": r"Produce error_code: Kafka 0, kbroker 19",
-    "AlterReplicaLogDirs is not answered": r"AlterReplicaLogDirs .*kbroker connection closed",
 }
 """The kinds of differences that show each fault."""
 

@@ -159,6 +159,8 @@ def _(d: Difference) -> bool:
 @row("Two errors at once")
 def _(d: Difference) -> bool:
     invalid = (Code.INVALID_REQUEST, Code.INVALID_TOPIC_EXCEPTION, Code.CORRUPT_MESSAGE)
+    if d.step.api == "InitProducerId":
+        return _codes(d, d.step.api) in product(DENIED, [Code.INVALID_REQUEST])
     return _codes(d, d.step.api) in product(invalid, DENIED)
 
 

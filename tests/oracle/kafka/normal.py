@@ -81,6 +81,8 @@ class Normalizer:
         found = {}
         for entry in entries:
             names = _identifying(type(entry), version)
+            if names == ["name"] and entry.name is None:
+                names = ["topic_id", "error_code"]
             key = self.text(" ".join([self._key(each, getattr(entry, each)) for each in names]))
             if not _OF_OTHERS.search(key):
                 while key in found:

@@ -65,7 +65,7 @@ class Side:
         return await Link.open(self.port, (user or ADMIN) if self.is_secure else None)
 
     async def prepare(self) -> None:
-        """Wait until the coordinators serve, and ask for the log directory."""
+        """Wait until the coordinators serve."""
         self._link = link = await self.connect()
         topic = {"name": self._name, "num_partitions": 1, "replication_factor": 1}
         await link.ask("CreateTopics", 4, topics=[topic], timeout_ms=60_000)
@@ -77,7 +77,6 @@ class Side:
             partial(self.commit, link),
         ):
             await repeat(ask, lambda response: not response.error_code)
-        self.log_dir = (await link.ask("DescribeLogDirs", 1, topics=[])).results[0].log_dir
 
     def close(self) -> None:
         self._link.close()
@@ -125,7 +124,7 @@ class _Run:
         self._side, self._steps = side, steps
         self._prefix, self._user_prefix = _new_prefix(), user_prefix
         self._normal = Normalizer(self._prefix, user_prefix)
-        self._memory: dict[Any, Any] = {"prefix": self._prefix, ("log_dir", "broker"): side.log_dir}
+        self._memory: dict[Any, Any] = {"prefix": self._prefix}
         self._results = [{"outcome": "not sent", "at": at} for at in range(len(steps))]
         self._links: dict[tuple[str, str], Link] = {}
         self._pipeline: list[tuple[int, Any, asyncio.Future]] = []

@@ -64,9 +64,12 @@ def _is_compacted(response: Any) -> bool:
 def compaction(d: Draft) -> None:
     """Compact records, tombstones and transactions until nothing more can expire."""
     values = {"cleanup.policy": "compact", "segment.ms": 1, "min.cleanable.dirty.ratio": 0}
+    values["segment.bytes"] = 1 << 20
     d.create({"@b": values | {"delete.retention.ms": d.pick(0, 0, 0, 1 << 62)}})
     _start_producer(d)
-    for _ in range(8):
+    for number in range(8):
+        if number % 2:  # the cleaner cannot merge all segments, so some end with a marker
+            _produce(d, _one(b"large %d" % number, 600_000))
         records = [(None, b"%d" % d.randrange(6), d.pick(None, b"v", b"w"), []) for _ in range(3)]
         batch = Batch(PARTITION, records, d.randrange(5))
         if d.chance(0.6):
@@ -104,8 +107,9 @@ def retention(d: Draft) -> None:
 def invalid_batch(d: Draft) -> None:
     d.create({"@b": {}})
     for number, flaw in enumerate(d.sample(FLAWS, len(FLAWS))):
-        timestamp = PAST_MS + number
-        _produce(d, _one(b"k", b"value", timestamp, codec=d.randrange(5), flaw=flaw), note=flaw)
+        timestamp = PAST_MS + number + 1
+        records = [(each, b"k", b"value", []) for each in (PAST_MS, timestamp)]
+        _produce(d, Batch(PARTITION, records, d.randrange(5), flaw=flaw), note=flaw)
         _search(d, timestamp, note=flaw)
 
 

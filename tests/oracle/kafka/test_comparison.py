@@ -14,7 +14,7 @@ from .side import Side
 
 
 def test_every_api_has_random_requests() -> None:
-    assert MAKERS.keys() >= VERSIONS.keys()
+    assert MAKERS.keys() == VERSIONS.keys()
 
 
 def test_every_exception_needs_its_row_in_the_guide() -> None:

@@ -72,6 +72,7 @@ def test_a_topic_gets_the_default_number_of_partitions_and_a_random_id() -> None
         (topic("a", 0), KafkaErrorCode.INVALID_PARTITIONS, "not 0"),
         (topic("a", 10_001), KafkaErrorCode.INVALID_PARTITIONS, "not 10001"),
         (topic("a", 1, 0), KafkaErrorCode.INVALID_REPLICATION_FACTOR, "at least 1"),
+        (topic("a", 0, 0), KafkaErrorCode.INVALID_REPLICATION_FACTOR, "at least 1"),
         (topic("a", 1, 2), KafkaErrorCode.INVALID_REPLICATION_FACTOR, "number of live brokers, 1"),
         (topic("a", retention_mss="1"), KafkaErrorCode.INVALID_CONFIG, "nearest one is retention"),
         (topic("a", retention_ms="x"), KafkaErrorCode.INVALID_CONFIG, "Not a number of type LONG"),
