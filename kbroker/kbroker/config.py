@@ -123,7 +123,8 @@ class BrokerConfig:
     socket_request_max_bytes: int = 100 * 1024 * 1024
     """Maximum size of a request, in bytes (Kafka: `socket.request.max.bytes`)."""
     max_unsent_bytes: int = 128 * 1024 * 1024
-    """Maximum size of unsent responses per connection, in bytes; it is closed above that."""
+    """Maximum size of unsent responses per connection, in bytes; it is closed above that. A
+    fetch response for a consumer gets an eighth of this size, and at least 1 MiB."""
     fetch_max_bytes: int = 55 * 1024 * 1024
     """Maximum size of a fetch response, in bytes (Kafka: `fetch.max.bytes`)."""
     max_delayed_operations: int = 100_000

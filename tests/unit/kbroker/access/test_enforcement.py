@@ -86,6 +86,18 @@ async def test_a_fetch_session_does_not_outlive_its_permission(tmp_path):
         assert (found["ErrorCode"], found["Responses"]) == (70, [])
 
 
+async def test_a_denied_topic_is_never_part_of_a_fetch_session(tmp_path):
+    async with secured(tmp_path) as world:
+        await ask(world.admin, kb.CREATE_TOPICS, new_topics("a", "b"))
+        await world.set_acls(acl("ALLOW READ TOPIC a"))
+        alice, new = await world.native("alice"), {"session_epoch": 0, "max_wait_ms": 0}
+        assert not (await ask(alice, kb.FETCH, fetch("a", "b")._replace(**new))).session_id
+        session_id = (await ask(alice, kb.FETCH, fetch("a")._replace(**new))).session_id
+        assert session_id
+        with pytest.raises(BrokerError, match="send a full request"):
+            await ask(alice, kb.FETCH, fetch("b")._replace(session_id=session_id, session_epoch=1))
+
+
 async def test_hidden_topics_stay_hidden_and_are_not_created(tmp_path):
     async with secured(tmp_path) as world:
         (hidden,) = (await ask(world.admin, kb.CREATE_TOPICS, new_topics("hidden"))).topics
