@@ -29,6 +29,7 @@ from .rendering import rendered, text_of
 PARTITIONS_PER_STEP: Final = 32
 _STEP_BYTES: Final = 2 << 20
 _DECODED_BYTES: Final = 8 << 20
+_FIRST_SEARCH_SPAN: Final = 1000
 _MAX_HEADERS: Final = 100
 
 
@@ -40,7 +41,7 @@ class Unread:
     start: int
     end: int
     span: int
-    """Number of offsets that the next step tries to read."""
+    """Number of offsets that the next step tries to read; 0 until a step has begun here."""
 
 
 class Query(NamedTuple):
@@ -53,6 +54,7 @@ class Query(NamedTuple):
     style: str
     limit: int
     max_length: int
+    start_ms: int | None
 
 
 class _Window:
@@ -100,6 +102,7 @@ class Scan:
     async def step(self, unread: list[Unread]) -> tuple[list[Json], list[Unread]]:
         """Return matching records, merged by time, and what is left. Raises Error."""
         query, taken = self._query, unread[:PARTITIONS_PER_STEP]
+        await self._begin([each for each in taken if not each.span])
         found: list[list[Json]] = []
         for each in taken:
             window = await self._window(each, _STEP_BYTES // len(taken))
@@ -118,6 +121,17 @@ class Scan:
             elif count < len(own):
                 each.start = own[count]["offset"]
         return rows, [each for each in unread[len(taken) :] + taken if each.start < each.end]
+
+    async def _begin(self, new: list[Unread]) -> None:
+        """A search by time reads a batch of each partition, so no step searches them all."""
+        query = self._query
+        for each in new:
+            each.span = _FIRST_SEARCH_SPAN if query.search else query.limit + 1
+        if query.start_ms is not None:
+            by_name = {TopicPartition(query.topic, each.partition): each for each in new}
+            found = await self._brokers.list_offsets(dict.fromkeys(by_name, query.start_ms))
+            for tp, each in by_name.items():
+                each.start = found[tp].offset if found[tp].offset >= 0 else each.end
 
     async def _window(self, unread: Unread, max_bytes: int) -> _Window:
         """Read records at the near end of `unread`, and adapt its span to their density."""

@@ -103,16 +103,15 @@ async def _ranges(call: Call) -> Any:
     if not wanted:
         raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {chosen}")
     origin, after = call.get("from", str), dict(call.rows("after", int, int))
-    which = max(call.number("time"), 0) if origin == "time" else OffsetSpec.EARLIEST
     lowest = call.number("offset", 0) if origin == "offset" else 0
-    starts = await read_offsets(call.brokers, [tp for tp in wanted if tp[1] not in after], which)
+    new = [tp for tp in wanted if tp.partition not in after]
+    starts = await read_offsets(call.brokers, new, OffsetSpec.EARLIEST)
     starts |= {tp: after[tp.partition] for tp in wanted if tp.partition in after}
     ends = await read_offsets(call.brokers, starts, OffsetSpec.LATEST)
-    span = 1000 if call.get("search", str) else _PAGE
     unread = [
-        (tp.partition, max(starts[tp], lowest), end, span)
+        (tp.partition, max(starts[tp], lowest), end, 0)
         for tp, end in sorted(ends.items())
-        if starts[tp] >= 0 and max(starts[tp], lowest) < end
+        if max(starts[tp], lowest) < end
     ]
     notes = []
     if missing := [tp.partition for tp in wanted if tp not in ends]:
@@ -132,9 +131,10 @@ async def _scan(call: Call) -> Any:
         call.get("format", str) or "auto",
         1 if is_full else max(call.number("limit", _PAGE, _PAGE), 1),
         _FULL_LENGTH if is_full else _PREVIEW_LENGTH,
+        max(call.number("time"), 0) if call.get("from", str) == "time" else None,
     )
     unread = [Unread(*each) for each in call.rows("unread", int, int, int, int)]
-    if not all(0 <= each.start <= each.end < 2**63 and each.span > 0 for each in unread):
+    if not all(0 <= each.start <= each.end < 2**63 and each.span >= 0 for each in unread):
         raise web.HTTPBadRequest(text="unread contains an invalid range of offsets")
     scan = Scan(call.brokers, call.serde, query)
     rows, unread = await scan.step(unread)

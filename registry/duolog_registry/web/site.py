@@ -27,7 +27,6 @@ _HEADERS: Final = {
     "X-Content-Type-Options": "nosniff",
     "Cross-Origin-Resource-Policy": "same-origin",
     "Referrer-Policy": "same-origin",
-    "Cache-Control": "no-store",
 }
 
 
@@ -60,6 +59,8 @@ async def listening(
 
     async def add_headers(_request: web.Request, response: web.StreamResponse) -> None:
         response.headers.update(_HEADERS)
+        is_file = isinstance(response, web.FileResponse)
+        response.headers["Cache-Control"] = "no-cache" if is_file else "no-store"
 
     app = web.Application(middlewares=[guard, authenticate], client_max_size=MAX_BODY_BYTES)
     app.add_routes(routes)

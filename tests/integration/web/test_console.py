@@ -86,7 +86,7 @@ def test_wrong_arguments_are_refused(http):
         ("topic/create", {"name": "a", "partitions": 2**40}),
         ("topic/create", {"name": "a", "settings": "retention"}),
         ("topic/produce", {"name": "pages", "value": "x", "valueFormat": "hex"}),
-        ("topic/scan", {"name": "pages", "unread": [[0, 0, 9, 0]]}),
+        ("topic/scan", {"name": "pages", "unread": [[0, 0, 9, -1]]}),
         ("group", {"name": "\ud800"}),
         ("group/reset", {"name": "g", "offsets": [["pages", 0, 2**70]]}),
         ("acl/create", {"principal": 1}),
