@@ -63,7 +63,12 @@ async def _compare(arguments: argparse.Namespace, ports: list[int]) -> Verdict:
             if total.compared.total() >= arguments.requests:
                 return
             made = program(arguments.seed, number, arguments.acls, arguments.subject)
-            total.add(await comparison.run(made, repeats=not arguments.faults))
+            verdict = await comparison.run(made, repeats=not arguments.faults)
+            for kind in () if arguments.faults else verdict.unlisted.keys() - total.unlisted.keys():
+                print(f"program {number}: {kind}", flush=True)
+            total.add(verdict)
+            if number % 50 == 49:
+                print(f"{total.compared.total()} requests so far", flush=True)
 
     await asyncio.gather(*[work() for _ in range(CONCURRENT_PROGRAMS)])
     if not arguments.faults:

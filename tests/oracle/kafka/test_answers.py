@@ -102,6 +102,13 @@ async def test_a_transaction_with_acks_1_and_the_time_of_its_marker(side: Side) 
     assert values(before, "last_timestamp") + values(after, "last_timestamp") == [PAST_MS, "now"]
 
 
+async def test_a_diverging_consumer_gets_the_last_stable_offset(side: Side) -> None:
+    wanted = [{"topic": "@a", "partitions": [{"fetch_offset": 9, "last_fetched_epoch": 0}]}]
+    steps = [*START, add(0, False), produce(9, -1), Step("Fetch", 12, {"topics": wanted})]
+    found = (await side.run(steps))[-1]["responses"]["@a 0"]
+    assert (found["diverging_epoch"]["end_offset"], found["last_stable_offset"]) == (1, 0)
+
+
 async def test_authorized_operations(side: Side) -> None:
     unknown = {"topics": [{"topic_id": topic_id("@none")}]}
     steps = [

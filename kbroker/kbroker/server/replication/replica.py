@@ -405,7 +405,7 @@ class Replica:
         if 0 <= request.last_fetched_epoch <= leader.leader_epoch and offset >= start:
             diverging = self._divergence(request) if state.is_leader else None
             if diverging is not None:
-                return Read(0, end, start, None, leader, diverging)
+                return Read(0, end, start, None, leader, diverging, None, self.last_stable_offset)
         is_ahead = request.last_fetched_epoch > leader.leader_epoch and state.is_leader
         if is_ahead or not start <= offset <= log.log_end_offset:
             return Read(KafkaErrorCode.OFFSET_OUT_OF_RANGE, end, start, None, leader)
