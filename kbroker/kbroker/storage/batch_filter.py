@@ -90,6 +90,8 @@ class BatchFilter:
             found = None
         elif header.base_offset >= self._end_offset:
             found = _unchanged(data, position, header)
+        elif not header.last_offset_delta and self._newest.is_replaced(header.base_offset):
+            found = None  # the usual batch of `__consumer_offsets` needs no second walk
         else:
             found = yield from self._apply_to_records(data, position, header)
         if found is None and (is_last or self._is_last_of_producer(header)):

@@ -36,6 +36,8 @@ from kbroker.storage.transactions import AbortedTransaction, TransactionScan, Tr
 SLICE_BYTES: Final = 768 * 1024
 """Work of one slice: uncompressed bytes, plus a fixed cost for each batch and each record."""
 BATCH_COST_BYTES: Final = 4096
+SMALL_BATCH_BYTES: Final = 512
+"""Up to this size, the fixed cost of a batch also covers its records."""
 CHUNK_BYTES: Final = 256 * 1024
 WRITE_BYTES: Final = 64 * 1024
 SYNC_BYTES: Final = 8 * 1024 * 1024
@@ -194,7 +196,10 @@ class Compaction:
                 if is_aborted or header.is_control or header.last_offset < plan.first_dirty_offset:
                     continue
                 try:
-                    missing_offset = yield from newest.add(data, position, header)
+                    if header.batch_length <= SMALL_BATCH_BYTES and not header.codec:
+                        missing_offset = newest.add_small(data, position, header)
+                    else:
+                        missing_offset = yield from newest.add(data, position, header)
                 except CorruptBatchError:
                     continue  # `BatchFilter` keeps such a batch
                 if missing_offset is not None:
@@ -302,13 +307,14 @@ class Compaction:
         try:
             for batch in read_batches(file, 0, source.size_bytes, chunk_bytes=CHUNK_BYTES):
                 header = batch[2]
+                last_offset, size_bytes = header.last_offset, header.size_bytes
                 # The checksum does not cover the offset.
-                if not next_offset <= header.base_offset <= header.last_offset < end_offset:
+                if not next_offset <= header.base_offset <= last_offset < end_offset:
                     break
-                self._read_bytes += header.size_bytes
+                self._read_bytes += size_bytes
                 yield batch
-                next_offset = header.next_offset
-                sound_bytes += header.size_bytes
+                next_offset = last_offset + 1
+                sound_bytes += size_bytes
         finally:
             file.close()
         if sound_bytes != source.size_bytes:

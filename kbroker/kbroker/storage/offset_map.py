@@ -11,14 +11,16 @@ from __future__ import annotations
 from typing import Final
 
 from duolog_protocol.batches.batch_walks import WalkSteps, chunks_of, new_walk, walk_in_steps
-from duolog_protocol.batches.record_walk import SLOT_BYTES
-from duolog_protocol.batches.records import BatchHeader
+from duolog_protocol.batches.record_walk import LONG_KEY_BYTES, SLOT_BYTES
+from duolog_protocol.batches.records import HEADER_BYTES, BatchHeader, CorruptBatchError
 from duolog_protocol.batches.walk_form import KeyTable, Walk
 
 BYTES_PER_KEY: Final = SLOT_BYTES * 3 // 2
 """Memory for each key of a full map, in which a third of the slots is free."""
 RECORD_COST_BYTES: Final = 200
 """Number of bytes whose copy takes as long as the lookup of one key."""
+_NO_KEY: Final[list[bytes | None]] = [bytes(LONG_KEY_BYTES + 1)]
+"""No walk lists a key of this length, so the table answers from its marks of offsets alone."""
 
 
 class OffsetMap:
@@ -48,6 +50,22 @@ class OffsetMap:
                 return header.base_offset + walk.offset_deltas[count]
             yield size_bytes + count * RECORD_COST_BYTES
         return None
+
+    def add_small(self, data: bytes, position: int, header: BatchHeader) -> int | None:
+        """As `add`, for a small, uncompressed batch: steps would cost more than its walk."""
+        walk = new_walk(header, has_columns=True)
+        try:
+            walk.feed(data[position + HEADER_BYTES : position + header.size_bytes], True)
+        except ValueError as error:
+            raise CorruptBatchError(f"invalid record batch: {error}") from error
+        deltas = walk.offset_deltas
+        count = self._table.put(walk.keys, deltas, header.base_offset - self._first_offset)
+        return header.base_offset + deltas[count] if count < len(deltas) else None
+
+    def is_replaced(self, offset: int) -> bool:
+        """Return whether a newer record is known to have the key of the record at `offset`."""
+        delta = offset - self._first_offset
+        return delta >= 0 and not self._table.newest(_NO_KEY, [0], delta)[0]
 
     def newest(self, walk: Walk, base_offset: int) -> bytearray:
         """Return a byte for each listed record: 1 if it has a key that no newer record has."""

@@ -259,3 +259,15 @@ def test_a_tombstone_stays_if_its_horizon_would_overflow(retention_ms: int, time
     compact(log, wall_ms=1000)
     compact(log, wall_ms=1 << 50)
     assert [(each.offset, each.timestamp) for each in records(log)] == [(1, timestamp)]
+
+
+def test_batches_of_one_record_are_compacted_in_several_runs() -> None:
+    store = Store(config=compacted_config(segment_bytes=10_000))
+    log = store.create()
+    for offset, key in enumerate([b"a", b"", b"a", bytes(1025), b"b", b"a", b"b", b"c"]):
+        append(log, keyed(offset, [(key, b"v")]))
+    append(log, keyed(8, [(b"a", bytes(9_000))]))  # begins the active segment
+    for _ in range(3):
+        compact(log, memory_bytes=3 * BYTES_PER_KEY)
+        store.checkpoint(log)
+    assert [each.offset for each in records(log)] == [1, 3, 5, 6, 7, 8]
