@@ -17,13 +17,14 @@ Source: Kafka `LegacyRecord`, `AbstractLegacyRecordBatch`, `LogValidator`, `Reco
 from __future__ import annotations
 
 import struct
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 from zlib import crc32
 
 from ..checksums import Buffer
 from ..errors import InvalidRecordError, UnsupportedCompressionTypeError
-from .batch_walks import WalkSteps, finish
+from .batch_walks import WalkSteps, chunks_of, finish, new_walk
 from .compression import (
     CHUNK_BYTES,
     Codec,
@@ -32,17 +33,21 @@ from .compression import (
     decompress_in_chunks,
     repair_lz4_header,
 )
-from .record_decoding import decode_columns
+from .record_decoding import Columns, decode_columns
 from .records import (
     CODEC_MASK,
+    HEADER_BYTES,
     LOG_APPEND_TIME,
+    MIN_BATCH_LENGTH,
     NO_TIMESTAMP,
     TIMESTAMP_TYPE_BIT,
     BatchBuilder,
+    BatchHeader,
     CorruptBatchError,
     encode_batch_header,
     iter_headers,
 )
+from .walk_form import Selection
 
 MAGIC_AT: Final = 16
 """Position of the magic byte, the same in all formats."""
@@ -52,6 +57,8 @@ MAX_CONVERTED_RECORDS: Final = 1 << 20
 """Maximum number of records in a batch for an old consumer."""
 _MESSAGE_COST_BYTES: Final = 1024
 """A walk over so many bytes takes about as long as the conversion of a message."""
+_BATCH_COST: Final = 3
+"""Opening a batch takes about as long as the conversion of so many messages."""
 _ENTRY: Final = struct.Struct(">qi")
 _START: Final = struct.Struct(">IBB")
 _TIMESTAMP: Final = struct.Struct(">q")
@@ -148,16 +155,30 @@ def from_batches(data: Buffer, magic: int, *, start_offset: int, max_bytes: int)
     Returns at least one message if there is one, and not more than `max_bytes` otherwise. A
     consumer continues after the last offset that it gets. Raises CorruptBatchError.
     """
+    return convert_some(data, magic, start_offset, max_bytes, 1 << 62)[0]
+
+
+def convert_some(
+    data: Buffer, magic: int, start_offset: int, max_bytes: int, budget: int
+) -> tuple[bytes, int]:
+    """As `from_batches`, for the work of about `budget` messages. Also returns the budget left."""
     pieces: list[bytes] = []
-    size_bytes = 0
+    size_bytes, max_count = 0, budget
     for position, header in iter_headers(data):
+        if pieces and header.records_count >= budget:
+            return b"".join(pieces), 0
+        budget -= _BATCH_COST
         if header.is_control or header.last_offset < start_offset:
             continue
         if header.records_count > MAX_CONVERTED_RECORDS:
             raise CorruptBatchError(f"{header.records_count} records are too many to convert")
-        columns = decode_columns(
-            data, position, header, start_offset=start_offset, max_bytes=MAX_UNPACKED_BYTES
-        )
+        budget -= header.records_count
+        if header.records_count > max_count:
+            columns = _decode_part(data, position, header, start_offset, max_count)
+        else:
+            columns = decode_columns(
+                data, position, header, start_offset=start_offset, max_bytes=MAX_UNPACKED_BYTES
+            )
         attributes = 0
         if magic and header.timestamp_type == LOG_APPEND_TIME:
             attributes = TIMESTAMP_TYPE_BIT
@@ -165,9 +186,40 @@ def from_batches(data: Buffer, magic: int, *, start_offset: int, max_bytes: int)
             message = _encode(_Message(magic, attributes, timestamp, key, value))
             size_bytes += _ENTRY.size + len(message)
             if size_bytes > max_bytes and pieces:
-                return b"".join(pieces)
+                return b"".join(pieces), budget
             pieces += (_ENTRY.pack(offset, len(message)), message)
-    return b"".join(pieces)
+    return b"".join(pieces), budget
+
+
+def _decode_part(
+    data: Buffer, position: int, header: BatchHeader, start_offset: int, max_count: int
+) -> Columns:
+    """Decode up to `max_count` records of a batch, from `start_offset` on."""
+    walk, chunks = new_walk(header, has_columns=True), []
+    start = end = size_bytes = 0
+    try:
+        for chunk, is_last in chunks_of(data, position, header):
+            size_bytes += len(chunk)
+            if size_bytes > MAX_UNPACKED_BYTES:
+                raise ValueError(f"it has more than {MAX_UNPACKED_BYTES} bytes")
+            walk.feed(chunk, is_last)
+            chunks.append((chunk, is_last))
+            start += bisect_left(walk.offset_deltas, start_offset - header.base_offset)
+            end += len(walk.offset_deltas)
+            if end > start + max_count:  # the last listed record can be incomplete
+                break
+        count = min(end - start, max_count)
+        flags = (bytes(start) + b"\1" * count).ljust(header.records_count, b"\0")
+        selection = Selection(flags, 0, 0)
+        records = b"".join([selection.feed(*each) for each in chunks])
+    except (ValueError, IndexError) as error:
+        raise CorruptBatchError(f"batch with base offset {header.base_offset}: {error}") from error
+    part = header._replace(
+        attributes=header.attributes & ~CODEC_MASK,
+        batch_length=MIN_BATCH_LENGTH + len(records),
+        records_count=count,
+    )
+    return decode_columns(bytes(HEADER_BYTES) + records, 0, part)
 
 
 def _read_set(chunks: Iterable[bytes]) -> Iterator[_Message | None]:

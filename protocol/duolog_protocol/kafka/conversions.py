@@ -7,11 +7,12 @@ without calling the handler.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from itertools import islice
 from typing import Any, Final, NamedTuple, Self
 
 from ..apis import ApiVersionRange
 from ..batches.compression import Codec
-from ..batches.old_message_sets import MAGIC_AT, OldMessages, from_batches, to_batch
+from ..batches.old_message_sets import MAGIC_AT, OldMessages, convert_some, to_batch
 from ..batches.records import CODEC_MASK, MAGIC, CorruptBatchError, iter_headers
 from ..broker import admin_messages as admin
 from ..broker import broker_messages as broker
@@ -42,6 +43,8 @@ FIRST_FETCH_WITH_ZSTD: Final = 10
 FIRST_INIT_WITH_PRODUCER_FENCED: Final = 4
 MAX_CONVERTED_BYTES: Final = 1024 * 1024
 """Maximum size of the records in one response after a conversion to an old format."""
+MAX_CONVERSION_COST: Final = 5_000
+"""Maximum work for such a response, in messages: see `convert_some`."""
 _CODEC_AT: Final = 22
 """Position of the byte of a record batch that contains the codec."""
 
@@ -247,20 +250,18 @@ def _with_old_messages(
     The size of a response is limited, because the conversion blocks the event loop. The consumer
     fetches the remaining records with its next request.
     """
-    limit = MAX_CONVERTED_BYTES
+    limit, budget = MAX_CONVERTED_BYTES, MAX_CONVERSION_COST
     zstd = KafkaErrorCode.UNSUPPORTED_COMPRESSION_TYPE
     wanted = {(each.topic, each.partition): each for each in request.partitions}
     partitions: list[broker.FetchPartitionResponse] = []
     for found in response.partitions:
         records, code = b"", found.error_code
-        if found.records and limit > 0:
+        if found.records and limit > 0 and budget > 0:
             asked = wanted[found.topic, found.partition]
             max_bytes = min(limit, asked.partition_max_bytes)
             try:
                 known = _before_zstd(found.records, asked.fetch_offset)
-                records = from_batches(
-                    known, magic, start_offset=asked.fetch_offset, max_bytes=max_bytes
-                )
+                records, budget = convert_some(known, magic, asked.fetch_offset, max_bytes, budget)
                 if not records and len(known) < len(found.records):
                     code = zstd
             except CorruptBatchError:
@@ -272,7 +273,7 @@ def _with_old_messages(
 
 def _before_zstd(records: Piece, start_offset: int) -> Piece:
     """Return the batches before the first zstd batch, which old consumers cannot read."""
-    for position, header in iter_headers(records):
+    for position, header in islice(iter_headers(records), MAX_CONVERSION_COST):
         if header.codec == Codec.ZSTD and header.last_offset >= start_offset:
             return memoryview(records)[:position]
     return records
@@ -458,6 +459,18 @@ class KafkaDeleteTopicsRequest(NamedTuple):
     timeout_ms: int
 
 
+class NameById(str):
+    """The name that a topic id had when a request arrived. Another topic can get the name later."""
+
+    topic_id: str
+
+    def __new__(cls, name: str, topic_id: str) -> Self:
+        """Create a text that is equal to `name`."""
+        found = super().__new__(cls, name)
+        found.topic_id = topic_id
+        return found
+
+
 def _is_unambiguous(topic: TopicReference) -> bool:
     return (topic.name is None) == bool(topic.topic_id)
 
@@ -467,7 +480,10 @@ def _read_delete_topics(
 ) -> broker.DeleteTopicsRequest:
     names: Any = request.topics
     if topics is not None:
-        names = _names(tuple(filter(_is_unambiguous, names)), topics)
+        names = tuple(
+            NameById(topics.name_of(topic_id), topic_id) if topic_id else name
+            for topic_id, name in filter(_is_unambiguous, names)
+        )
     return broker.DeleteTopicsRequest(names, request.timeout_ms)
 
 

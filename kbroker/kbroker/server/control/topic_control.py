@@ -21,6 +21,8 @@ from duolog_protocol.errors import (
     Error,
     NodeExistsError,
 )
+from duolog_protocol.kafka.conversions import NameById
+from duolog_protocol.kafka.wire import UNKNOWN_ID_MARK
 from duolog_runtime.logs import Logger
 
 from ...controller import planning as decide
@@ -142,6 +144,8 @@ class TopicControl:
     async def _delete_znodes(self, name: str) -> DeleteTopicResponse:
         link = self._link
         topic = link.image.topics.get(name)
+        if isinstance(name, NameById) and (topic is None or topic.topic_id != name.topic_id):
+            name, topic = UNKNOWN_ID_MARK + name.topic_id, None
         if topic is None:
             code = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
             return _not_deleted(name, code, f"topic {name!r} does not exist")

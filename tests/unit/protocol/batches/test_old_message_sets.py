@@ -7,11 +7,13 @@ from typing import Any
 
 import pytest
 
+from duolog_protocol.batches.batch_rewriting import read_keys, retain_records
 from duolog_protocol.batches.compression import Codec, compress, repair_lz4_header
-from duolog_protocol.batches.old_message_sets import from_batches, to_batch
+from duolog_protocol.batches.old_message_sets import convert_some, from_batches, to_batch
 from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.batches.records import (
     CONTROL_BIT,
+    BatchBuilder,
     CorruptBatchError,
     check_batch,
     stamp_log_append_time,
@@ -159,3 +161,22 @@ def test_lz4_of_java_with_magic_0_has_a_wrong_header_checksum() -> None:
         if frame is frames[0]:
             assert repair_lz4_header(damaged) == frame
             assert decode_records(to_batch(wrapper(b"", 3, 0, damaged)))[0].value == b"123"
+
+
+@pytest.mark.parametrize("codec", [Codec.NONE, Codec.GZIP])
+@pytest.mark.parametrize("budget", [1, 7, 60, 100])
+def test_conversions_with_a_budget_add_up_to_all_messages(codec: Codec, budget: int) -> None:
+    builder = BatchBuilder()
+    for number in range(90):
+        builder.append(START_MS + number, b"%02d" % number, bytes(3000))
+    data = b""
+    for base_offset in (0, 90):
+        batch = builder.build(codec, base_offset=base_offset)
+        header, kept = check_batch(batch), [each for each in range(90) if each % 3 != 2]
+        data += retain_records(header, read_keys(batch, 0, header), kept)
+    whole = from_batches(data, 1, start_offset=0, max_bytes=1 << 30)
+    found, offset, size = b"", 0, len(whole) // 120
+    while part := convert_some(data, 1, offset, 1 << 30, budget)[0]:
+        assert len(part) <= budget * size
+        found, offset = found + part, int.from_bytes(part[-size:][:8]) + 1
+    assert found == whole
