@@ -14,7 +14,7 @@ from .groups.settings import GroupSettings
 from .partitions.setting_types import INT64_MAX, InvalidSettingError, text_of
 from .partitions.topic_config import TopicConfig
 from .security_config import check_security
-from .setting_ranges import check_ranges
+from .setting_ranges import apply_ranges
 
 TOPIC_DEFAULTS: Final = {
     "cleanup.policy": "log.cleanup.policy",
@@ -349,6 +349,12 @@ class BrokerConfig:
     bytes; 0 means that each partition syncs its own files."""
     log_max_open_files: int = 0
     """Maximum number of file descriptors for logs; 0 means an eighth of the process's limit."""
+    max_request_elements: int = 200_000
+    """Maximum number of elements in all lists of one request in Kafka's protocol."""
+    max_partitions_per_topic: int = 10_000
+    """Maximum number of partitions to which a topic can grow; a request adds at most 10000."""
+    group_max_pending_members: int = 10_000
+    """Maximum number of member ids of a group with which no client has joined yet."""
 
     def __post_init__(self) -> None:
         if not self.data:
@@ -356,7 +362,7 @@ class BrokerConfig:
         if self.broker_id < -1:
             rule = "must be at least 0, or -1 for a generated id"
             raise ConfigError("broker_id", self.broker_id, rule)
-        check_ranges(self)
+        apply_ranges(self)
         self._check_listeners()
         check_security(self)
         selector = self.replica_selector_class
@@ -432,6 +438,7 @@ class BrokerConfig:
             group_min_session_timeout_ms=self.group_min_session_timeout_ms,
             offset_metadata_max_bytes=self.offset_metadata_max_bytes,
             offsets_retention_ms=self.offsets_retention_minutes * 60_000,
+            group_max_pending_members=self.group_max_pending_members,
         )
 
 

@@ -11,13 +11,14 @@ from typing import Any, Final
 
 from duolog_protocol.errors import ConfigError
 
-from .controller.topic_names import MAX_PARTITIONS_PER_TOPIC
+from .controller.topic_names import MAX_NEW_PARTITIONS
 from .partitions.setting_types import INT32_MAX, INT64_MAX
 
 _POSITIVE: Final = (
     "broker_session_timeout_ms",
     "connections_max_idle_ms",
     "follower_replication_throttled_rate",
+    "group_max_pending_members",
     "leader_imbalance_check_interval_seconds",
     "leader_replication_throttled_rate",
     "log_cleaner_backoff_ms",
@@ -48,13 +49,15 @@ RANGES: Final[dict[str, tuple[float, float]]] = {
     "log_cleaner_io_max_bytes_per_second": (0, float("inf")),
     "log_journal_bytes": (0, 2**30),
     "log_max_open_files": (0, 2**30),
+    "max_partitions_per_topic": (MAX_NEW_PARTITIONS, INT32_MAX),
+    "max_request_elements": (1, INT32_MAX),
     "max_unsent_bytes": (0, INT64_MAX),
     "memory_tail_bytes": (0, INT64_MAX),
     "memory_tails_bytes": (0, INT64_MAX),
     "metrics_port": (-INT64_MAX, 65_535),
-    "num_partitions": (1, MAX_PARTITIONS_PER_TOPIC),
+    "num_partitions": (1, MAX_NEW_PARTITIONS),
     "offsets_retention_minutes": (1, INT64_MAX // 60_000),
-    "offsets_topic_num_partitions": (1, MAX_PARTITIONS_PER_TOPIC),
+    "offsets_topic_num_partitions": (1, MAX_NEW_PARTITIONS),
     "offsets_topic_segment_bytes": (14, INT32_MAX),
     "port": (0, 65_535),
     "producer_id_expiration_ms": (0, INT64_MAX),
@@ -62,18 +65,36 @@ RANGES: Final[dict[str, tuple[float, float]]] = {
     "replica_fetch_response_max_bytes": (1, INT32_MAX),
     "replica_fetch_wait_max_ms": (1, INT32_MAX),
     "transaction_state_log_min_isr": (1, INT32_MAX),
-    "transaction_state_log_num_partitions": (1, MAX_PARTITIONS_PER_TOPIC),
+    "transaction_state_log_num_partitions": (1, MAX_NEW_PARTITIONS),
     "transaction_state_log_segment_bytes": (14, INT32_MAX),
     "zookeeper_session_timeout_ms": (1, INT32_MAX),
 }
+_RAISED: Final = (
+    "fetch_max_bytes",
+    "log_cleaner_io_max_bytes_per_second",
+    "memory_tail_bytes",
+    "metrics_port",
+    "producer_id_expiration_ms",
+)
+"""A value below the range has the effect of the smallest one."""
+_LOWERED: Final = (
+    "replica_fetch_max_bytes",
+    "replica_fetch_response_max_bytes",
+    "replica_fetch_wait_max_ms",
+)
+"""A value above the range counts as the largest one, as for the ranges that end at `INT64_MAX`."""
 
 
-def check_ranges(config: Any) -> None:
-    """Raise ConfigError if a number of a `BrokerConfig` is outside its range."""
+def apply_ranges(config: Any) -> None:
+    """Move the numbers of a new `BrokerConfig` into their ranges, or raise ConfigError."""
     for field in fields(config):
-        if field.type in {"int", "float"} and field.name != "seed":
-            value = getattr(config, field.name)
-            low, high = RANGES.get(field.name, (-INT64_MAX - 1, INT64_MAX))
-            if not low <= value <= high:
+        if field.type in {"int", "float"} and (name := field.name) != "seed":
+            value = getattr(config, name)
+            low, high = RANGES.get(name, (-INT64_MAX - 1, INT64_MAX))
+            if value < low and name in _RAISED:
+                object.__setattr__(config, name, low)
+            elif value > high and (high == INT64_MAX or name in _LOWERED):
+                object.__setattr__(config, name, high)
+            elif not low <= value <= high:
                 rule = f"must be at most {high}" if value > high else f"must be at least {low}"
-                raise ConfigError(field.name, value, rule)
+                raise ConfigError(name, value, rule)

@@ -103,5 +103,25 @@ async def test_a_value_that_refuses_requests_does_not_harm_the_broker():
 def test_every_number_has_limits():
     for name in set(NUMBERS) - {"seed"}:
         for value in (-(2**64), float("nan") if name.endswith("per_second") else 2**64):
-            with pytest.raises(ConfigError, match=name):
-                BrokerConfig(data="/", **{name: value})
+            try:
+                accepted = getattr(BrokerConfig(data="/", **{name: value}), name)
+            except ConfigError as error:
+                message = str(error)
+                assert name in message
+            else:
+                assert accepted in RANGES.get(name, [2**63 - 1]), name
+
+
+@pytest.mark.parametrize(
+    ("name", "given", "used"),
+    [
+        ("fetch_max_bytes", -1, 0),
+        ("log_cleaner_io_max_bytes_per_second", -1, 0),
+        ("memory_tail_bytes", -1, 0),
+        ("producer_id_expiration_ms", -1, 0),
+        ("replica_fetch_max_bytes", 2**32, 2**31 - 1),
+        ("max_connections", 10**20, 2**63 - 1),
+    ],
+)
+def test_values_that_release_24301de_served_with_are_accepted(name, given, used):
+    assert getattr(BrokerConfig(data="/", **{name: given}), name) == used

@@ -24,7 +24,7 @@ from .planning import (
     state_change,
 )
 from .replica_placement import place_replicas
-from .topic_names import INTERNAL_TOPICS, MAX_PARTITIONS_PER_TOPIC
+from .topic_names import INTERNAL_TOPICS, MAX_NEW_PARTITIONS
 
 
 class ElectionType(IntEnum):
@@ -35,7 +35,10 @@ class ElectionType(IntEnum):
 
 
 def plan_partitions(
-    request: NewPartitions, topic: TopicImage, image: MetadataImage
+    request: NewPartitions,
+    topic: TopicImage,
+    image: MetadataImage,
+    max_count: int = MAX_NEW_PARTITIONS,
 ) -> dict[int, tuple[int, ...]] | Refusal:
     """Return the replicas of each partition that a CreatePartitions request adds."""
     if topic.name in INTERNAL_TOPICS:
@@ -43,11 +46,12 @@ def plan_partitions(
         return Refusal(KafkaErrorCode.INVALID_REQUEST, text)
     count = len(topic.partitions)
     added = request.partition_count - count
-    if added <= 0 or request.partition_count > MAX_PARTITIONS_PER_TOPIC:
+    max_count = min(max_count, count + MAX_NEW_PARTITIONS)
+    if added <= 0 or request.partition_count > max_count:
         return Refusal(
             KafkaErrorCode.INVALID_PARTITIONS,
             f"Topic currently has {count} partitions: the new number must be higher and at most "
-            f"{MAX_PARTITIONS_PER_TOPIC}, not {request.partition_count}.",
+            f"{max_count}, not {request.partition_count}.",
         )
     first = topic.partitions[0].replicas
     numbers = range(count, request.partition_count)

@@ -24,7 +24,7 @@ from . import znodes
 from .leader_election import Election, eligible_after, first_leader, next_election, steady_members
 from .metadata_image import NO_LEADER, Assignment, MetadataImage, PartitionImage, TopicImage
 from .replica_placement import place_replicas
-from .topic_names import MAX_PARTITIONS_PER_TOPIC, colliding_name, name_problem
+from .topic_names import MAX_NEW_PARTITIONS, colliding_name, name_problem
 
 MULTI_BYTES: Final = 48 * 1024
 """Maximum size of the operations in one transaction, without the data of the znodes.
@@ -235,10 +235,10 @@ def _chosen_replicas(
 ) -> dict[int, tuple[int, ...]] | Refusal:
     count = default_partitions if request.num_partitions == -1 else request.num_partitions
     factor = 1 if request.replication_factor == -1 else request.replication_factor
-    if factor >= 1 and not 1 <= count <= MAX_PARTITIONS_PER_TOPIC:
+    if factor >= 1 and not 1 <= count <= MAX_NEW_PARTITIONS:
         return Refusal(
             KafkaErrorCode.INVALID_PARTITIONS,
-            f"a topic has 1 to {MAX_PARTITIONS_PER_TOPIC} partitions, not {count}",
+            f"a new topic has 1 to {MAX_NEW_PARTITIONS} partitions, not {count}",
         )
     refusal = replication_problem(factor, image)
     if refusal is not None:

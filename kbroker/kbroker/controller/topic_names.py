@@ -7,7 +7,8 @@ from collections.abc import Iterable
 from typing import Final
 
 MAX_NAME_CHARS: Final = 249
-MAX_PARTITIONS_PER_TOPIC: Final = 10_000
+MAX_NEW_PARTITIONS: Final = 10_000
+"""Maximum number of partitions that one request adds to a topic, as in Kafka."""
 CONSUMER_OFFSETS: Final = "__consumer_offsets"
 TRANSACTION_STATE: Final = "__transaction_state"
 INTERNAL_TOPICS: Final = frozenset({CONSUMER_OFFSETS, TRANSACTION_STATE})

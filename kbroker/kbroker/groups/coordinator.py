@@ -66,8 +66,8 @@ MAX_NAME_BYTES: Final = 0x7FFF
 """Maximum size of names that clients choose: a string of a stored record."""
 _MEMBER_SUFFIX_BYTES: Final = 37
 """A member id consists of such a name, a hyphen and a UUID."""
-TOMBSTONES_AT_ONCE: Final = 100
-"""Maximum number of tombstones in one decision. A batch must not exceed `max.message.bytes`."""
+TOMBSTONES_AT_ONCE: Final = 30
+"""Maximum number of tombstones in one decision. With the longest names, they fit into 1 MiB."""
 
 OK: Final = KafkaErrorCode.NONE
 

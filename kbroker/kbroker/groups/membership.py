@@ -48,8 +48,6 @@ from .surroundings import Surroundings
 NEW_MEMBER_JOIN_TIMEOUT_MS: Final = 5 * 60_000
 """Maximum wait of a new member's JoinGroup request. The member sends no heartbeats yet, so only
 this limit removes a client that has given up."""
-MAX_PENDING_MEMBERS: Final = 10_000
-"""Maximum number of unused member ids of a group."""
 MIN_REPEATED_JOIN_MS: Final = 1_000
 """Minimum wait after a rebalance in which no member joined."""
 
@@ -157,7 +155,7 @@ class Membership:
         if instance_id is not None and instance_id in self.members.static_ids:
             self._replace_static(instance_id, new_id, request, reply)
         elif instance_id is None and request.is_member_id_required:
-            if len(self.members.pending) >= MAX_PENDING_MEMBERS:
+            if len(self.members.pending) >= self._around.settings.group_max_pending_members:
                 reply(join_error(KafkaErrorCode.GROUP_MAX_SIZE_REACHED))
                 return
             timer = Timer(partial(self._on_pending_expired, new_id))

@@ -32,6 +32,8 @@ class GroupSettings:
     (`offset.metadata.max.bytes`)."""
     offsets_retention_ms: int = 7 * 24 * 60 * 60_000
     """Time for which offsets are kept after the last member left (`offsets.retention.minutes`)."""
+    group_max_pending_members: int = 10_000
+    """Maximum number of unused member ids of a group."""
 
     def __post_init__(self) -> None:
         for name, lowest, highest in (

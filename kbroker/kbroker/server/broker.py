@@ -393,6 +393,7 @@ class Broker:
             max_unsent_bytes=config.max_unsent_bytes,
             max_idle_ms=config.connections_max_idle_ms,
             by_address=address_limits(config),
+            max_elements=config.max_request_elements,
         )
         topics = Topics(
             self._partition_count, config.num_partitions, config.auto_create_topics_enable

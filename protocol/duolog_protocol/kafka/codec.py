@@ -42,7 +42,7 @@ from .layouts import KAFKA_APIS, Layout
 from .request_compiler import ReadRequest, RequestCompiler
 from .response_compiler import ResponseCompiler, WriteResponse
 from .stream import KafkaFrame
-from .wire import RequestTopics, read_tags
+from .wire import MAX_LIST_ELEMENTS, RequestTopics, read_tags
 
 _HEADER: Final = struct.Struct(">iih")
 """API key and version as one number, correlation id, length of the client id."""
@@ -104,6 +104,7 @@ class KafkaCodec:
         fetch_problem: Callable[[str, int, int], int] | None = None,
         *,
         keeps_old_messages: bool = False,
+        max_elements: int = MAX_LIST_ELEMENTS,
     ) -> None:
         """Support the APIs of Kafka whose native API key is in `served`.
 
@@ -111,8 +112,9 @@ class KafkaCodec:
         unknown. `fetch_problem` returns the error code for a topic, a partition and a version of
         Fetch before 10, or 0 if the consumer can read the records of the partition. With
         `keeps_old_messages`, the caller converts the `OldMessages` of a Produce request, which can
-        take long.
+        take long. `max_elements` limits the elements in all lists of a request.
         """
+        self._max_elements = max_elements
         self._keeps_old_messages = keeps_old_messages
         self._topic_name = topic_name
         self._fetch_problem = fetch_problem
@@ -239,7 +241,7 @@ class KafkaCodec:
                 f"{layout.name} request has version {version}; this broker supports "
                 f"{layout.min_version} to {layout.max_version}"
             )
-        plan = _compile(layout, version)
+        plan = _compile(layout, version, self._max_elements)
         if key == FETCH.key and version < FIRST_FETCH_WITH_ZSTD and self._fetch_problem is not None:
             plan = _with_fetch_check(plan, self._fetch_problem)
         self._plans[code] = plan
@@ -262,12 +264,12 @@ def refusal(key: int, request: Any, code: int, text: str) -> Any:
     return (ERROR_RESPONSES[key] if declared is None else declared.refusal)(request, code, text)
 
 
-_PLANS: Final[dict[tuple[int, int], Plan]] = {}
+_PLANS: Final[dict[tuple[int, int, int], Plan]] = {}
 
 
-def _compile(layout: Layout, version: int) -> Plan:
+def _compile(layout: Layout, version: int, max_elements: int) -> Plan:
     """Compile the functions of one API in one version, once per process."""
-    found = _PLANS.get((layout.key, version))
+    found = _PLANS.get((layout.key, version, max_elements))
     if found is not None:
         return found
     key = layout.native_key
@@ -276,7 +278,7 @@ def _compile(layout: Layout, version: int) -> Plan:
     if version > conversion.last_version:
         conversion = Conversion()
     is_flexible = version >= layout.flexible_from
-    reader = RequestCompiler(layout.name, version, is_flexible)
+    reader = RequestCompiler(layout.name, version, is_flexible, max_elements)
     writer = ResponseCompiler(
         version, is_flexible, has_flexible_header=is_flexible and key != API_VERSIONS.key
     )
@@ -285,7 +287,7 @@ def _compile(layout: Layout, version: int) -> Plan:
     plan = Plan(
         *(key, layout.name, version, is_flexible, read, write, reader.has_topic_ids, conversion)
     )
-    _PLANS[layout.key, version] = plan
+    _PLANS[layout.key, version, max_elements] = plan
     return plan
 
 

@@ -58,7 +58,10 @@ def element_class(cls: type[Any], name: str) -> type[Any]:
 class RequestCompiler:
     """Generates the function for one API in one version."""
 
-    def __init__(self, name: str, version: int, is_flexible: bool) -> None:
+    def __init__(
+        self, name: str, version: int, is_flexible: bool, max_elements: int = MAX_LIST_ELEMENTS
+    ) -> None:
+        self._max_elements = max_elements
         self._version = version
         self._repeats_elements = name == "Fetch"
         self._is_flexible = is_flexible
@@ -68,7 +71,7 @@ class RequestCompiler:
         self._before = "header"
         """Path of the last field of variable size, for error messages."""
         self._names: dict[str, Any] = {
-            "problems": Problems(name, version),
+            "problems": Problems(name, version, max_elements),
             "read_varint": read_varint,
             "read_tags": read_tags,
             "topic_id_text": topic_id_text,
@@ -81,7 +84,7 @@ class RequestCompiler:
 
     def compile(self, cls: type[Any], fields: tuple[Field, ...]) -> ReadRequest:
         """Return the function that decodes a message of class `cls`."""
-        self._line(f"left = {MAX_LIST_ELEMENTS}")
+        self._line(f"left = {self._max_elements}")
         values = self._structure(cls, fields, "", {})
         if not self._is_flexible:
             self._line(f"if p > end: raise problems.cut(p, end, {self._before!r}, ())")

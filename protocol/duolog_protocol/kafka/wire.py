@@ -12,7 +12,7 @@ from typing import Any, Final
 from ..errors import DecodeError
 
 MAX_LIST_ELEMENTS: Final = 200_000
-"""Maximum number of elements in all lists of one request. They need at most 90 MB of memory."""
+"""Default limit of the elements in all lists of one request. They need at most 90 MB of memory."""
 MAX_TAGGED_FIELDS: Final = 10_000
 ZERO_ID: Final = bytes(16)
 UNKNOWN_ID_MARK: Final = ":"
@@ -23,9 +23,10 @@ _first: Final = itemgetter(0)
 class Problems:
     """Creates the errors of one API in one version."""
 
-    __slots__ = ("_prefix",)
+    __slots__ = ("_max_elements", "_prefix")
 
-    def __init__(self, name: str, version: int) -> None:
+    def __init__(self, name: str, version: int, max_elements: int = MAX_LIST_ELEMENTS) -> None:
+        self._max_elements = max_elements
         self._prefix = f"{name} request, version {version}: "
 
     def invalid(self, field: str, problem: str) -> DecodeError:
@@ -59,7 +60,7 @@ class Problems:
         return self.invalid(
             field,
             f"has {count} elements: {left_bytes} bytes of the request remain, and all its lists "
-            f"together may have {MAX_LIST_ELEMENTS} elements",
+            f"together may have {self._max_elements} elements (max_request_elements)",
         )
 
 

@@ -95,7 +95,8 @@ class PartitionControl:
                 KafkaErrorCode.REASSIGNMENT_IN_PROGRESS,
                 f"A partition reassignment is in progress for the topic '{name}'.",
             )
-        added = plan_partitions(request, topic, self._link.image)
+        max_count = int(self._settings.value("max.partitions.per.topic"))
+        added = plan_partitions(request, topic, self._link.image, max_count)
         if isinstance(added, Refusal) or validate_only:
             return added if isinstance(added, Refusal) else None
         topic = with_partitions(topic, added)

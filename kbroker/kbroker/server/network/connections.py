@@ -35,6 +35,7 @@ from duolog_protocol.errors import (
 )
 from duolog_protocol.kafka.codec import KafkaCodec
 from duolog_protocol.kafka.stream import KafkaDecoder, zookeeper_problem
+from duolog_protocol.kafka.wire import MAX_LIST_ELEMENTS
 from duolog_protocol.preamble import Caller
 from duolog_runtime.connection import ServerLink, new_scratch
 from duolog_runtime.logs import Logger
@@ -67,6 +68,7 @@ class Limits:
         "by_address",
         "max_connections",
         "max_connections_per_ip",
+        "max_elements",
         "max_frame_bytes",
         "max_idle_ms",
         "max_in_flight",
@@ -83,7 +85,9 @@ class Limits:
         max_unsent_bytes: int,
         max_idle_ms: int = 600_000,
         by_address: Mapping[str, int] | None = None,
+        max_elements: int = MAX_LIST_ELEMENTS,
     ) -> None:
+        self.max_elements = max_elements
         self.by_address = by_address or {}
         self.max_connections = max_connections
         self.max_connections_per_ip = max_connections_per_ip
@@ -202,7 +206,11 @@ class Connections:
             for key, api in apis.served.items()
         }
         self._kafka_codec = KafkaCodec(
-            apis.served, topic_name, fetch_problem, keeps_old_messages=True
+            apis.served,
+            topic_name,
+            fetch_problem,
+            keeps_old_messages=True,
+            max_elements=self._limits.max_elements,
         )
 
     def hold_kafka_clients(self) -> None:
