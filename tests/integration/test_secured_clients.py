@@ -118,6 +118,18 @@ async def test_throttled_clients_complete_their_work():
             assert (await producer.send_and_wait("b", b"x")).offset == 1
 
 
+@pytest.mark.one_loop
+async def test_a_new_connection_does_not_escape_the_quota_of_topic_changes():
+    async with Cluster() as cluster:
+        async with Admin(**cluster.client_settings()) as admin:
+            quotas = {"controller_mutation_rate": 0.001}
+            await admin.alter_client_quotas(QuotaEntity("<default>"), quotas)
+            await admin.create_topics(["a"])
+        async with Admin(**cluster.client_settings()) as admin:
+            with pytest.raises(duolog.ThrottlingQuotaExceededError):
+                await admin.create_topics(["b"])
+
+
 async def test_a_connection_logs_in_again_with_new_tokens():
     settings = {"connections_max_reauth_ms": 300}
     with BlockingCluster(

@@ -18,7 +18,7 @@ from duolog_protocol.broker.broker_messages import (
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 
-from .check import Check, Problem, name_of
+from .check import NATIVE, Check, Problem, name_of
 from .quotas import FETCH_RATE, MUTATION_RATE, PRODUCE_RATE, Bucket, Quotas
 
 Now = Callable[[], int]
@@ -27,7 +27,7 @@ _FIRST_STRICT_VERSION: Final = {
     DELETE_TOPICS.key: 5,
     CREATE_PARTITIONS.key: 3,
 }
-"""Versions whose clients retry THROTTLING_QUOTA_EXCEEDED. Other clients are only delayed."""
+"""Kafka's versions whose clients retry THROTTLING_QUOTA_EXCEEDED. Others are only delayed."""
 
 
 def charge(check: Check, quotas: Quotas, client_id: str, now_ms: Now) -> None:
@@ -35,7 +35,12 @@ def charge(check: Check, quotas: Quotas, client_id: str, now_ms: Now) -> None:
     if check.key in _CHARGES:
         quota, step = _CHARGES[check.key]
         bucket = quotas.of_client(quota, check.rights.user, client_id)
-        if bucket is not None:
+        if bucket is None:
+            return
+        # A broker that creates a topic for a client sends no client id, and does not retry.
+        if step is _mutations and check.version == NATIVE and client_id:
+            _mutations(check, bucket, now_ms, is_strict=True)
+        else:
             step(check, bucket, now_ms)
 
 
@@ -70,9 +75,9 @@ def _first_use(check: Check, bucket: Bucket, now_ms: Now) -> None:
         check.edits.append(charged)
 
 
-def _mutations(check: Check, bucket: Bucket, now_ms: Now) -> None:
+def _mutations(check: Check, bucket: Bucket, now_ms: Now, *, is_strict: bool = False) -> None:
     """Charge each partition that is created or deleted. A refused change costs nothing."""
-    is_strict = check.version >= _FIRST_STRICT_VERSION[check.key]
+    is_strict |= check.version >= _FIRST_STRICT_VERSION[check.key]
     costs: Counter[str] = Counter()
 
     def problem_of(topic: Any) -> Problem | None:
@@ -106,7 +111,7 @@ def _partitions_changed(check: Check, topic: Any) -> int:
     return 0 if existing else wanted or check.topics.default_partition_count
 
 
-_CHARGES: Final = {
+_CHARGES: Final[dict[int, tuple[str, Callable[[Check, Bucket, Now], None]]]] = {
     PRODUCE.key: (PRODUCE_RATE, _produce),
     FETCH.key: (FETCH_RATE, _fetch),
     METADATA.key: (MUTATION_RATE, _first_use),
