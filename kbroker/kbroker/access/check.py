@@ -6,6 +6,7 @@ the response. Handlers therefore contain no access checks.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -90,12 +91,13 @@ class Check:
         operation: AclOperation,
         kind: AclResourceType = AclResourceType.CLUSTER,
         name: str = CLUSTER_NAME,
+        advice: str = "",
     ) -> None:
         """Raise BrokerError unless an operation is allowed."""
         if not self.rights.check(operation, kind, name):
             code, text = DENIED[kind]
             detail = f"{self.rights.principal[:200]} needs {operation.name} on {name[:200]!r}"
-            raise BrokerError(f"{text} {detail}", code)
+            raise BrokerError(f"{text} {detail}{advice}", code)
 
     def remove(
         self, field: str, problem_of: Callable[[Any], Problem | None], results: str = ""
@@ -103,14 +105,18 @@ class Check:
         """Remove elements from a list of the request; the response gets an error for each one."""
         request, results = self.request, results or field
         kept: list[Any] = []
-        refused: list[tuple[int, Any]] = []
+        removed: defaultdict[Problem, dict[int, Any]] = defaultdict(dict)
         for index, each in enumerate(getattr(request, field)):
             if (problem := problem_of(each)) is None:
                 kept.append(each)
             else:
-                response = self._refusal(request._replace(**{field: (each,)}), *problem)
-                refused += [(index, result) for result in getattr(response, results)]
-        if len(kept) < len(getattr(request, field)):
+                removed[problem][index] = each
+        refused: list[tuple[int, Any]] = []
+        for problem, part in removed.items():
+            response = self._refusal(request._replace(**{field: tuple(part.values())}), *problem)
+            refused += zip(part, getattr(response, results), strict=True)
+        if refused:
+            refused.sort()
             self.request = request._replace(**{field: tuple(kept)})
             self.edit(results, lambda answered: merged(answered, refused))
             if not kept:

@@ -98,7 +98,7 @@ def _init_producer(check: Check) -> None:
     if check.request.transactional_id is not None:
         check.apply(_WRITE_TRANSACTION)
     elif not check.rights.has_some(Op.WRITE, TOPIC):
-        check.require(Op.IDEMPOTENT_WRITE)
+        check.require(Op.IDEMPOTENT_WRITE, advice=" or WRITE on a topic")
 
 
 # ---- topics and settings -----------------------------------------------------------------------

@@ -63,7 +63,7 @@ async def test_the_permitted_part_of_a_request_is_served(tmp_path):
         assert [metadata.topics[x.topic_index].name for x in metadata.partitions] == ["a", "c"]
         idempotent = kb.InitProducerIdRequest(None, 0, -1, -1)
         await ask(alice, kb.INIT_PRODUCER_ID, idempotent)
-        with pytest.raises(BrokerError, match="User:bob needs IDEMPOTENT_WRITE"):
+        with pytest.raises(BrokerError, match=r"User:bob needs IDEMPOTENT_WRITE .* or WRITE on a"):
             await ask(await world.native("bob"), kb.INIT_PRODUCER_ID, idempotent)
         with pytest.raises(BrokerError, match="User:alice needs WRITE on 'id'"):
             await ask(alice, kb.PRODUCE, produce("a", transactional_id="id"))

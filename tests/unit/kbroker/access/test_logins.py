@@ -13,6 +13,7 @@ from aiokafka.admin import AIOKafkaAdminClient
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from duolog_cluster.security.certificates import Authority
+from duolog_cluster.security.tokens import TokenIssuer
 from duolog_protocol.broker import admin_messages as admin
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker import security_messages as m
@@ -184,6 +185,35 @@ async def test_only_valid_tokens_of_the_issuer_are_accepted(tmp_path):
         clock.leap_ms = 5000
         assert (await log_in(other, key_id="2")).lifetime_ms
         assert "not signed with a key" in (await log_in(key)).text
+
+
+@one_loop
+async def test_keys_come_over_http_and_survive_a_failure_of_the_issuer(tmp_path):
+    async def serve(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(answers.pop(0))
+        writer.close()
+
+    async def log_in(after_ms):
+        clock.leap_ms += after_ms
+        link = await world.kafka()
+        await link.ask(17, 1, Mechanism="OAUTHBEARER")
+        token = f"n,,\1auth=Bearer {issuer.token('carol')}\1\1".encode()
+        return (await link.ask(36, 1, AuthBytes=token))["ErrorMessage"]
+
+    issuer, clock, ok = TokenIssuer(tmp_path), LeapingClock(), b"HTTP/1.0 200 OK\r\n\r\n"
+    keys = (tmp_path / "jwks.json").read_bytes()
+    answers = [b"HTTP/1.0 503 Busy\r\n\r\n", ok + keys, ok + b"<html>"]
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        settings = issuer.broker_settings | {
+            "sasl_oauthbearer_jwks_endpoint_url": f"http://127.0.0.1:{port}",
+            "sasl_oauthbearer_jwks_endpoint_refresh_ms": 1,
+        }
+        async with secured(tmp_path, clock=clock, **settings) as world:
+            assert "cannot load the keys" in await log_in(0)
+            assert "503" in world.logged("authentication_failed", "reason")[0]
+            assert [await log_in(5000), await log_in(5000), answers] == ["", "", []]
 
 
 def expired_client(files):
