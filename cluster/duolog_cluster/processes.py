@@ -53,6 +53,8 @@ class Daemon:
     def __init__(self, module: str, arguments: Sequence[str], *, quiet: bool = True) -> None:
         self.module = module
         self.arguments = list(arguments)
+        self.shown_events: Sequence[bytes] = ()
+        """Log events that reach stderr even with `quiet`."""
         self.host = ""
         self.port = 0
         """The real port, once started; a restart uses the same port."""
@@ -155,9 +157,14 @@ class Daemon:
     ) -> None:
         """Read stderr until the process ends, then end its guard."""
         assert process.stderr is not None
+        rest = b""
         while data := await process.stderr.read(4096):
-            if not self._quiet:
-                sys.stderr.buffer.write(data)
+            shown = b"" if self._quiet else data
+            if self._quiet and self.shown_events:
+                *lines, rest = (rest + data).split(b"\n")
+                shown = b"".join(x + b"\n" for x in lines if any(e in x for e in self.shown_events))
+            if shown:
+                sys.stderr.buffer.write(shown)
                 sys.stderr.buffer.flush()
             self._errors += data
             del self._errors[:-_ERROR_BYTES]
@@ -538,7 +545,8 @@ class Pair:
         from duolog import Admin
 
         async def until_all_are_known(broker: Daemon) -> None:
-            settings = self.client_settings() | {"bootstrap_servers": broker.address}
+            login = self.security.broker_arguments() if self.security else {}
+            settings = login | {"bootstrap_servers": broker.address}
             async with Admin(**settings, retry_backoff_ms=10) as admin:
                 while True:
                     found = await admin.describe_cluster()

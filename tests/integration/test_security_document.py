@@ -84,6 +84,31 @@ def test_a_user_gains_and_loses_access(duolog, monkeypatch):
     assert "login" in duolog(f"topic list {bob}", 1)
 
 
+def test_an_acl_with_a_host_name_is_refused(duolog, capsys):
+    with pytest.raises(SystemExit):
+        duolog("acl add bob --deny --operation all --topic t --host localhost")
+    assert "'localhost' matches no client" in capsys.readouterr().err
+
+
+@pytest.mark.long
+def test_up_starts_after_a_new_password_of_admin_and_shows_failed_logins(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DUOLOG_COMMAND_CONFIG", "data/security/credentials/client.properties")
+    monkeypatch.delenv("DUOLOG_BOOTSTRAP_SERVERS", raising=False)
+    Path("new").write_text("secret")
+    command = [sys.executable, "-m", "duolog_cluster", "up", "--secure", "--port=0", "--brokers=2"]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    for status in (0, 1):
+        with subprocess.Popen([*command, "--data=data"], **pipes) as process:
+            try:
+                assert any("Ctrl-C" in line for line in process.stdout)
+                assert main(["user", "set", "admin", "--new-password-file=new"]) == status
+            finally:
+                process.terminate()
+                output = process.stdout.read()
+    assert "wrong password" in output and "client_authenticated" not in output
+
+
 def test_zkserver_needs_a_certificate(duolog):
     assert "brokers" in duolog("zk ls /")
     assert "authenticated" in duolog("zk ls / --command-config ''", 1)

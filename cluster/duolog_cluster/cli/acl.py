@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 from collections.abc import Sequence
+from ipaddress import ip_network
 from typing import Final
 
 from duolog import AclBinding, AclFilter, Error
@@ -96,6 +97,11 @@ def _resources(options: argparse.Namespace) -> list[tuple[str, str]]:
 def _bindings(options: argparse.Namespace) -> list[AclBinding]:
     if not _resources(options):
         options.usage_error("give --topic, --group, --transactional-id or --cluster")
+    if options.host != "*" and options.action is _add:
+        try:
+            ip_network(options.host, strict=False)
+        except ValueError:
+            options.usage_error(f"--host {options.host!r} matches no client: use an IP address")
     principal = options.user if ":" in options.user else f"User:{options.user}"
     permission = "DENY" if options.deny else "ALLOW"
     roles = [each for name, each in _ROLES.items() if getattr(options, name)]

@@ -31,6 +31,8 @@ SIZES: Final = (1, 3, 5)
 _PORT: Final = 9092
 _ZK_PORT: Final = 2181
 _WEB_PORTS: Final = {"console": 8080, "registry": 8081}
+_REFUSALS: Final = (b"access_denied", b"authentication_failed", b"connection_dropped")
+"""Log events with the reasons that many clients report only as a lost connection."""
 _STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -144,6 +146,9 @@ class _Up:
             quiet=not options.verbose,
             secure=options.secure,
         )
+        if self._pair.security and not options.json:
+            for each in self._pair.kbrokers:
+                each.shown_events = _REFUSALS
         self._ensemble = self._pair.ensemble
         self._names = {**_named(self._ensemble.servers), **_named(self._pair.kbrokers)}
         self._stop = asyncio.Event()

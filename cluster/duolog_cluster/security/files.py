@@ -106,6 +106,11 @@ class SecurityFiles:
         """Return the same settings as arguments of duolog's and aiokafka's clients."""
         return arguments_of(self.admin_settings())
 
+    def broker_arguments(self) -> dict[str, Any]:
+        """Return the same for the user of the brokers, whose password no client can change."""
+        login = {"sasl.username": BROKER, "sasl.password": read_users(self._users_file)[BROKER]}
+        return arguments_of(self.admin_settings() | login)
+
     def broker_settings(self) -> dict[str, Any]:
         """Return the settings of a broker for its clients and for the other brokers."""
         return {
