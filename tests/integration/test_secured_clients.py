@@ -61,6 +61,7 @@ async def test_stop_waits_for_the_end_of_tls(cluster):
         socket = link.transport.get_extra_info("socket")
         cluster.pause(cluster.brokers[0])
         asyncio.get_running_loop().call_later(0.02, cluster.resume, cluster.brokers[0])
+    cluster.resume(cluster.brokers[0])  # the stop can end before the timer
     assert socket.fileno() == -1
 
 
