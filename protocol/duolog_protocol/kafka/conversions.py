@@ -286,7 +286,7 @@ def refuse_fetch(
     partitions: list[broker.FetchPartitionResponse] = []
     for each in response.partitions:
         code = problem(each.topic, each.partition)
-        if code:
+        if code and each.error_code != KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED:
             failed = (code, -1, -1, -1, (), -1, None, -1, -1, b"")
             partitions.append(broker.FetchPartitionResponse(each.topic, each.partition, *failed))
         else:

@@ -98,6 +98,15 @@ async def test_a_denied_topic_is_never_part_of_a_fetch_session(tmp_path):
             await ask(alice, kb.FETCH, fetch("b")._replace(session_id=session_id, session_epoch=1))
 
 
+async def test_an_old_fetch_does_not_reveal_the_settings_of_a_denied_topic(tmp_path):
+    async with secured(tmp_path) as world:
+        topic = kb.NewTopicRequest("x", 1, 1, (), (kb.TopicConfig("compression.type", "zstd"),))
+        await ask(world.admin, kb.CREATE_TOPICS, kb.CreateTopicsRequest([topic], 5000, False))
+        for user, code in (("admin", 76), ("alice", 29)):
+            (found,) = (await ask_kafka(await world.kafka(user), 1, 4))["Responses"]
+            assert found["Partitions"][0]["ErrorCode"] == code
+
+
 async def test_hidden_topics_stay_hidden_and_are_not_created(tmp_path):
     async with secured(tmp_path) as world:
         (hidden,) = (await ask(world.admin, kb.CREATE_TOPICS, new_topics("hidden"))).topics
