@@ -70,18 +70,23 @@ class Unsynced:
             self._entry = None
 
     def take_entry(self, active: Segment, entries: list[Buffer]) -> Ticket | None:
-        """Add the new bytes to `entries`. Returns None if the log needs a `target` instead.
+        """Add any new bytes to `entries`. Returns None if the log needs a `target` instead.
 
         The previous entry or target must have succeeded.
         """
         ticket, entry = self.ticket, self._entry
-        if not entry or ticket is None or ticket.segment is not active or self.paths:
+        if entry is None or ticket is None or ticket.segment is not active or self.paths:
             return None
         position = self._entry_position
         assert position + len(entry) == active.size_bytes, (position, len(entry), active.path)
-        entries += (ENTRY.pack(ticket.token, position, len(entry)), entry)
-        self._entry, self._entry_position = bytearray(), active.size_bytes
+        if entry:
+            entries += (ENTRY.pack(ticket.token, position, len(entry)), entry)
+            self._entry, self._entry_position = bytearray(), active.size_bytes
         return ticket
+
+    def require_target(self) -> None:
+        """Refuse entries until the next `target`, because the previous one may have failed."""
+        self._entry = None
 
     def target(
         self, segments: Sequence[Segment], durable_end_offset: int, token: int | None

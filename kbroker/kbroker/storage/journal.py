@@ -38,7 +38,8 @@ class Ticket:
 
     def __init__(self, directory: str, segment: Segment, token: int) -> None:
         self.segment = segment
-        self.token = token
+        # With a fixed seed, the token can be that of a ticket which an earlier process has left.
+        self.token = token = token ^ crc32c(segment.path.encode())
         self.path = f"{directory}/{file_name(segment.base_offset, f'.{token:016x}.journal.tmp')}"
 
 
@@ -64,6 +65,8 @@ class JournalFile:
 
     def write(self, entries: Sequence[Buffer]) -> None:
         """Append entries durably; blocking. Raises OSError."""
+        if not entries:
+            return  # an empty frame would end the file
         if self._file is None:
             self._file = self._files.open(self._path, create=True)
         body = b"".join(entries)

@@ -190,6 +190,8 @@ class GroupCommit:
             on_durable = self._queued.pop(log)
             if log.offline is None:
                 token = self._rng.getrandbits(64) if self._has_journal else None
+                if log.is_truncating:
+                    log.unsynced.require_target()
                 target = None if log.is_truncating else log.flush_target(token)
                 round_.append((log, on_durable, target))
                 self._running[log] = None

@@ -6,6 +6,7 @@ from unittest import mock
 import pytest
 
 from duolog_cluster.sim.disk import PowerLoss
+from duolog_runtime.file_pool import PooledFile
 from kbroker.storage import journal, truncation
 from kbroker.storage.flush import FlushTarget, Unsynced
 from kbroker.storage.log import Log
@@ -59,6 +60,47 @@ def test_without_space_for_the_journal_the_segments_are_synced():
     data.disk.faults.full_after_bytes = None
     data.lose_power()
     assert data.ends() == [3, 3]
+
+
+def test_a_repeated_request_during_a_round_causes_no_further_sync():
+    data, ends = Directory(), []
+    data.store(3)
+    before = data.disk.sync_count
+    data.produce()
+    data.manager.sync_soon(data.logs[0], ends.append)
+    data.work.run_pending()
+    assert (ends, data.disk.sync_count) == ([4], before + 1)
+    data.store()
+    data.lose_power()
+    assert data.ends() == [5]
+
+
+def test_a_truncation_that_deletes_nothing_leaves_no_gap_after_a_refused_entry():
+    data = Directory()
+    data.store(3)
+    (log,) = data.logs
+    data.produce()
+    data.manager.deletions.truncate(log, truncation.truncate(log, 4), lambda: None)
+    with mock.patch.object(PooledFile, "pwritev_durably", side_effect=OSError(errno.ENOSPC, "")):
+        data.work.lanes["journal"].run_pending()
+    data.work.run_pending()
+    data.store()
+    assert data.acknowledged == {log: 5}
+    data.lose_power()
+    assert data.ends() == [5]
+
+
+def test_entries_do_not_reach_an_unopened_log_if_random_numbers_repeat():
+    """`Cluster` has the same seed in each process."""
+    data = Directory(2)
+    keys = data.keys
+    for size, next_keys in ((10, keys[1:]), (20, keys)):
+        with mock.patch.object(data.rng, "getrandbits", return_value=0):
+            data.logs = data.logs[:1]
+            data.store(4, size=size)
+        data.keys = next_keys
+        data.lose_power()
+    assert data.ends() == [4, 4]
 
 
 @pytest.mark.parametrize("before", [0, 3], ids=["segment", "journal"])
