@@ -105,10 +105,3 @@ def test_a_seed_determines_the_history(name: str) -> None:
     seeds = range(20 if name != "replicas" else 5)
     first, again = run_seeds(name, seeds), run_seeds(name, seeds)
     assert first == again
-
-
-@pytest.mark.parametrize(
-    "seed", [568, 3721, 4712], ids=["snapshot not synced", "sync after a failure", "full disk"]
-)
-def test_seeds_that_found_bugs_of_the_log(seed: int) -> None:
-    assert not run_seeds("kbroker", range(seed, seed + 1)).failures

@@ -81,6 +81,17 @@ def test_retention_of_many_logs_writes_their_checkpoint_once():
     assert [log.log_start_offset for log in data.logs] == [1] * 5
 
 
+def test_the_producers_survive_retention_and_a_power_failure():
+    data = Directory()
+    data.store(producer=(7, 0, 0))
+    data.manager.apply_retention(dict.fromkeys(data.keys, 1))
+    data.work.run_pending()
+    data.disk.sync_dir("/data/t-0")  # the system can store the deletion at any time
+    data.lose_power()
+    (log,) = data.logs
+    assert (log.log_start_offset, log.producers.last_batches()) == (1, {7: (0, 0)})
+
+
 def test_an_unexpected_error_in_retention_affects_only_its_log():
     data = Directory(2)
     data.store()

@@ -115,6 +115,24 @@ def test_a_failed_sync_stops_the_broker_without_an_acknowledgement(before):
     assert data.disk.exists("/data/sync-failed")
 
 
+def test_no_sync_counts_after_a_failed_sync_of_another_thread():
+    data = Directory()
+    data.produce()
+    data.disk.faults.fail_at_sync = data.disk.sync_count + 1
+    with pytest.raises(OSError, match="/data"):
+        data.manager.files.sync_dir("/data")
+    data.work.run_pending()
+    assert data.halted
+    assert not data.acknowledged
+
+
+def test_a_failed_sync_is_remembered_on_a_full_disk():
+    data = Directory()
+    with mock.patch.object(data.disk, "open", side_effect=OSError(errno.ENOSPC, "injected")):
+        data.manager.halt_for_good(data.logs[0].go_offline("sync failed"))
+    assert data.disk.exists("/data/sync-failed")
+
+
 def test_a_sync_waits_for_a_file_descriptor():
     data = Directory()
     with mock.patch.object(data.disk, "sync_dir", side_effect=OSError(errno.EMFILE, "injected")):
