@@ -70,7 +70,7 @@ class RepeatedAnswers:
         encode = self._encode
         if not 2 * _BLOCK < count <= _PARTITIONS:
             return [encode(each) if each[-1] is _NO_RECORDS else each for each in answers]
-        old, encoded = self._lists.pop(key, None) or ([], [None] * count)
+        old, encoded = self._lists.pop(key, ([], [None] * count))
         shift = old.index(answers[0]) if answers[0] in old else 0
         old, encoded = old[shift:] + old[:shift], encoded[shift:] + encoded[:shift]
         new, found = list(answers), list[Any]()

@@ -47,6 +47,9 @@ ACKS: Final = (0, 1, -1)
 _REPEATED: Final = int(KafkaErrorCode.INVALID_REQUEST)
 MAX_WAIT_MS: Final = 300_000
 """Maximum time that a request waits for data or acknowledgements, even if it allows more."""
+LONE_RUNS: Final = 16
+"""After this many runs with one request, only one in this many requests waits for others: the wait
+costs a single producer a tenth of its rate."""
 RUN_BATCHES: Final = 128
 RUN_BYTES: Final = 128 * 1024
 """A run of produce requests ends at either size, so that the first of them do not wait long."""
@@ -81,6 +84,8 @@ class DataApis:
         """The produce requests of this turn of the event loop. They pass each step together."""
         self._run_batches: list[tuple[ProducePartition, int]] = []
         self._run_bytes = 0
+        self._lone_count = 0
+        """Number of consecutive runs with one request."""
         self._consumer_fetches = ConsumerFetches(replicas, self._cold_reads, purgatory)
         self._follower_fetches = FollowerFetches(
             replicas, self._cold_reads, purgatory, lambda: control.image.brokers, clock
@@ -119,7 +124,10 @@ class DataApis:
         if not acks or self._run_bytes >= RUN_BYTES or len(self._run_batches) >= RUN_BATCHES:
             self._append_run()
         elif len(self._run) == 1:
-            self._replicas.defer(self._append_run)
+            if self._lone_count > LONE_RUNS and self._lone_count % LONE_RUNS:
+                self._append_run()
+            else:
+                self._replicas.defer(self._append_run)
         return None
 
     def _append_run(self) -> None:
@@ -128,6 +136,7 @@ class DataApis:
         if not run:
             return
         self._run, self._run_batches, self._run_bytes = [], [], 0
+        self._lone_count = self._lone_count + 1 if len(run) == 1 else 0
         try:
             appended, start = self._replicas.append_all(batches), 0
             for context, request in run:

@@ -5,7 +5,7 @@ import pytest
 from duolog_protocol.broker.broker_messages import ProducePartition, ProduceRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DiskFullError
-from kbroker.server.apis.data_apis import RUN_BYTES
+from kbroker.server.apis.data_apis import LONE_RUNS, RUN_BYTES
 from kbroker.storage.log import Log
 
 from .replication_support import Context
@@ -97,3 +97,13 @@ async def test_a_request_that_ends_a_run_keeps_the_order(broker, size_bytes, ack
     send(broker, encode(b"a"))
     send(broker, encode(b"b" * size_bytes), acks=acks)
     assert broker.read() == [b"a", b"b" * size_bytes]
+
+
+async def test_a_single_producer_does_not_wait_until_others_appear(broker):
+    for _ in range(LONE_RUNS + 1):
+        send(broker, encode(b"a"))
+        broker.deferred.pop()()
+    codes = [send(broker, encode(b"a")).code for _ in range(LONE_RUNS + 1)]
+    assert codes == [0] * (LONE_RUNS - 1) + [None, None]
+    broker.deferred.pop()()
+    assert send(broker, encode(b"a")).code is None
