@@ -1,4 +1,4 @@
-"""What a handler receives: the arguments of a request, and the objects of its user."""
+"""The input of a handler: the arguments of a request, and the objects of its user."""
 
 from __future__ import annotations
 

@@ -55,9 +55,10 @@ def overview(monitor: Monitor) -> Json:
     state = _state(monitor)
     live = {each.node_id: each for each in state.cluster.brokers}
     states = [each.state for each in state.partitions]
-    leads = Counter(each.leader_id for each in states)
+    served = [] if monitor.failure else states
+    leads = Counter(each.leader_id for each in served)
     replicas = Counter(broker for each in states for broker in each.replicas)
-    in_sync = Counter(broker for each in states for broker in each.isr)
+    in_sync = Counter(broker for each in served for broker in each.isr)
     sizes = {
         broker_id: sum(replica.size_bytes for each in directories for replica in each.replicas)
         for broker_id, directories in monitor.log_dirs.items()

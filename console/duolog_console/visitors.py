@@ -1,4 +1,4 @@
-"""What the console keeps for each user: sessions of browsers, a monitor, ZooKeeper sessions."""
+"""The state of each user: sessions of browsers, a monitor, ZooKeeper sessions."""
 
 from __future__ import annotations
 

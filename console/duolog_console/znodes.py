@@ -151,7 +151,7 @@ async def _set(tree: Tree, call: Arguments) -> None:
 async def _create(tree: Tree, call: Arguments) -> None:
     path = _path(call)
     acls, _ = await tree.zk.get_acls(path.rpartition("/")[0] or "/")
-    # Without the permission ADMIN, digests are masked; "auth" stands for the user's identities.
+    # Without the permission ADMIN, digests are masked; "auth" means the user's identities.
     acl = [Acl(a.perms, "auth", "") if a.id.endswith(":x") else a for a in acls]
     await tree.zk.create(path, _data(call), acl)
 

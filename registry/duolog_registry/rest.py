@@ -231,7 +231,7 @@ class Api:
         if request.method == "DELETE":
             return await self._change(request, changes.delete_config, subject)
         if subject and subject not in state.configs and not flag(request, "defaultToGlobal"):
-            text = f"Subject '{subject}' has no compatibility level of its own"
+            text = f"Subject '{subject}' uses the global compatibility level"
             raise RegistryError(Code.NO_SUBJECT_CONFIG, text)
         return state.config(subject)
 
@@ -243,7 +243,7 @@ class Api:
         if request.method == "DELETE":
             return await self._change(request, changes.delete_mode, subject)
         if subject and subject not in state.modes and not flag(request, "defaultToGlobal"):
-            raise RegistryError(Code.NO_SUBJECT_MODE, f"Subject '{subject}' has no mode of its own")
+            raise RegistryError(Code.NO_SUBJECT_MODE, f"Subject '{subject}' uses the global mode")
         return {"mode": state.mode(subject)}
 
 

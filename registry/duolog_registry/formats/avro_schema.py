@@ -29,6 +29,14 @@ _FROM_TEXT: Final[dict[str, Callable[[str], object]]] = {
 """By the first word of a logical type."""
 
 
+class _Record(avro.schema.RecordSchema):
+    """The library builds this dictionary for each field that it compares, in quadratic time."""
+
+    @cached_property
+    def fields_dict(self) -> dict[str, Any]:
+        return {each.name: each for each in self.fields}
+
+
 class Parsed:
     """An Avro schema."""
 
@@ -38,6 +46,9 @@ class Parsed:
             avro.schema.make_avsc_object(_plain(load(text)), names)
         self._document = _plain(load(schema.text))
         self._schema = avro.schema.make_avsc_object(self._document, names)
+        for each in names.names.values():
+            if isinstance(each, avro.schema.RecordSchema):
+                each.__class__ = _Record
 
     def text(self, normalize: bool) -> str:
         """Return the text to store."""

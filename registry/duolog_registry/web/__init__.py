@@ -1,1 +1,1 @@
-"""What the registry and the console share: listening, checks of requests, and logins."""
+"""Code that the registry and the console share: listening, checks of requests, and logins."""

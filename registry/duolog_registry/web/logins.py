@@ -1,4 +1,4 @@
-"""Connects to the brokers with the credentials of each user; the server has none of its own."""
+"""Connects to the brokers with the credentials of each user; the server has none."""
 
 from __future__ import annotations
 

@@ -1,5 +1,10 @@
 """The calls of the console's pages, and the logins of both servers. tests/browser has the pages."""
 
+import json
+import ssl
+from pathlib import Path
+from urllib.request import urlopen
+
 import pytest
 
 from duolog import Admin, Producer, TopicPartition
@@ -147,3 +152,38 @@ def test_users_have_their_own_rights():
             assert bob.response.status == 403, (name, found)
         bob.post("/api/logout", {})
         assert bob.post("/api/topics", {})["error_code"] == 401
+
+
+@pytest.mark.long
+def test_tokens_and_https(tmp_path):
+    tls = Path(__file__).parents[2] / "data/tls"
+    key = tmp_path / "key"
+    key.touch(0o600)
+    key.write_text((tls / "server.key").read_text())
+    flags = [f"--tls-certificate-file={tls}/server.pem", f"--tls-key-file={key}"]
+    with (
+        BlockingCluster(security="SASL_SSL", sasl_mechanism="OAUTHBEARER") as cluster,
+        console_of(cluster, *flags, "--sasl-mechanism=OAUTHBEARER") as url,
+    ):
+        for seconds, status in (3600, 200), (-3600, 401):
+            token = cluster.token("admin", seconds)
+            registry = Http(cluster.schema_registry_url, Authorization=f"Bearer {token}")
+            registry.get("/subjects")
+            assert registry.response.status == status
+        login = json.dumps({"user": "admin", "password": cluster.token("admin")}).encode()
+        trust = ssl.create_default_context(cafile=tls / "ca.pem")
+        with urlopen(f"{url}/api/login", login, context=trust) as response:
+            assert response.url.startswith("https:") and "token" in json.load(response)
+
+
+@pytest.mark.long
+async def test_a_new_password_ends_the_session(monkeypatch):
+    monkeypatch.setattr("duolog_registry.web.logins._VERIFY_SECONDS", -1)
+    with BlockingCluster(security="SASL_SSL") as cluster, console_of(cluster) as url:
+        async with Admin(**cluster.client_settings()) as admin:
+            await admin.set_password("ann", "old")
+            token = Http(url).post("/api/login", {"user": "ann", "password": "old"})["token"]
+            ann = Http(url, **{"X-Session": token})
+            assert ann.post("/api/topics", {}) == []
+            await admin.set_password("ann", "new")
+        assert ann.post("/api/topics", {})["error_code"] == 401

@@ -46,7 +46,7 @@ export const legend = () =>
 
 function picture({ brokers, zkservers, partitions, partitionCount }) {
   const cell = (broker, partition) => {
-    const role = roleOf(broker.id, partition);
+    const role = roleOf(broker.id, broker.isUp ? partition : { ...partition, leader_id: -1 });
     return h(`i.cell.${role}`, { title: `${partition.name}: ${ROLES[role]}` });
   };
   const broker = (each) => h(`.node.${each.isUp ? "" : "down"}`, { role: "group", "aria-label": `Broker ${each.id}` },
