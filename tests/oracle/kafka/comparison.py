@@ -14,7 +14,7 @@ from .side import Side
 from .steps import READ
 
 READ_ONLY = ("Describe", "List", "Fetch", "OffsetF", "Find", "Metadata", "Api", "Heartbeat", "Sasl")
-"""Beginnings of the names of APIs after whose differences the comparison goes on."""
+"""Prefixes of the APIs that change nothing. The comparison continues after their differences."""
 SLOW_PAUSES = (0.002, 0.02)
 
 

@@ -174,7 +174,7 @@ class Difference(NamedTuple):
 def differences(
     step: Step, theirs: dict, ours: dict, path: tuple = (), parents: tuple = ()
 ) -> Iterator[Difference]:
-    """Yield the fields that differ. A different error stands for all fields of its structure."""
+    """Yield the fields that differ. A different error hides the other fields beside it."""
     parents = (*parents, (theirs, ours))
     errors = [name for name in ("outcome", "error_code") if theirs.get(name) != ours.get(name)]
     for name in errors[:1] or theirs | ours:

@@ -1,7 +1,7 @@
 """Run a program on one broker, so that its responses do not depend on timing.
 
 Kafka answers some requests before they have their whole effect. The run then asks the broker until
-the effect is there. These additional requests are neither compared nor counted.
+the effect is visible. These additional requests are neither compared nor counted.
 """
 
 from __future__ import annotations

@@ -49,7 +49,7 @@ class Step:
     user: str = ""
     """Empty for the super user."""
     note: str = ""
-    """What is special about the request, for the report."""
+    """The special property of the request, for the report."""
     is_pipelined: bool = False
     """Whether the request is sent together with its pipelined neighbours."""
     is_first: bool = False

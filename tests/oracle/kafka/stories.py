@@ -122,7 +122,7 @@ def large_request(d: Draft) -> None:
 
 
 def short_timeout(d: Draft) -> None:
-    """Create or delete more topics than the timeout allows. The work goes on after the response."""
+    """Create or delete more topics than the timeout allows. The work must continue."""
     names = [f"@{number}" for number in range(12)]
     is_creating = d.chance()
     if is_creating:
