@@ -170,14 +170,16 @@ class DiskThread:
     def _deliver(self) -> None:
         self._wake_scheduled = False
         completions = self._completions
+        left_count = len(completions)  # a chain of fast jobs must not keep the event loop here
         try:
-            while completions:
+            while completions and left_count:
+                left_count -= 1
                 done, result, error = completions.popleft()
                 self._pending -= 1
                 done(result, error)
         finally:
             # after an exception of `done`, which the event loop reports
-            if completions and not self._loop.is_closed():
+            if completions and left_count and not self._loop.is_closed():
                 self._loop.call_soon(self._deliver)
 
 

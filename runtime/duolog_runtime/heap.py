@@ -18,8 +18,9 @@ from typing import Any, Final
 _YOUNG_OBJECTS: Final = 10_000
 """New container objects, minus deleted ones, that start a collection of the young generation. Such
 a collection takes 0.5 ms."""
-_YOUNG_ROUNDS: Final = 10
-"""Collections of the young generation before the middle one is collected too, which takes 5 ms."""
+_YOUNG_ROUNDS: Final = 3
+"""Collections of the young generation before the middle one is collected too. That takes about
+15 ms if all objects survive."""
 
 
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")

@@ -38,6 +38,11 @@ MULTI_OPS: Final = 1_000
 
 Lower than zkserver's limit, because the check of the controller epoch is added.
 """
+UNHURRIED_OPS: Final = 140
+"""The same limit for the creation and deletion of partitions, which are less urgent than elections.
+
+Every broker receives the watch events of a transaction in one turn of its event loop.
+"""
 UNCLEAN_ELECTION: Final = "unclean.leader.election.enable"
 T = TypeVar("T")
 NO_STATE: Final = -1
@@ -363,6 +368,7 @@ def batches(changes: Sequence[StateChange]) -> list[list[StateChange]]:
     return _split_to_fit(
         changes,
         lambda each: [each.path] * (2 if each.expected_epoch == NO_STATE or each.assignment else 1),
+        UNHURRIED_OPS if all(each.expected_epoch == NO_STATE for each in changes) else MULTI_OPS,
     )
 
 
@@ -380,7 +386,9 @@ def path_batches(paths: Sequence[str]) -> list[list[str]]:
     return _split_to_fit(paths, lambda path: [path])
 
 
-def _split_to_fit(items: Sequence[T], paths_of: Callable[[T], list[str]]) -> list[list[T]]:
+def _split_to_fit(
+    items: Sequence[T], paths_of: Callable[[T], list[str]], max_ops: int = UNHURRIED_OPS
+) -> list[list[T]]:
     """Split the items by size and number; `paths_of` has one path for each operation of an item."""
     parts: list[list[T]] = []
     size_bytes = op_count = 0
@@ -388,7 +396,7 @@ def _split_to_fit(items: Sequence[T], paths_of: Callable[[T], list[str]]) -> lis
         paths = paths_of(item)
         cost_bytes = sum([len(path) + MULTI_OP_BYTES for path in paths])
         assert cost_bytes <= MULTI_BYTES, item
-        fits = size_bytes + cost_bytes <= MULTI_BYTES and op_count + len(paths) <= MULTI_OPS
+        fits = size_bytes + cost_bytes <= MULTI_BYTES and op_count + len(paths) <= max_ops
         if not parts or not fits:
             parts.append([])
             size_bytes = op_count = 0

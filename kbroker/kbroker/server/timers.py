@@ -67,3 +67,4 @@ async def run_periodically(jobs: Sequence[Periodic], clock: Clock) -> None:
             if now_ms >= due_ms[index]:
                 job.run()
                 due_ms[index] = now_ms + job.interval_ms
+                await asyncio.sleep(0)  # each job can visit all partitions

@@ -275,3 +275,20 @@ def test_a_simulated_power_failure_reaches_the_caller() -> None:
     with pytest.raises(PowerLoss):
         disk.submit(lose_power, log("a"))
     assert not log.done
+
+
+async def test_the_event_loop_runs_between_the_jobs_of_a_chain() -> None:
+    loop = asyncio.get_running_loop()
+    disk, order = DiskThread(loop, "log-0"), []
+
+    def on_first(*_: object) -> None:
+        loop.call_soon(order.append, "other work")
+        has_passed = threading.Event()
+        disk.submit(lambda: None, lambda *_: order.append("second job"))
+        disk.submit(has_passed.set, lambda *_: None)
+        assert has_passed.wait(10)
+
+    disk.submit(lambda: None, on_first)
+    await until(lambda: len(order) == 2)
+    disk.close()
+    assert order == ["other work", "second job"]

@@ -23,7 +23,7 @@ from ...storage.retention import StartOffsetReason
 from .failures import Failures
 
 T = TypeVar("T")
-_STEP_SEGMENTS: Final = 500
+_STEP_SEGMENTS: Final = 150
 """Number of segments that retention examines in one step."""
 
 

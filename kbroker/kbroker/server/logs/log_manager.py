@@ -49,7 +49,7 @@ MAX_NAME_BYTES: Final = 255
 """Maximum length of a file name. A topic name has at most 249 characters, all ASCII."""
 MIN_INDEX_BYTES: Final = 64
 """Minimum size of an index. Kafka allows 4 bytes, which are too few for one entry."""
-MAX_LOGS_WITHOUT_FILES: Final = 128
+MAX_LOGS_WITHOUT_FILES: Final = 32
 """Maximum number of empty logs, beside those of internal topics, whose first append creates their
 files. It does so in the event loop, and one request can append to all of them."""
 

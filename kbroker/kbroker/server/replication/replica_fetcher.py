@@ -18,7 +18,6 @@ from typing import Final, NamedTuple
 
 from duolog_protocol.batches.records import HEADER_BYTES, CorruptBatchError, read_header
 from duolog_protocol.broker.broker_messages import (
-    MAX_PARTITIONS_PER_REQUEST,
     FetchPartition,
     FetchPartitionResponse,
     FetchRequest,
@@ -41,6 +40,10 @@ from .replica import Replica
 FIRST_BACKOFF_MS: Final = 20
 """Delay after the first error of a partition, which doubles up to the maximum. After an election,
 the new leader often learns of it a few ms later than its followers."""
+MAX_POSITIONS: Final = 400
+"""Maximum number of positions in a request, which the leader reads in one turn of its loop."""
+_FULL_WAIT_MS: Final = 5
+"""Maximum wait of a full request, because further positions may wait for its answer."""
 
 
 class FetchLimits(NamedTuple):
@@ -146,6 +149,8 @@ class ReplicaFetcher:
         """
         first = self._first_request
         has_new_epoch = first is not None and first.replica_epoch != replica_epoch
+        if first and len(first.partitions) == MAX_POSITIONS and not self._session_id:
+            return None  # a new session would not contain all positions either
         if has_new_epoch or self._requests_count > (_MAX_REQUESTS if self._session_id else 0):
             self.begin_session()
         now_ms = self._clock.now_ms()
@@ -154,7 +159,7 @@ class ReplicaFetcher:
         for key in self._unsent:
             copy = self._copies[key]
             replica = copy.replica
-            if copy.retry_at_ms > now_ms or len(positions) == MAX_PARTITIONS_PER_REQUEST:
+            if copy.retry_at_ms > now_ms or len(positions) == MAX_POSITIONS:
                 continue
             if replica.log.is_truncating:
                 continue
@@ -192,7 +197,7 @@ class ReplicaFetcher:
         request = FetchRequest(
             replica_id,
             replica_epoch,
-            self._limits.wait_max_ms,
+            _FULL_WAIT_MS if len(positions) == MAX_POSITIONS else self._limits.wait_max_ms,
             1,
             self._limits.response_max_bytes,
             0,

@@ -1,0 +1,28 @@
+"""A follower divides the positions of many partitions among several requests."""
+
+from kbroker.server.replication import replica_fetcher
+
+from .replication_support import Cluster
+
+
+class FivePartitions(Cluster):
+    @property
+    def image(self):
+        image = super().image
+        topic = image.topics["t"]._replace(partitions=dict.fromkeys(range(5), self.state))
+        return image._replace(topics={"t": topic})
+
+
+async def test_all_positions_reach_one_session_without_long_waits(tmp_path, monkeypatch):
+    monkeypatch.setattr(replica_fetcher, "MAX_POSITIONS", 2)
+    cluster = FivePartitions(tmp_path, 2)
+    await cluster.elect(1)
+    follower = cluster.nodes[2]
+    first, context = follower.ask()
+    assert follower.ask() is None
+    follower.fetcher.on_response(first, *context.answers)
+    requests = [first, follower.ask()[0], follower.ask()[0]]
+    assert [
+        (each.session_epoch, each.max_wait_ms, [part.partition for part in each.partitions])
+        for each in requests
+    ] == [(0, 5, [0, 1]), (1, 5, [2, 3]), (2, 500, [4])]
