@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from itertools import chain
+from math import isqrt
 from typing import Any, Final
 from zlib import crc32
 
@@ -71,9 +72,10 @@ class Replay:
                     pending.supersede(key)
 
     def _update(self, records: dict[bytes, bytes | None]) -> None:
-        latest = self._latest
+        # The shares of the tables differ by up to a factor of two, so they grow at different times.
+        latest, first, count = self._latest, _TABLES**2, 3 * _TABLES**2
         for key, value in records.items():
-            latest[crc32(key) % _TABLES][key] = value
+            latest[isqrt(first + crc32(key) % count)][key] = value
 
     def apply_some(self, count: int) -> bool:
         """Apply up to `count` records. Returns True once all records are applied."""
