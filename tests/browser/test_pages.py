@@ -104,6 +104,13 @@ def test_cancel_a_search_and_lose_the_console(page):
     expect(page.get_by_text("last known state")).to_be_hidden()
 
 
+def test_the_live_tail_has_the_latest_records_in_order(page):
+    page.goto("/topic?name=orders&from=live")
+    expect(page.locator(".opener")).to_have_text([f"{n:,}" for n in range(4999, 4899, -1)])
+    page.goto("/topic?name=orders&from=live&search=500.")
+    expect(page.locator(".opener")).to_have_text(["4,500", "3,500", "2,500", "1,500", "500"])
+
+
 def test_the_life_of_a_topic(page, url):
     page.goto("/topics")
     submit(page, "Create topic", "Create", name="new", settings="retention.ms = 7200000")

@@ -7,6 +7,7 @@ import { api, parameters, pause, redraw, remember } from "../page.js";
 import { badge, button, card, column, empty, facts, grid, link, loading, numeric } from "../widgets.js";
 
 const PAGE = 50;
+const TAIL = 100;
 const ORIGINS = [["newest", "Newest"], ["oldest", "Oldest"], ["offset", "Offset"], ["time", "Time"], ["live", "Live tail"]];
 const FORMATS = [["auto", "Detect"], ["text", "Text"], "msgpack", ["hex", "Hex"]];
 
@@ -58,11 +59,11 @@ export class Records {
       Object.assign(this, { unread, ends, pageStart: unread, total: remaining(unread) });
     }
     const sign = this.isLive || this.query.from === "newest" ? -1 : 1;
-    let limit = this.isLive ? PAGE : PAGE - this.rows.length;
+    let limit = this.isLive ? TAIL : PAGE - this.rows.length;
     while (this.unread.length && limit > 0) {
-      const { rows, unread } = await ask("topic/scan", { unread: this.unread, limit });
+      const { rows, unread } = await ask("topic/scan", { unread: this.unread, limit: Math.min(limit, PAGE) });
       this.rows = this.isLive
-        ? [...rows, ...this.rows].slice(0, 2 * PAGE)
+        ? this.rows.toSpliced(TAIL - limit, 0, ...rows).slice(0, TAIL) // each step returns older records
         : [...this.rows, ...rows].sort((a, b) => sign * byTime(a, b));
       this.unread = unread;
       limit -= rows.length;
