@@ -34,6 +34,14 @@ _PARTITION: Final = TopicPartition(TOPIC, 0)
 _FIRST_PRODUCER_ID: Final = 1 << 62
 """Brokers assign ids from 0 upwards, and never reach this one."""
 _WRITE_SECONDS: Final = 30
+_SETTINGS: Final = {
+    "cleanup.policy": "compact",
+    # Whatever the brokers' defaults are, a lost record would free an id that clients use.
+    "durability": "fsync",
+    "unclean.leader.election.enable": "false",
+    # A registry reads only during requests, so an idle one must still find the tombstones.
+    "delete.retention.ms": str(365 * 86_400_000),
+}
 
 
 class Store:
@@ -55,7 +63,8 @@ class Store:
     async def read(self, brokers: Brokers, timeout_ms: int = TIMEOUT_MS) -> State:
         """Replay all that was acknowledged before this call. Raises Error."""
         cluster, unknown = brokers.cluster, KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-        (topic,) = (await cluster.fetch_metadata((TOPIC,), timeout_ms=timeout_ms)).topics
+        response = await cluster.fetch_metadata((TOPIC,), timeout_ms=timeout_ms)
+        (topic,) = response.topics
         if topic.error_code == unknown:  # other brokers learn of a new topic later
             request = MetadataRequest((TOPIC,), False, False)
             response = await cluster.call_controller(METADATA, request, timeout_ms=timeout_ms)
@@ -64,6 +73,8 @@ class Store:
             return State()
         if not topic.error_code and topic.topic_id != self._topic_id:
             self._reset(topic.topic_id)
+        if len(response.partitions) > 1:
+            await _check_other_partitions(brokers, len(response.partitions), timeout_ms)
         # Unlike a fetch, this waits until a new leader knows the high watermark (KIP-207).
         known_end, latest = self._offset, {_PARTITION: OffsetSpec.LATEST}
         end = (await brokers.list_offsets(latest, timeout=timeout_ms / 1000))[_PARTITION].offset
@@ -141,7 +152,7 @@ class Store:
         """Create the topic, or check that it keeps its records."""
         if not exists:
             factor = min(3, len((await brokers.describe_cluster()).brokers))
-            topic = NewTopic(TOPIC, 1, factor, topic_configs={"cleanup.policy": "compact"})
+            topic = NewTopic(TOPIC, 1, factor, topic_configs=_SETTINGS)
             with contextlib.suppress(errors.TopicAlreadyExistsError):
                 await brokers.create_topics(topic)
             await brokers.cluster.topic(TOPIC, TIMEOUT_MS)
@@ -154,6 +165,18 @@ class Store:
                 "set cleanup.policy=compact",
             )
         self._is_prepared = True
+
+
+async def _check_other_partitions(brokers: Brokers, count: int, timeout_ms: int) -> None:
+    """Refuse a copy that has spread the records: their order and their ids would be unknown."""
+    others = {TopicPartition(TOPIC, each): OffsetSpec.LATEST for each in range(1, count)}
+    ends = await brokers.list_offsets(others, timeout=timeout_ms / 1000)
+    if any(each.offset > 0 for each in ends.values()):
+        raise RegistryError(
+            Code.STORE_FAILED,
+            f"The topic {TOPIC} has records outside partition 0; "
+            "create it with one partition and copy the schemas again",
+        )
 
 
 def _encoded(value: Json) -> bytes:

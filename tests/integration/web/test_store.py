@@ -72,6 +72,19 @@ async def test_a_copied_topic_is_continued_and_read_without_brokers():
         assert (await api.state(brokers)).version("a", -1) == value
 
 
+async def test_a_copy_in_several_partitions_is_refused():
+    async with Cluster() as cluster, Brokers(**cluster.client_settings()) as brokers:
+        await Store().write(brokers, adding("a"))
+        settings = (await brokers.describe_configs("_schemas"))["_schemas"]
+        assert not settings["durability"].is_default
+        await brokers.create_partitions({"_schemas": 2})
+        assert await Store().write(brokers, adding("b")) == 2
+        async with Producer(**cluster.client_settings()) as producer:
+            await producer.send("_schemas", b"{}", b"{}", partition=1)
+        with pytest.raises(Error, match="outside partition 0"):
+            await Store().write(brokers, adding("c"))
+
+
 def test_compaction_does_not_free_the_id_of_a_deleted_schema():
     entry = {"subject": "a", "version": 1, "id": 5, "schema": '"int"', "deleted": True}
     before, after = State(), State()
