@@ -30,6 +30,8 @@ x-secured-kbroker: &kbroker
   volumes: ["kbroker-secrets:/secrets/kbroker:ro", "credentials:/secrets/credentials:ro"]
 
 # Users log in with their own credentials, over HTTP: add HTTPS before you publish these ports further.
+# Both servers ignore the administrator's password. The console uses the administrator's certificate
+# for the znodes, on behalf of users with ALTER on the cluster.
 x-secured-web: &web
   <<: *secured
   environment:

@@ -47,6 +47,11 @@ class _Remote:
         try:
             async with self._session.get(self._url + path) as response:
                 body = await response.json(content_type=None)
+        except aiohttp.ClientConnectorCertificateError as error:
+            raise Error(
+                f"the certificate of {self._shown} is not trusted ({error.certificate_error}); "
+                "SSL_CERT_FILE names a file with its authority"
+            ) from error
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             raise Error(
                 f"no schema registry answers at {self._shown} ({type(error).__name__}); "
@@ -55,6 +60,9 @@ class _Remote:
         match body:
             case {"schema": str()}:
                 return dict(body)
+            case {"error_code": 401, "message": str(message)}:
+                url = self._shown.replace("://", "://USER:PASSWORD@")
+                raise RegistryError(401, f"{message}; set SCHEMA_REGISTRY_URL={url}")
             case {"error_code": int(code), "message": str(message)}:
                 raise RegistryError(code, message)
         raise Error(f"{self._shown} is no schema registry: it answered {response.status}")

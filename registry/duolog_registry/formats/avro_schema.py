@@ -37,6 +37,10 @@ class _Record(avro.schema.RecordSchema):
         return {each.name: each for each in self.fields}
 
 
+class _Default(str):
+    """A default from the schema. That of a decimal contains bytes instead of digits."""
+
+
 class Parsed:
     """An Avro schema."""
 
@@ -49,6 +53,10 @@ class Parsed:
         for each in names.names.values():
             if isinstance(each, avro.schema.RecordSchema):
                 each.__class__ = _Record
+            # The library compares only full names, but an alias is relative to the namespace.
+            if each.namespace and isinstance(aliases := each.get_prop("aliases"), list):
+                full = [name if "." in name else f"{each.namespace}.{name}" for name in aliases]
+                each.set_prop("aliases", [name.removeprefix(".") for name in full])
 
     def text(self, normalize: bool) -> str:
         """Return the text to store."""
@@ -79,13 +87,16 @@ class Parsed:
 
     def decode(self, data: bytes) -> str:
         """Return a record as JSON."""
-        value = fastavro.schemaless_reader(io.BytesIO(data), self._codec, None)
+        stream = io.BytesIO(data)
+        value = fastavro.schemaless_reader(stream, self._codec, None)
+        if stream.tell() < len(data):  # a binary number can look like the id of a schema
+            raise ValueError(f"the schema describes only {stream.tell()} of {len(data)} bytes")
         return json.dumps(value, ensure_ascii=False, default=_as_text)
 
     def encode(self, text: str, message: str) -> bytes:
         """Return the bytes of a record that is given as JSON."""
-        out = io.BytesIO()
-        fastavro.schemaless_writer(out, self._codec, _datum(self._schema, load(text), "the value"))
+        out, datum = io.BytesIO(), _datum(self._schema, load(text, Decimal), "the value")
+        fastavro.schemaless_writer(out, self._codec, datum)
         return out.getvalue()
 
 
@@ -126,6 +137,9 @@ def _datum(schema: Any, value: Any, place: str) -> Any:
     if kind in ("record", "error") and isinstance(value, dict):
         if unknown := value.keys() - schema.fields_dict.keys():
             raise ValueError(f"{schema.name} has no field {min(unknown)!r}")
+        value = {
+            f.name: _Default(f.default) for f in schema.fields if type(f.default) is str
+        } | value
         return {
             each.name: _datum(each.type, value.get(each.name, each.default), f"field {each.name!r}")
             for each in schema.fields
@@ -135,6 +149,10 @@ def _datum(schema: Any, value: Any, place: str) -> Any:
     if kind == "map" and isinstance(value, dict):
         return {name: _datum(schema.values, each, place) for name, each in value.items()}
     convert = _FROM_TEXT.get(str(schema.get_prop("logicalType")).partition("-")[0])
+    if isinstance(value, _Default):
+        value, convert = str(value), None
+    elif isinstance(value, Decimal) and convert is not Decimal:
+        value = float(value)
     with contextlib.suppress(ValueError, ArithmeticError):
         if convert is Decimal or (convert and isinstance(value, str) and kind != "string"):
             return convert(str(value))
@@ -151,11 +169,11 @@ def _datum(schema: Any, value: Any, place: str) -> Any:
 def _branch(union: Any, value: Any, place: str) -> Any:
     """Accept a plain value, and Avro's JSON encoding `{"TYPE": value}`."""
     names = [getattr(each, "fullname", each.type) for each in union.schemas]
-    candidates = [(each, value) for each in union.schemas]
+    exact_first = sorted(union.schemas, key=lambda s: (s.type == "float", s.type == "double"))
+    candidates = [(each, value) for each in exact_first]
     if isinstance(value, dict) and len(value) == 1 and (name := next(iter(value))) in names:
         candidates.append((union.schemas[names.index(name)], value[name]))
     for schema, inner in candidates:
         with contextlib.suppress(ValueError):
-            datum = _datum(schema, inner, place)
-            return (schema.fullname, datum) if schema.type == "record" else datum
+            return getattr(schema, "fullname", schema.type), _datum(schema, inner, place)
     raise ValueError(f"{place} matches none of the types {', '.join(names)}")

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from typing import Any, Final
 
 MAX_DEPTH: Final = 100
 
 
-def load(text: str) -> Any:
+def load(text: str, parse_float: Callable[[str], object] | None = None) -> Any:
     """Parse JSON of a limited depth. Raises ValueError."""
     try:
-        document = json.loads(text.removeprefix("\ufeff"))
+        document = json.loads(text.removeprefix("\ufeff"), parse_float=parse_float)
     except RecursionError:
         pass
     else:

@@ -100,7 +100,13 @@ class Parsed:
             indexes.append(known.index(name))
             messages = messages[indexes[-1]].nested_type
         value = self._class([file.package, *names])()
-        json_format.Parse(text, value, descriptor_pool=self._pool)
+        try:
+            json_format.Parse(text, value, descriptor_pool=self._pool)
+        except json_format.ParseError as error:
+            if message or len(file.message_type) == 1:
+                raise
+            hint = "`duolog produce --message NAME` chooses another type than the first"
+            raise ValueError(f"{error}; {hint}") from error
         head = [0] if indexes == [0] else [len(indexes), *indexes]
         return b"".join([*map(_index_bytes, head), value.SerializeToString()])
 

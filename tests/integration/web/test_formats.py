@@ -107,6 +107,37 @@ def test_avro_encodes_what_it_has_decoded():
         schema.encode("{}", "")
 
 
+MONEY = {"type": "bytes", "logicalType": "decimal", "precision": 30, "scale": 2}
+
+
+@pytest.mark.parametrize(
+    ("kind", "text", "expected"),
+    [
+        (["null", MONEY], '{"a": 12345678901234567.89}', "12345678901234567.89"),
+        ((MONEY, "1"), "{}", "0.49"),
+        (["float", "long"], '{"a": 16777217}', 16777217),
+        (["float", "long"], '{"a": {"long": 16777217}}', 16777217),
+        (["float", "double"], '{"a": 0.1}', 0.1),
+        (["null", {"type": "int", "logicalType": "date"}], '{"a": "2024-05-01"}', "2024-05-01"),
+        (["null", {"type": "enum", "name": "x.E", "symbols": ["A"]}], '{"a": "A"}', "A"),
+        (["null", {"type": "array", "items": ["null", "int"]}], '{"a": [1, null]}', [1, None]),
+    ],
+)
+def test_avro_stores_the_exact_value(kind, text, expected):
+    schema = parsed("avro", record(a=kind))
+    data = schema.encode(text, "")
+    assert json.loads(schema.decode(data)) == {"a": expected}
+    with pytest.raises(ValueError, match="describes only"):
+        schema.decode(data + b"x")
+
+
+@pytest.mark.parametrize("new", [{**record("New"), "namespace": "shop"}, record("shop.New")])
+def test_an_avro_alias_is_relative_to_the_namespace(new):
+    reader = parsed("avro", {**new, "aliases": ["Old"]})
+    assert not reader.problems_reading(parsed("avro", record("shop.Old")))
+    assert reader.problems_reading(parsed("avro", record("other.Old")))
+
+
 @pytest.mark.long
 @pytest.mark.one_loop
 async def test_an_endless_call_ends_only_the_worker():
