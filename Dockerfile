@@ -12,13 +12,22 @@ RUN sed -n 's/^\([a-z].*\) \\$/\1/p' requirements.lock > /tmp/constraints \
     && python3 -m venv /opt/duolog \
     && DUOLOG_COMPILE=always /opt/duolog/bin/pip install --no-cache-dir --constraint /tmp/constraints '.[console,oauth]' \
     && /opt/duolog/bin/pip uninstall --yes pip setuptools \
-    && install deploy/duolog-ready /opt/duolog/bin/
+    && install deploy/duolog-ready deploy/kafka-tool /opt/duolog/bin/
 
 FROM ${BASE}
 COPY --from=build /opt/duolog /opt/duolog
 RUN install -d -o 10001 -g 10001 /data /secrets \
     && cd /secrets && install -d -m 700 -o 10001 -g 10001 authority credentials kbroker zkserver
+# The volumes and the health checks of Kafka's and ZooKeeper's images.
+RUN install -d -o 10001 -g 10001 /kafka /bitnami /bitnami/kafka /bitnami/kafka/data /bitnami/zookeeper \
+        /var/lib/kafka /var/lib/kafka/data /var/lib/zookeeper /var/lib/zookeeper/data \
+        /tmp/kafka-logs /tmp/kraft-combined-logs \
+    && for folder in /usr/bin /opt/kafka/bin /opt/bitnami/kafka/bin; do \
+        for tool in kafka-topics kafka-topics.sh kafka-broker-api-versions kafka-broker-api-versions.sh; do \
+            mkdir -p $folder && ln -s /opt/duolog/bin/kafka-tool $folder/$tool || exit; \
+        done; \
+    done
 ENV PATH=/opt/duolog/bin:$PATH ZKSERVER_DATA=/data/zkserver KBROKER_DATA=/data/kbroker
 USER 10001:10001
 VOLUME /data
-CMD ["duolog", "--help"]
+CMD ["duolog", "server", "--image"]

@@ -7,6 +7,7 @@
 - `duolog up` needs at most 1/5 of Apache Kafka's time until the first record is acknowledged. Both
   start with an empty directory. Kafka's storage is formatted before, and the client has already
   imported its modules.
+- `duolog server`, one process, needs at most 1/10 of that time, and at most 50 MB while idle.
 - An idle daemon uses < 50 MB of resident memory and < 1 % of a core.
 """
 
@@ -130,6 +131,18 @@ def up_to_first_record(runs: Runs) -> Figures:
         }
 
 
+def one_process(runs: Runs) -> Figures:
+    """Measure `duolog server` until a record is acknowledged, and its memory after that."""
+    command = [sys.executable, "-m", "duolog_cluster", "server", "--port", "0", "--data"]
+    with (
+        waiting_client(sys.executable, "duolog") as ask,
+        Process([*command, str(runs.next("server"))], runs.next("log"), speaks=True) as server,
+    ):
+        acknowledged = ask(f"127.0.0.1:{json.loads(server.first_line())['port']}")
+        time.sleep(SETTLE_S)
+        return {"first_record_s": acknowledged - server.started_at, "rss_mb": server.rss_mb()}
+
+
 def kafka_to_first_record(runs: Runs, arguments: argparse.Namespace) -> Figures:
     """Measure Apache Kafka until a record is acknowledged."""
     with (
@@ -201,6 +214,10 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
         1,
     )
     memory = Wanted(50, at_most=True, absolute=True)
+    single = session.alternate("one process", lambda: one_process(runs), None)
+    compared, tenth = single._replace(theirs=firsts.theirs), Wanted(0.1, at_most=True)
+    session.add(compared.row("duolog server, to the first record", "s", "first_record_s", tenth))
+    session.add(single.row("duolog server resident, idle", "MB", "rss_mb", memory))
     cpu = Wanted(1, at_most=True, absolute=True)
     for daemon, name in (("zkserver", "zookeeper"), ("kbroker", "kafka")):
         session.add(

@@ -64,7 +64,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
         "server": {
             *("partitions", "groups", "transactions", "controller", "coordination"),
             "storage",
-            *("access", "config", "security_config", "security_files", "oauth"),
+            *("access", "config", "security_config", "security_files", "oauth", "kafka_settings"),
         },
     },
 }

@@ -12,10 +12,10 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from duolog_protocol.errors import ConfigError
+from duolog_runtime.properties import read_java_properties, unescaped
 from duolog_runtime.text_files import read_small_text
 from duolog_runtime.tls_context import client_tls_context
 
-_LINE: Final = re.compile(r"([\w.-]+)(?:\s*[=:]|\s|$)\s*(.*)")
 _JAAS_OPTION: Final = re.compile(r"""(\w+)\s*=\s*(?:(["'])((?:\\.|(?!\2)[^\\])*)\2|([^\s;]+))""")
 _LITERAL: Final = (
     *("sasl.username", "sasl.password"),
@@ -51,34 +51,12 @@ def read_client_config(path: str | os.PathLike[str]) -> dict[str, Any]:
 
 def read_properties(path: str) -> dict[str, str]:
     """Return the settings of a file under librdkafka's names. Raises ConfigError."""
-    found: dict[str, str] = {}
-    lines = enumerate(map(str.strip, read_small_text("command_config", path).split("\n")), 1)
-    for number, line in lines:
-        if not line or line[0] in "#!":
-            continue
-        if not (parts := _LINE.fullmatch(line)):
-            raise ConfigError("command_config", path, f"line {number} must be NAME=VALUE")
-        name, value = parts[1].lower(), parts[2]
-        if name not in _LITERAL:
-            while (len(value) - len(value.rstrip("\\"))) % 2:
-                value = value[:-1] + next(lines, (0, ""))[1]
-            value = _unescaped(value)
-        found[_SYNONYMS.get(name, name)] = value
+    given = read_java_properties("command_config", path, _LITERAL)
+    found = {_SYNONYMS.get(name, name): value for name, value in given.items()}
     for name, _, quoted, bare in _JAAS_OPTION.findall(found.pop("sasl.jaas.config", "")):
         if name in ("username", "password"):
-            found[f"sasl.{name}"] = _unescaped(quoted) or bare
+            found[f"sasl.{name}"] = unescaped(quoted) or bare
     return found
-
-
-def _unescaped(text: str) -> str:
-    def character(escape: re.Match[str]) -> str:
-        code = escape[1]
-        if len(code) > 1:
-            return chr(int(code[1:], 16))
-        return {"n": "\n", "r": "\r", "t": "\t"}.get(code, code)
-
-    units = re.sub(r"\\(u[0-9a-fA-F]{4}|.)", character, text)
-    return units.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
 
 
 def arguments_of(settings: Mapping[str, str]) -> dict[str, Any]:

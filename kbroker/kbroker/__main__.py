@@ -10,16 +10,20 @@ import asyncio
 import os
 import random
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
 
 from duolog_runtime.clocks import RealClock
-from duolog_runtime.config import exit_on_config_error, load_config
+from duolog_runtime.config import exit_on_config_error
 from duolog_runtime.disk import DiskThreads
 from duolog_runtime.files import RealFiles
 from duolog_runtime.heap import reuse_large_buffers, set_survivors_aside
 from duolog_runtime.logs import DaemonLogs
 from duolog_runtime.tasks import announce, refuse_optimized_python, run_daemon
 from duolog_runtime.version import VERSION
+
+if TYPE_CHECKING:
+    from .config import BrokerConfig
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -28,48 +32,62 @@ def main(arguments: Sequence[str] | None = None) -> int:
     set_survivors_aside()  # before the large imports, which then need fewer collections
     from duolog_protocol.batches.walk_form import FORM
 
-    from .config import BrokerConfig
+    from .kafka_config import KafkaSettings, separate
+
+    def load() -> tuple[KafkaSettings, BrokerConfig]:
+        given, flags, environ = separate(
+            sys.argv[1:] if arguments is None else arguments, os.environ
+        )
+        settings = KafkaSettings(given)
+        config = settings.load(flags, environ)
+        settings.check_metadata_protection(config)
+        return settings, config
+
+    settings, config = exit_on_config_error("kbroker", load, f" ({FORM})")
+    logs = DaemonLogs(config.log_level)
+    settings.report(logs.logger(service="kbroker"))
+    return run_daemon(lambda _tasks, stop: serve(config, logs, stop), logs=logs, loop=config.loop)
+
+
+async def serve(
+    config: BrokerConfig,
+    logs: DaemonLogs,
+    stop: asyncio.Event,
+    on_listening: Callable[..., Any] = announce,
+) -> None:
+    """Run a broker until `stop` is set. `on_listening` gets its addresses as keywords."""
     from .server.broker import Broker
 
-    argv = sys.argv[1:] if arguments is None else arguments
-    (config,) = exit_on_config_error(
-        "kbroker", lambda: load_config((BrokerConfig,), argv, os.environ, "KBROKER_"), f" ({FORM})"
-    )
     reuse_large_buffers()
     # While a thread computes, the event loop waits this long after each of its system calls.
     sys.setswitchinterval(0.0005)
-    logs = DaemonLogs(config.log_level)
-
-    async def serve(_tasks: asyncio.TaskGroup, stop: asyncio.Event) -> None:
-        threads = DiskThreads(asyncio.get_running_loop(), config.data)
-        seed = None if config.seed == -1 else config.seed
-        try:
-            broker = Broker(
-                config,
-                RealFiles(),
-                threads.new("disk"),
-                clock=RealClock(),
-                rng=random.Random(seed),
-                log=logs.logger(service="kbroker"),
-                version=VERSION,
-                compaction=threads.new("compaction"),
-                new_worker=threads.new,
-            )
-            await broker.serve(
-                stop,
-                lambda: announce(
-                    service="kbroker",
-                    host=broker.host,
-                    port=broker.port,
-                    pid=os.getpid(),
-                    data=config.data,
-                    zookeeper=config.zookeeper,
-                ),
-            )
-        finally:
-            threads.close()
-
-    return run_daemon(serve, logs=logs, loop=config.loop)
+    threads = DiskThreads(asyncio.get_running_loop(), config.data)
+    seed = None if config.seed == -1 else config.seed
+    try:
+        broker = Broker(
+            config,
+            RealFiles(),
+            threads.new("disk"),
+            clock=RealClock(),
+            rng=random.Random(seed),
+            log=logs.logger(service="kbroker"),
+            version=VERSION,
+            compaction=threads.new("compaction"),
+            new_worker=threads.new,
+        )
+        await broker.serve(
+            stop,
+            lambda: on_listening(
+                service="kbroker",
+                host=broker.host,
+                port=broker.port,
+                pid=os.getpid(),
+                data=config.data,
+                zookeeper=config.zookeeper,
+            ),
+        )
+    finally:
+        threads.close()
 
 
 if __name__ == "__main__":

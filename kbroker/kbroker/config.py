@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import re
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, Literal
@@ -355,6 +357,8 @@ class BrokerConfig:
     """Maximum number of partitions to which a topic can grow; a request adds at most 10000."""
     group_max_pending_members: int = 10_000
     """Maximum number of member ids of a group with which no client has joined yet."""
+    ipv6_loopback: bool = False
+    """Also accept clients on ::1, if possible, for those that resolve localhost to it."""
 
     def __post_init__(self) -> None:
         if not self.data:
@@ -374,12 +378,6 @@ class BrokerConfig:
             parse_hosts(self.zookeeper)
         except ConfigError as error:
             raise ConfigError("zookeeper", self.zookeeper, error.rule) from None
-        if self.socket_request_max_bytes < self.message_max_bytes:
-            raise ConfigError(
-                "socket_request_max_bytes",
-                self.socket_request_max_bytes,
-                f"must be at least message_max_bytes={self.message_max_bytes}",
-            )
         self.topic_defaults().check_consistency()
         self.group_settings()
 
@@ -389,7 +387,7 @@ class BrokerConfig:
         if len(set(ports)) < len(ports):
             raise ConfigError("listeners", self.listeners, "must have different ports")
         unknown = f"must have the name of a listener: {', '.join(opened)}"
-        for each in parse_listeners("advertised_listeners", self.advertised_listeners).values():
+        for each in self._advertised_listeners().values():
             if each.name not in opened:
                 raise ConfigError("advertised_listeners", str(each), unknown)
             if each.host in ALL_INTERFACES:
@@ -414,7 +412,12 @@ class BrokerConfig:
         """Return the addresses for clients of the listeners that have one, by name."""
         opened = self.opened_listeners() if self.advertised_host else {}
         found = {name: each._replace(host=self.advertised_host) for name, each in opened.items()}
-        return found | parse_listeners("advertised_listeners", self.advertised_listeners)
+        return found | self._advertised_listeners()
+
+    def _advertised_listeners(self) -> dict[str, Listener]:
+        """Parse the setting. An empty host means the name of this machine."""
+        text = re.sub(r"://:(?=\d)", f"://{os.uname().nodename}:", self.advertised_listeners)
+        return parse_listeners("advertised_listeners", text)
 
     def topic_defaults(self) -> TopicConfig:
         """Return the default settings of topics. Raises ConfigError."""

@@ -35,6 +35,7 @@ _POSITIVE: Final = (
     "offsets_topic_replication_factor",
     "replica_fetch_backoff_ms",
     "replica_lag_time_max_ms",
+    "socket_request_max_bytes",
     "transaction_max_timeout_ms",
     "transaction_remove_expired_transaction_cleanup_interval_ms",
     "transaction_state_log_replication_factor",

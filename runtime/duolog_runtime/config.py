@@ -67,6 +67,7 @@ def load_config(
     environ: Mapping[str, str],
     prefix: str,
     read_file: Callable[[str], str] = ...,
+    inherited: Mapping[str, str] = ...,
 ) -> tuple[A]: ...
 @overload
 def load_config(
@@ -75,6 +76,7 @@ def load_config(
     environ: Mapping[str, str],
     prefix: str,
     read_file: Callable[[str], str] = ...,
+    inherited: Mapping[str, str] = ...,
 ) -> tuple[A, B]: ...
 @overload
 def load_config(
@@ -83,6 +85,7 @@ def load_config(
     environ: Mapping[str, str],
     prefix: str,
     read_file: Callable[[str], str] = ...,
+    inherited: Mapping[str, str] = ...,
 ) -> tuple[A, B, C]: ...
 
 
@@ -92,6 +95,7 @@ def load_config(
     environ: Mapping[str, str],
     prefix: str,
     read_file: Callable[[str], str] | None = None,
+    inherited: Mapping[str, str] | None = None,
 ) -> tuple[Any, ...]:
     """Create one instance of each settings class.
 
@@ -101,6 +105,7 @@ def load_config(
         environ: the environment variables. Only names that start with `prefix` are used.
         prefix: prefix of the environment variables, such as "ZKSERVER_".
         read_file: returns the text of the TOML file at a path, or raises OSError.
+        inherited: texts from Kafka's or ZooKeeper's settings; all other sources override them.
 
     Raises:
         ConfigError: an unknown setting or an invalid value.
@@ -117,7 +122,8 @@ def load_config(
     from_variable = variables.pop("config", None)
     config = flags.pop("config", from_variable)
     file = {} if config is None else _from_file(settings, str(config[0]), read_file or _read_text)
-    given = {**file, **variables, **flags}
+    base = {name: (text, "the properties") for name, text in (inherited or {}).items()}
+    given = {**base, **file, **variables, **flags}
     values = {settings[name].field: settings[name].convert(*given[name]) for name in given}
     for setting in settings.values():
         if setting.required and setting.field not in values:
@@ -166,6 +172,13 @@ def is_loopback(host: str) -> bool:
         return False
 
 
+def is_injected(variable: str, value: str) -> bool:
+    """Return whether Kubernetes has set a variable to describe a Service."""
+    if variable.endswith("_PORT") and value.startswith(("tcp://", "udp://", "sctp://")):
+        return True
+    return bool(re.search(r"_SERVICE_(HOST$|PORT($|_))|_PORT_\d+_(TCP|UDP|SCTP)", variable))
+
+
 def field_docs(settings_class: type[Any]) -> dict[str, str]:
     """Return the docstrings of the fields of a settings class."""
     import ast
@@ -198,6 +211,7 @@ def help_text(classes: tuple[type[Any], ...], prefix: str) -> str:
         "",
         "Each setting can also be a key of the TOML file (tick_ms = 2000) or an environment",
         f"variable ({prefix}TICK_MS). Flags override the environment, which overrides the file.",
+        "The first argument can be Kafka's server.properties or ZooKeeper's zoo.cfg.",
     ]
     for each in classes:
         title = (each.__doc__ or each.__name__).strip().splitlines()[0]
@@ -411,7 +425,7 @@ def _from_environment(
 ) -> _Given:
     given: _Given = {}
     for variable, value in environ.items():
-        if variable.startswith(prefix):
+        if variable.startswith(prefix) and not is_injected(variable, value):
             name = variable[len(prefix) :].lower()
             if name not in settings and name != "config":
                 known = [prefix + each.upper() for each in settings]

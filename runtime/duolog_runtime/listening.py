@@ -36,6 +36,25 @@ async def listen(
         raise ConfigError(field, port, rule) from error
 
 
+async def listen_on_ipv6_loopback(
+    loop: asyncio.AbstractEventLoop,
+    factory: Callable[[], asyncio.BaseProtocol],
+    host: str,
+    port: int,
+    **options: Any,
+) -> list[asyncio.Server]:
+    """Add ::1 to a port that is open on `host`, if that includes 127.0.0.1.
+
+    Returns no server if ::1 is unavailable, as in most containers.
+    """
+    if host not in ("127.0.0.1", "0.0.0.0"):
+        return []
+    try:
+        return [await loop.create_server(factory, "::1", port, **options)]
+    except OSError:
+        return []
+
+
 def port_of(server: asyncio.Server) -> int:
     """Return the port of a server."""
     port: int = server.sockets[0].getsockname()[1]

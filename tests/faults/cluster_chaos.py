@@ -4,6 +4,7 @@
     python -m tests.faults.cluster_chaos --minutes 0                 # no random faults
     python -m tests.faults.cluster_chaos --minutes 0 --plant loss    # a fault that must be found
     python -m tests.faults.cluster_chaos --minutes 5 --secure        # TLS, SASL and ACLs
+    python -m tests.faults.cluster_chaos --minutes 5 --combined      # three of `duolog server`
 
 Each round has a new cluster with one topic for each durability. Idempotent producers of duolog and
 confluent-kafka write, and consumer groups read and commit. First the controller and one zkserver
@@ -71,6 +72,7 @@ from .cluster_clients import (
 )
 from .cluster_network import ClusterNetwork, listener_flags
 from .cluster_replicas import differences, read_replica
+from .combined_cluster import combine
 from .nemesis import Nemesis
 
 ROUND_S: Final = 60.0
@@ -113,7 +115,12 @@ class Round:
     """One cluster with its clients and faults."""
 
     def __init__(
-        self, directory: Path, rng: random.Random, plant: str | None, secure: bool
+        self,
+        directory: Path,
+        rng: random.Random,
+        plant: str | None,
+        secure: bool,
+        combined: bool = False,
     ) -> None:
         self.counts: Counter[str] = Counter()
         self._rng = rng
@@ -123,7 +130,7 @@ class Round:
         self._cluster = cluster = BrokerCluster(
             directory, places, network.seen_by, lambda place: [*FLAGS, *listener_flags(place)]
         )
-        network.servers = cluster.servers
+        network.servers = combine(cluster) if combined else cluster.servers
         network.store_members(zkserver_maker(), directory)
         self._settings = {"bootstrap.servers": cluster.bootstrap_servers}
         """Settings of the administrator."""
@@ -232,7 +239,8 @@ class Round:
         await asyncio.to_thread(cluster.ensemble.wait_until_serving)
         await asyncio.to_thread(cluster.wait_until_in_sync)
         for victim in (cluster.controller(), self._rng.choice(cluster.ensemble.servers)):
-            self._nemesis.begin(kind, victim)
+            if victim in cluster.servers:  # otherwise the zkserver is part of a broker
+                self._nemesis.begin(kind, victim)
         await wait(0.1)  # the proxies may still deliver some data
         last = max(each.number for each in self._writers)
         await self._until(
@@ -349,7 +357,9 @@ def main() -> int:
     options.add_argument("--minutes", type=float, default=10, help="total time of random faults")
     options.add_argument("--seed", type=int, default=random.SystemRandom().getrandbits(32))
     options.add_argument("--plant", choices=PLANTS, help="damage files, which must be found")
-    options.add_argument("--secure", action="store_true", help="secure all servers and clients")
+    form = options.add_mutually_exclusive_group()
+    form.add_argument("--combined", action="store_true", help="one process for two servers")
+    form.add_argument("--secure", action="store_true", help="secure all servers and clients")
     found = options.parse_args()
     # Exit normally on SIGTERM, so that the servers are killed.
     signal.signal(signal.SIGTERM, lambda number, _frame: sys.exit(128 + number))
@@ -360,7 +370,7 @@ def main() -> int:
     for seed in range(found.seed, found.seed + rounds):
         directory = Path(tempfile.mkdtemp(prefix="cluster-chaos-"))
         print(f"round with --seed {seed} --minutes {minutes:g} in {directory}", flush=True)
-        current = Round(directory, random.Random(seed), found.plant, found.secure)
+        current = Round(directory, random.Random(seed), found.plant, found.secure, found.combined)
         try:
             current.run(60 * minutes)
         except Violation as violation:

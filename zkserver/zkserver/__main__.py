@@ -2,7 +2,8 @@
 
     zkserver --port 2181 --data DIR
 
-If the first argument is not a flag, it names an offline tool (`zkserver.tools`).
+If the first argument is not a flag, it names ZooKeeper's `zoo.cfg` or an offline tool
+(`zkserver.tools`). The name of a file contains a dot or a slash.
 
 Exit codes: 0 after a normal stop, 1 if the server could not continue, 2 for invalid settings, a
 port in use or an unusable data directory, 130 after a second signal.
@@ -14,7 +15,8 @@ import asyncio
 import os
 import random
 import sys
-from typing import Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.errors import ConfigError, DataDirectoryError
 from duolog_runtime.clocks import RealClock
@@ -27,6 +29,9 @@ from duolog_runtime.tasks import announce, refuse_optimized_python, run_daemon
 from .config import ServerConfig
 from .core.config import CoreConfig
 from .server.zk_server import ZkServer
+
+if TYPE_CHECKING:
+    from .zoo_config import ZooSettings
 
 _DISK_CLOSE_S: Final = 1.0
 """The server has already waited for the disk. Jobs that still run hang, or are not needed."""
@@ -42,7 +47,11 @@ Offline tools, for data directories whose server is stopped; each with --help:
 
 
 async def serve(
-    config: ServerConfig, core_config: CoreConfig, logs: DaemonLogs, stop: asyncio.Event
+    config: ServerConfig,
+    core_config: CoreConfig,
+    logs: DaemonLogs,
+    stop: asyncio.Event,
+    on_listening: Callable[..., None] = announce,
 ) -> int:
     """Run one server until `stop` is set or it fails. Returns the exit code."""
     disk = DiskThread(asyncio.get_running_loop(), "zkserver-disk")
@@ -67,7 +76,7 @@ async def serve(
             return 2
         try:
             await server.start()
-            announce(
+            on_listening(
                 service="zkserver",
                 host=config.host,
                 port=server.port,
@@ -91,24 +100,48 @@ def main() -> None:
     """Entry point of the console script."""
     refuse_optimized_python()
     words = sys.argv[1:]
-    if words and not words[0].startswith("-"):
+    if not words or words[0].startswith("-"):
+        sys.exit(run_server(words, os.environ))
+    if not {".", "/"} & {*words[0]}:
         from .tools.cli import main as run_tool
 
         sys.exit(run_tool(words))
-    config, core_config = exit_on_config_error("zkserver", lambda: _settings(words))
+    from duolog_runtime.properties import read_java_properties
+
+    from .zoo_config import ZooSettings
+
+    zoo = exit_on_config_error(
+        "zkserver", lambda: ZooSettings(read_java_properties("file", words[0]))
+    )
+    sys.exit(run_server(words[1:], os.environ, zoo))
+
+
+def run_server(
+    words: Sequence[str], environ: Mapping[str, str], zoo: ZooSettings | None = None
+) -> int:
+    """Run a server until SIGINT or SIGTERM. Returns the exit code."""
+    config, core_config = exit_on_config_error(
+        "zkserver", lambda: _settings(words, environ, zoo.fields if zoo else {})
+    )
     logs = DaemonLogs(config.log_level)
+    if zoo:
+        zoo.report(logs.logger())
     code = 0
 
     async def run(_tasks: asyncio.TaskGroup, stop: asyncio.Event) -> None:
         nonlocal code
         code = await serve(config, core_config, logs, stop)
 
-    sys.exit(run_daemon(run, logs=logs, loop=config.loop) or code)
+    return run_daemon(run, logs=logs, loop=config.loop) or code
 
 
-def _settings(words: list[str]) -> tuple[ServerConfig, CoreConfig]:
+def _settings(
+    words: Sequence[str], environ: Mapping[str, str], inherited: Mapping[str, str]
+) -> tuple[ServerConfig, CoreConfig]:
     try:
-        return load_config((ServerConfig, CoreConfig), words, os.environ, "ZKSERVER_")
+        return load_config(
+            (ServerConfig, CoreConfig), words, environ, "ZKSERVER_", inherited=inherited
+        )
     except HelpRequested as request:
         raise HelpRequested(f"{request}\n{_TOOLS_HELP}") from None
 

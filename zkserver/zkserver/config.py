@@ -163,6 +163,8 @@ class ServerConfig:
     allow_failed_sasl: bool = False
     """Serve clients whose SASL authentication has failed, without an identity, instead of closing
     the connection (`allowSaslFailedClients`)."""
+    ipv6_loopback: bool = False
+    """Also accept clients on ::1, if possible, for those that resolve localhost to it."""
 
     def __post_init__(self) -> None:
         require(self.data_directory != "", "data", self.data_directory, "must not be empty")

@@ -26,6 +26,7 @@ from ..processes import Daemon, DaemonFailedError, Pair, kbrokers_in, zkservers_
 from .common import parser
 from .interrupts import STATUS
 from .notices import notice
+from .start_options import add_start_options, broker_settings, create_topics, topic_of
 
 SIZES: Final = (1, 3, 5)
 _PORT: Final = 9092
@@ -96,6 +97,7 @@ def _parser() -> argparse.ArgumentParser:
         "(default) after they are synced to disk; replicated before that, as Apache Kafka does, "
         "so a power loss can lose the latest ones",
     )
+    add_start_options(found)
     found.add_argument(
         "--secure",
         action="store_true",
@@ -136,13 +138,17 @@ class _Up:
                 self._web_ports[name] = (usual if options.port else 0) if port is None else port
         self._options = options
         self._data = data
+        self._topics = [topic_of(each) for each in options.topic]
+        overrides = [f"durability={options.durability}"] if options.durability else []
+        settings = {"ipv6_loopback": True} | broker_settings(overrides + options.override)
         self._pair = Pair(
             data,
             port=options.port,
             zk_port=zk_port,
             zk=count,
             brokers=(kbrokers_in(data) or 1) if options.brokers is None else options.brokers,
-            kbroker_arguments=["--durability", options.durability] if options.durability else [],
+            zkserver_arguments=["--ipv6-loopback"],
+            kbroker_arguments=[f"--{name}={value}" for name, value in settings.items()],
             quiet=not options.verbose,
             secure=options.secure,
         )
@@ -175,6 +181,7 @@ class _Up:
             return STATUS
         self._starting = None
         try:
+            await create_topics(self._pair.client_settings(), self._topics)
             async with AsyncExitStack() as stack:
                 urls = {}
                 for name, port in self._web_ports.items():

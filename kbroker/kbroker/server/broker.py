@@ -33,7 +33,7 @@ from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskExecutor, run_on_disk
 from duolog_runtime.files import Files
 from duolog_runtime.http_server import HttpServer
-from duolog_runtime.listening import listen, port_of
+from duolog_runtime.listening import listen, listen_on_ipv6_loopback, port_of
 from duolog_runtime.logs import Logger
 from duolog_runtime.tasks import first_of
 
@@ -418,6 +418,10 @@ class Broker:
             )
             self._servers.append(server)
             self._addresses.add(Listener(name, host, port_of(server)), advertised.get(name))
+            if self.config.ipv6_loopback:
+                self._servers += await listen_on_ipv6_loopback(
+                    self._loop, partial(connections.new_link, name), host, port_of(server)
+                )
         self.port = port_of(self._servers[0])
 
     def _close_ports(self) -> None:

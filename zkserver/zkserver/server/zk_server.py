@@ -23,7 +23,13 @@ from duolog_runtime.clocks import Clock
 from duolog_runtime.connection import ServerLink, new_scratch
 from duolog_runtime.disk import DiskExecutor, run_on_disk
 from duolog_runtime.files import Files
-from duolog_runtime.listening import close_servers, listen, port_of, stop_accepting
+from duolog_runtime.listening import (
+    close_servers,
+    listen,
+    listen_on_ipv6_loopback,
+    port_of,
+    stop_accepting,
+)
 from duolog_runtime.logs import Logger
 from duolog_runtime.tls import TlsLayer
 from zkserver.config import ServerConfig
@@ -290,6 +296,10 @@ class ZkServer:
             self._loop, factory, host, port, field, backlog=LISTEN_BACKLOG, start_serving=False
         )
         self._servers.append(server)
+        if self._config.ipv6_loopback:
+            self._servers += await listen_on_ipv6_loopback(
+                self._loop, factory, host, port_of(server), start_serving=False
+            )
         return port_of(server)
 
     @property

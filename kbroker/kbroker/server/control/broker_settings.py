@@ -19,7 +19,9 @@ from duolog_protocol.errors import ConfigError
 from duolog_runtime.config import field_docs
 
 from ...config import TOPIC_DEFAULTS, BrokerConfig, field_of
+from ...kafka_settings import DURATIONS, TUNING
 from ...partitions.setting_types import (
+    INT32_MAX,
     InvalidSettingError,
     Rule,
     UnknownSettingError,
@@ -31,8 +33,11 @@ from ...partitions.topic_config import RULES, TopicConfig, documentation
 
 _LISTENERS: Final = ("host", "port", "advertised_host")
 _RENAMED: Final = {"data": "log.dirs", "rack": "broker.rack", "zookeeper": "zookeeper.connect"}
+_PROTOCOL: Final = "inter.broker.protocol.version"
 _RATES: Final = ("leader.replication.throttled.rate", "follower.replication.throttled.rate")
 _TYPES: Final = {
+    **dict.fromkeys([*TUNING, *DURATIONS], ConfigType.INT),
+    "sasl.kerberos.min.time.before.relogin": ConfigType.LONG,
     **dict.fromkeys(_RATES, ConfigType.LONG),
     "connections.max.idle.ms": ConfigType.LONG,
     "log.cleaner.backoff.ms": ConfigType.LONG,
@@ -45,8 +50,10 @@ _TYPES: Final = {
 }
 """Types of whole numbers other than `INT`."""
 _TOPIC_SETTINGS: Final = {broker: topic for topic, broker in TOPIC_DEFAULTS.items()}
-DYNAMIC: Final = frozenset([*TOPIC_DEFAULTS.values(), *_RATES]) - {"log.message.format.version"}
-"""Settings that can be changed at run time: the defaults of topics, and the throttles."""
+DYNAMIC: Final = frozenset([*TOPIC_DEFAULTS.values(), *_RATES, *TUNING]) - {
+    "log.message.format.version"
+}
+"""Settings that can be changed at run time: defaults of topics, throttles, and `TUNING`."""
 
 
 class BrokerSettings:
@@ -107,7 +114,9 @@ class BrokerSettings:
     def dynamic_topic_defaults(self) -> dict[str, str]:
         """Return the dynamic settings under the names of the topic settings they apply to."""
         found = self._dynamic_default | self._dynamic
-        return {_TOPIC_SETTINGS[name]: text for name, text in found.items() if name not in _RATES}
+        return {
+            _TOPIC_SETTINGS[name]: text for name, text in found.items() if name in _TOPIC_SETTINGS
+        }
 
     @property
     def topic_defaults(self) -> TopicConfig:
@@ -123,7 +132,7 @@ def check_dynamic(texts: Mapping[str, str]) -> None:
             if name not in known:
                 raise UnknownSettingError("broker", name, nearest_name(name, known))
             raise InvalidSettingError(name, text, "Cannot update this config dynamically")
-        rule = Rule(ConfigType.LONG, 1) if name in _RATES else RULES[_TOPIC_SETTINGS[name]]
+        rule = RULES[_TOPIC_SETTINGS[name]] if name in _TOPIC_SETTINGS else Rule(type_of(name), 1)
         rule.parse(name, text)
 
 
@@ -154,6 +163,8 @@ def documentation_of_all() -> Mapping[str, str]:
     """Map Kafka's name of each setting to its description."""
     docs = {name: " ".join(text.split()) for name, text in field_docs(BrokerConfig).items()}
     found = {_RENAMED.get(name, name.replace("_", ".")): text for name, text in docs.items()}
+    found |= dict.fromkeys([*TUNING, _PROTOCOL], "Exists for Kafka's tools, and has no effect.")
+    found |= dict.fromkeys(DURATIONS, "The static setting in ms, rounded down to this unit.")
     topics = documentation()
     return {broker: topics[topic] for broker, topic in _TOPIC_SETTINGS.items()} | found
 
@@ -173,4 +184,6 @@ def _texts(config: BrokerConfig) -> dict[str, str]:
             found[name] = text_of(getattr(config, field.name))
     found["listeners"] = ",".join(map(str, config.opened_listeners().values()))
     found["advertised.listeners"] = ",".join(map(str, config.advertised().values()))
-    return found
+    for name, (source, unit_ms) in DURATIONS.items():
+        found[name] = str(min(getattr(config, source) // unit_ms, INT32_MAX))
+    return found | TUNING | {_PROTOCOL: "3.9-IV0"}

@@ -1,0 +1,40 @@
+"""Three processes of `duolog server`: each fault affects a broker and its zkserver together."""
+
+from __future__ import annotations
+
+from bench.clusters import BrokerCluster, Kbroker
+from bench.ensembles import ENSEMBLE_ID, Server, zkserver_members
+
+
+class Combined(Kbroker):
+    """A broker whose process also runs a member of the ensemble."""
+
+    def __init__(self, broker: Kbroker, member: Server) -> None:
+        super().__init__(broker.place, (), broker.directory, broker._flags)
+        self._member = member
+        self.peer = Server(member.place._replace(server_id=self.server_id), (), self.directory)
+        """The ports of the zkserver under the id of this process, for the proxies."""
+
+    def command(self) -> list[str]:
+        """Return the command line."""
+        member = self._member
+        return [
+            *("env", f"ZKSERVER_DATA={member.log_directory}", f"ZKSERVER_PORT={member.port}"),
+            *(f"ZKSERVER_SERVER_ID={member.server_id}", f"ZKSERVER_ENSEMBLE_ID={ENSEMBLE_ID}"),
+            f"ZKSERVER_SERVERS={zkserver_members(member.seen)}",
+            *(self.python, "-m", "duolog_cluster", "server", "--data", str(self.log_directory)),
+            *("--broker-id", str(self.server_id), *self._flags),
+        ]
+
+    def start(self) -> None:
+        """Start the process of both servers."""
+        super().start()
+        self._member.process = self.peer.process = self.process
+
+
+def combine(cluster: BrokerCluster) -> list[Server]:
+    """Merge the servers of a cluster before its start. Returns the servers that need a proxy."""
+    nodes = list(map(Combined, cluster.brokers, cluster.ensemble.servers))
+    cluster.brokers = cluster.servers = nodes
+    cluster.ensemble.start = lambda: None  # the brokers start its members
+    return [*nodes, *(each.peer for each in nodes)]

@@ -1,0 +1,119 @@
+"""Converts the settings of Apache ZooKeeper (`zoo.cfg`, `myid`) to those of zkserver.
+
+A setting that may protect the server is never ignored. Messages do not show its value.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from duolog_runtime.config import is_loopback, require
+from duolog_runtime.logs import Logger
+from duolog_runtime.properties import HIDDEN, may_protect
+from duolog_runtime.text_files import read_secret
+
+_NAMES: Final = {
+    "4lwcommandswhitelist": "four_letter_words",
+    "clientport": "port",
+    "clientportaddress": "host",
+    "connectionthrottletokens": "connection_tokens",
+    "datadir": "data",
+    "digestauthenticationprovidersuperdigest": "super_digests",
+    "enforcequota": "enforce_quota",
+    "fsyncwarningthresholdms": "fsync_warning_ms",
+    "globaloutstandinglimit": "max_outstanding_requests",
+    "jutemaxbuffer": "jute_max_frame_bytes",
+    "maxclientcnxns": "max_connections_per_address",
+    "maxcnxns": "max_connections",
+    "maxsessiontimeout": "max_session_timeout_ms",
+    "metricsproviderhttphost": "http_host",
+    "metricsproviderhttpport": "http_port",
+    "minsessiontimeout": "min_session_timeout_ms",
+    "myid": "server_id",
+    "snapcount": "snap_count",
+    "ticktime": "tick_ms",
+}
+"""ZooKeeper's name without case and separators, as variables have lost both -> setting."""
+_TICKS: Final = {"initlimit": "init_limit_ms", "synclimit": "sync_limit_ms"}
+_ANY: Final = "0.0.0.0"
+
+
+class ZooSettings:
+    """Settings under ZooKeeper's names in lower case, and their conversion."""
+
+    def __init__(self, given: Mapping[str, str], host: str = "127.0.0.1") -> None:
+        """`host` is the default address of a standalone server. Raises ConfigError."""
+        self.fields = fields = {"four_letter_words": "srvr"}
+        """Texts for the settings of zkserver."""
+        self.without_effect: list[str] = []
+        members, ticks = {}, {}
+        for name, value in given.items():
+            bare = re.sub(r"^zookeeper\.|[._-]", "", name)
+            if re.fullmatch(r"server\d+", bare):
+                members[bare.removeprefix("server")] = value
+            elif bare in _NAMES:
+                fields[_NAMES[bare]] = "0" if (bare[-7:], value) == ("timeout", "-1") else value
+            elif bare in _TICKS:
+                ticks[_TICKS[bare]] = _number(name, value)
+            elif bare == "autopurgesnapretaincount":
+                fields["snap_retain_count"] = str(max(_number(name, value), 3))
+            else:
+                _check_harmless(name, bare, value)
+                self.without_effect.append(name)
+        for field, count in ticks.items():
+            fields[field] = str(
+                max(count * _number("tickTime", fields.get("tick_ms", "2000")), 500)
+            )
+        if data := fields.get("data"):
+            rule = "contains Apache ZooKeeper's data: convert it with `zkserver import`"
+            require(not any(Path(data).glob("version-2/*")), "dataDir", data, rule)
+        if members:
+            self._convert_members(members)
+        if not is_loopback(fields.setdefault("host", host)):
+            fields["insecure"] = "true"
+
+    def _convert_members(self, members: dict[str, str]) -> None:
+        fields = self.fields
+        own = next(iter(members))
+        if len(members) > 1:
+            path = os.path.join(fields.get("data", ""), "myid")
+            own = fields["server_id"] = fields.get("server_id") or read_secret("myid", path).strip()
+            require(own in members, "myid", own, f"must be one of {', '.join(members)}")
+            # The other servers take this address from the log, so they must be able to use it.
+            members[own] = re.sub(r"^0\.0\.0\.0", os.uname().nodename, members[own])
+            fields["servers"] = ",".join(f"{key}={text}" for key, text in members.items())
+            fields["ensemble_id"] = "1"
+        host, _, port = members[own].partition(";")[2].rpartition(":")
+        if port:
+            fields.setdefault("port", port)
+        if host:
+            fields.setdefault("host", host.strip("[]"))
+        hosts = [re.split(r"\]|(?<=\w):\d", each)[0].lstrip("[") for each in members.values()]
+        if not all(map(is_loopback, hosts)):
+            fields.setdefault("host", _ANY)
+            fields["insecure"] = "true"
+
+    def report(self, log: Logger) -> None:
+        """Log the settings that the server does not use."""
+        if self.without_effect:
+            log.info("settings_without_effect", names=sorted(self.without_effect))
+        if "insecure" in self.fields:
+            log.warning("listeners_exposed", host=self.fields["host"])
+
+
+def _check_harmless(name: str, bare: str, value: str) -> None:
+    is_off = value.lower() in ("", "false", "no") and "allow" not in bare
+    rule = "may protect the server: replace it by the TLS or SASL settings of `zkserver --help`"
+    require(is_off or not (may_protect(name) or "unification" in bare), name, HIDDEN, rule)
+    changes_quorum = re.fullmatch(r"(group|weight)\d+|dynamicconfigfile|oraclepath", bare)
+    rule = "is not supported: list the members as server.ID; a quorum is their majority"
+    require(not changes_quorum, name, value, rule)
+
+
+def _number(name: str, text: str) -> int:
+    require(re.fullmatch(r"\d{1,10}", text) is not None, name, text, "must be a whole number")
+    return int(text)
