@@ -98,5 +98,7 @@ async def test_up_takes_topics_and_settings_and_serves_ipv6():
             Admin(bootstrap_servers=ready["bootstrap_servers"]) as admin,
             ZkClient(ready["zookeeper"]) as zk,
         ):
-            assert "3600000" in str((await admin.describe_configs("orders"))["retention.ms"])
+            assert "3600000" in str(
+                (await admin.describe_configs("orders"))["orders"]["retention.ms"]
+            )
             assert await zk.exists("/brokers/topics/orders")
