@@ -12,7 +12,7 @@ RUN sed -n 's/^\([a-z].*\) \\$/\1/p' requirements.lock > /tmp/constraints \
     && python3 -m venv /opt/duolog \
     && DUOLOG_COMPILE=always /opt/duolog/bin/pip install --no-cache-dir --constraint /tmp/constraints '.[console,oauth]' \
     && /opt/duolog/bin/pip uninstall --yes pip setuptools \
-    && install deploy/duolog-ready cluster/kafka-tool /opt/duolog/bin/
+    && install deploy/duolog-ready deploy/kafka-tool /opt/duolog/bin/
 
 FROM ${BASE}
 COPY --from=build /opt/duolog /opt/duolog

@@ -1,4 +1,4 @@
-"""The uses of Kafka's scripts in health checks and setup. `cluster/kafka-tool` calls this."""
+"""The uses of Kafka's scripts in health checks and setup. `deploy/kafka-tool` calls this."""
 
 from __future__ import annotations
 

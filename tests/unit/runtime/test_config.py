@@ -205,8 +205,8 @@ def test_the_error_for_an_invalid_variable_names_the_rule() -> None:
     unknown = refused(environ={"ZKSERVER_TIK_MS": "5"})
     assert (unknown.field, unknown.value) == ("ZKSERVER_TIK_MS", "5")
     assert "did you mean ZKSERVER_TICK_MS?" in unknown.rule
-    wrong = refused(environ={"ZKSERVER_PORT": "tcp://10.0.0.1:2181"})
-    assert (wrong.field, wrong.value) == ("port", "tcp://10.0.0.1:2181")
+    wrong = refused(environ={"ZKSERVER_PORT": "10.0.0.1:2181"})
+    assert (wrong.field, wrong.value) == ("port", "10.0.0.1:2181")
     assert wrong.rule == "must be a whole number (from environment variable ZKSERVER_PORT)"
 
 

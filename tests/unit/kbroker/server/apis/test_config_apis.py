@@ -225,7 +225,7 @@ async def test_settings_that_another_tool_wrote_are_followed_if_they_are_legal(
     assert (await client.create("t", 2)).error_code == 0
     async with ZkClient(cluster.zookeeper) as zk:
         path = znodes.broker_config_path(znodes.ALL_BROKERS)
-        wrong = {"log.retention.ms": "1234", "log.segment.bytes": "x", "num.io.threads": "3"}
+        wrong = {"log.retention.ms": "1234", "log.segment.bytes": "x", "num.partitions": "3"}
         await zk.create(path, znodes.encode_config(wrong))
         broker = cluster.brokers[0]
         await until(partial(follows, broker, "retention_ms", {"t": 1234}))
