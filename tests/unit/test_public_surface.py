@@ -159,7 +159,7 @@ def command_surface() -> Iterator[str]:
     duolog = import_module("duolog_cluster.__main__")
     for verb in duolog.VERBS:
         yield from words_of(
-            f"duolog {verb}", captured_parser(lambda verb=verb: duolog.main([verb]))
+            f"duolog {verb}", captured_parser(lambda verb=verb: duolog.main([verb, "--help"]))
         )
     tools = import_module("zkserver.tools.cli")
     output = io.StringIO()
@@ -208,12 +208,13 @@ def settings_of(daemon: str) -> Iterator[str]:
     """Yield the settings of a daemon: flag, environment variable and choices."""
     main = import_module(f"{daemon}.__main__")
     config = import_module("duolog_runtime.config")
+    loader = main if hasattr(main, "load_config") else import_module("kbroker.kafka_config")
 
-    def load_config(classes: Any, _argv: object, _environ: object, prefix: str) -> None:
+    def load_config(classes: Any, _argv: object, _environ: object, prefix: str, **_: Any) -> None:
         raise CapturedError(classes, prefix)
 
     with (
-        mock.patch.object(main, "load_config", load_config),
+        mock.patch.object(loader, "load_config", load_config),
         mock.patch.object(sys, "argv", [daemon]),
         pytest.raises(CapturedError) as captured,
     ):
