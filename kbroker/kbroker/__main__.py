@@ -57,8 +57,12 @@ async def serve(
 ) -> None:
     """Run a broker until `stop` is set. `on_listening` gets its addresses as keywords."""
     from .server.broker import Broker
+    from .storage.checkpoints import CLEAN_SHUTDOWN_FILE, META_PROPERTIES_FILE
 
     reuse_large_buffers()
+    has_run = os.path.exists(f"{config.data}/{META_PROPERTIES_FILE}")
+    if has_run and not os.path.exists(f"{config.data}/{CLEAN_SHUTDOWN_FILE}"):
+        logs.open()  # later, its imports would compete with the recovery, while clients wait
     # While a thread computes, the event loop waits this long after each of its system calls.
     sys.setswitchinterval(0.0005)
     threads = DiskThreads(asyncio.get_running_loop(), config.data)
