@@ -72,6 +72,9 @@ class TlsLayer(asyncio.Transport, asyncio.BufferedProtocol):
         "_transport",
     )
 
+    alerts_plain_clients = False
+    """Whether a native client without TLS gets an alert. `ZkClient` must retry instead."""
+
     def __init__(
         self,
         link: L,
@@ -270,7 +273,7 @@ class TlsLayer(asyncio.Transport, asyncio.BufferedProtocol):
             and self._handshake_bytes == 0
             and classify(bytes(data[:1])) is not Caller.TLS
         ):
-            if classify(bytes(data[:4])) is Caller.NATIVE:
+            if self.alerts_plain_clients and classify(bytes(data[:4])) is Caller.NATIVE:
                 # Java's clients would take the alert for a length, and run out of memory.
                 self._socket.write(_UNEXPECTED_MESSAGE)
             self._link.close(RemoteProtocolError("TLS: the client does not use TLS"))

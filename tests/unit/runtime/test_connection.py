@@ -191,6 +191,9 @@ class Transport:
     def set_write_buffer_limits(self, high: int, low: int) -> None:
         pass
 
+    def is_closing(self) -> bool:
+        return False
+
     def get_write_buffer_size(self) -> int:
         return 0
 

@@ -83,6 +83,7 @@ class _PacedLayer(TlsLayer):
 
     __slots__ = ("listener",)
     listener: TlsListener
+    alerts_plain_clients = True
 
     def get_buffer(self, sizehint: int) -> memoryview:
         buffer = super().get_buffer(sizehint)

@@ -70,6 +70,9 @@ class Transport:
     def set_write_buffer_limits(self, high: int, low: int) -> None:
         pass
 
+    def is_closing(self) -> bool:
+        return self.ended
+
     def get_write_buffer_size(self) -> int:
         return 0
 
