@@ -109,6 +109,10 @@ class KafkaSettings:
         (config,) = load_config((BrokerConfig,), flags, environ, PREFIX, inherited=self.fields)
         if config.data == self.fields.get("data"):
             require("," not in config.data, "log.dirs", config.data, "must be a single directory")
+        has_host = take_option("--host", flags)[0] or f"{PREFIX}HOST" in environ
+        if has_host and is_loopback(config.host) and self.fields.get("insecure") == "true":
+            rule = f"does not restrict the listeners {config.listeners}: use --listeners instead"
+            require(not _is_remote(config.listeners), "host", config.host, rule)
         for name, value in self.given.items():
             if name.startswith("log.flush.interval."):
                 require(config.durability == "fsync", name, value, "needs durability=fsync")
@@ -183,4 +187,6 @@ def separate(
         is_other = variable.startswith(PREFIX) and field not in _FIELDS
         if is_other and not is_injected(variable, value) and row_of(field.replace("_", ".")):
             given[field.replace("_", ".")] = remaining.pop(variable)
+            if field.endswith("host_name"):  # kbroker's own variables never imply --insecure
+                given.setdefault("insecure", "false")
     return given | dict(name_and_value("--override", each) for each in overrides), flags, remaining

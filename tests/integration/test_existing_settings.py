@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,6 +16,7 @@ from kbroker.kafka_config import KafkaSettings, separate
 from kbroker.kafka_settings import markdown, row_of
 from kbroker.security_config import listener_security
 from kbroker.server.control.broker_settings import BrokerSettings
+from kbroker.server.control.zk_access import ZkAccess
 from zkserver.zoo_config import ZooSettings
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -89,6 +91,28 @@ def test_a_promise_that_is_not_kept_stops_the_start(tmp_path, text, cause):
     with pytest.raises(ConfigError, match=cause) as refused:
         node_of(text, tmp_path)
     assert "hunter2" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("words", "variables", "cause"),
+    [
+        ("", "KBROKER_ADVERTISED_HOST_NAME=kafka", "add --insecure"),
+        ("", "KBROKER_HOST_NAME=", "add --insecure"),
+        ("--override listeners=PLAINTEXT://:1 --host 127.0.0.1", "", "use --listeners"),
+        ("--override listeners=PLAINTEXT://:1", "KBROKER_HOST=localhost", "use --listeners"),
+    ],
+)
+def test_no_listener_is_exposed_by_surprise(words, variables, cause):
+    given, *rest = separate(words.split(), pairs(f"KBROKER_DATA=/d {variables}"))
+    with pytest.raises(ConfigError, match=cause):
+        KafkaSettings(given).load(*rest)
+
+
+def test_a_file_with_acls_gets_the_warning_about_open_znodes():
+    text = "log.dirs=/d listeners=PLAINTEXT://:1 authorizer.class.name=AclAuthorizer"
+    log = Mock()
+    ZkAccess(KafkaSettings(pairs(text)).load([], {}), Mock(), log)
+    assert log.warning.call_args.args == ("znodes_left_open",)
 
 
 def test_the_settings_of_one_listener_apply(tmp_path):

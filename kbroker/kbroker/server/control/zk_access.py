@@ -70,7 +70,7 @@ class ZkAccess:
             rule = "needs an identity: set zookeeper_ssl_keystore_location or zookeeper_digest_file"
             require(bool(keystore or digest_file), "zookeeper_set_acl", True, rule)
             self.client_arguments["default_acl"] = self._acl
-        elif not config.insecure and not all(
+        elif (config.authorizer_class_name or not config.insecure) and not all(
             is_loopback(each.host) for each in config.opened_listeners().values()
         ):
             reason = "each client of zkserver can change users and ACLs: set zookeeper_set_acl"
