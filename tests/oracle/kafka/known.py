@@ -164,6 +164,12 @@ def _(d: Difference) -> bool:
     return _codes(d, d.step.api) in product(invalid, DENIED)
 
 
+@row("Two errors at once")
+def _(d: Difference) -> bool:
+    is_zstd = _codes(d, "Produce") == (Code.INVALID_RECORD, Code.UNSUPPORTED_COMPRESSION_TYPE)
+    return is_zstd and d.step.version < 7 and d.step.note == "batch cut short"
+
+
 @row("Order of entries")
 def _(d: Difference) -> bool:
     if (d.step.api, d.field) != ("DescribeConfigs", "order of results"):
