@@ -82,7 +82,7 @@ class Check:
         if not each:
             self.require(operation, kind, getattr(self.request, field) if field else CLUSTER_NAME)
         elif self.rights.acls is not None:
-            names = {x if type(x) is str else x[0] for x in getattr(self.request, each)}
+            names = {x if isinstance(x, str) else x[0] for x in getattr(self.request, each)}
             if denied := {x for x in names if not self.rights.check(operation, kind, x)}:
                 self.remove(each, lambda x: DENIED[kind] if name_of(x) in denied else None, results)
 
@@ -144,7 +144,7 @@ class Check:
 
 def name_of(element: Any) -> str:
     """Return the name of the resource of a list element: itself, or its first field."""
-    name: str = element if type(element) is str else element[0]
+    name: str = element if isinstance(element, str) else element[0]
     return name
 
 

@@ -51,6 +51,16 @@ async def visible(link):
     return sorted(each.name for each in (await ask(link, kb.METADATA, ALL_TOPICS)).topics)
 
 
+async def test_a_deletion_by_id_needs_the_permission_for_the_name(tmp_path):
+    async with secured(tmp_path) as world:
+        made = await ask(world.admin, kb.CREATE_TOPICS, new_topics("audit", "mine"))
+        await world.set_acls(acl("ALLOW ALL TOPIC *"), acl("DENY DELETE TOPIC audit"))
+        topics = [{"Name": None, "TopicId": topic_id_bytes(x.topic_id)} for x in made.topics]
+        found = await (await world.kafka("alice")).ask(20, 6, Topics=topics, TimeoutMs=5000)
+        assert [each["ErrorCode"] for each in found["Responses"]] == [29, 0]
+        assert await visible(world.admin) == ["audit"]
+
+
 async def test_the_permitted_part_of_a_request_is_served(tmp_path):
     async with secured(tmp_path) as world:
         await ask(world.admin, kb.CREATE_TOPICS, new_topics("a", "b", "c"))
