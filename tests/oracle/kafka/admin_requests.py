@@ -8,8 +8,9 @@ from .steps import INT32_MAX, INT64_MAX, Step
 
 TOPIC, BROKER = 2, 4
 SET, DELETE, APPEND, SUBTRACT = range(4)
+SPACED_LIST = " compact , delete"
 VALUES = {
-    "cleanup.policy": ["delete", "compact", "compact,delete", " compact , delete", "Compact", ""],
+    "cleanup.policy": ["delete", "compact", "compact,delete", SPACED_LIST, "Compact", ""],
     "compression.gzip.level": [-1, 0, 9, 10],
     "compression.type": ["producer", "gzip", "uncompressed", "none"],
     "delete.retention.ms": [0, -1, INT64_MAX, INT64_MAX + 1],
@@ -142,6 +143,10 @@ def incremental_alter_configs(d: Draft, step: Step) -> dict:
         return found * d.mostly(1, 0, 2)
 
     resources = [each | {"configs": changes()} for each in _resources(d)]
+    if any(SPACED_LIST in str(each) for each in (resources, *(x.fields for x in d.steps))):
+        for change in (x for each in resources for x in each["configs"]):
+            if change["name"] == "cleanup.policy" and change["config_operation"] != DELETE:
+                change["config_operation"] = SET  # the guide's row "Lists with spaces"
     return {"resources": resources, "validate_only": d.chance()}
 
 

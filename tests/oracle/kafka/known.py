@@ -18,6 +18,7 @@ from .steps import INT32_MAX
 
 GUIDE = Path(__file__).parents[3] / "docs/point-your-kafka-program-at-kbroker.md"
 DENIED = [each for each in Code if each.name.endswith("_AUTHORIZATION_FAILED")]
+SHARE_GROUP = 2
 CLUSTER_DEFAULT, BUILT_IN = 3, 5
 """Sources of a setting."""
 
@@ -61,6 +62,12 @@ def _(d: Difference) -> bool:
 def _codes(d: Difference, *apis: str) -> tuple:
     """Return the error codes of Kafka and kbroker, if the difference is one of these."""
     return (d.theirs, d.ours) if d.step.api in apis and d.field.endswith("error_code") else ()
+
+
+@row("API versions")
+def _(d: Difference) -> bool:
+    codes = (Code.CLUSTER_AUTHORIZATION_FAILED, Code.INVALID_REQUEST)
+    return _codes(d, "FindCoordinator") == codes and d.step.fields["key_type"] == SHARE_GROUP
 
 
 @row("Set of topic settings")

@@ -104,7 +104,8 @@ def alter_user_scram_credentials(d: Draft, step: Step) -> dict:
 @request("DescribeUserScramCredentials", security=3)
 def describe_user_scram_credentials(d: Draft, step: Step) -> dict:
     users = [{"name": each} for each in d.some(["@u", "@v", "@w", "@u"])]
-    return {"users": d.mostly(users, None, [])}
+    # Kafka does not answer if it denies a request with a null list.
+    return {"users": d.mostly(users, [] if step.user else None, [])}
 
 
 def _entity(d: Draft) -> list[tuple[str, str | None]]:
