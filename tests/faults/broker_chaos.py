@@ -251,6 +251,8 @@ class BrokerChaos:
         history.tables.append(await read_table(self._consumer, self._table))
         self._table.forget_old_writes()
         history.topics += [await owner.look(self._consumer) for owner in self._owners]
+        if check(history):
+            return  # a consumer may never pass lost records, which would hide the cause
         for group in self._groups:
             await self._catch_up(group, history)
 

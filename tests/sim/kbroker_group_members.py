@@ -118,6 +118,7 @@ class Member:
         self.era = -1
         self.partitions: list[int] = []
         self.is_synced = False
+        self.owes_assignments = False
         self.is_fenced = False
         self.suspended_until_ms = 0
         self.request: Request | None = None
@@ -157,6 +158,7 @@ class Member:
         `observe` records the response at once; `handle` gets it at the member's next turn.
         """
         self._handle, self._observe = handle, observe
+        self.owes_assignments = False
         self._is_in_rebalance = api in {gm.JOIN_GROUP, gm.SYNC_GROUP}
         self._sent_ms = self.service.wall_ms()
         self.service.send(self, api, request)
@@ -209,6 +211,7 @@ class Member:
             assignments: list[gm.SyncGroupAssignment] = []
             if joined.members and not joined.skip_assignment:
                 assignments = self._assign(joined.members)
+                self.owes_assignments = True
             self.next = lambda: self._sync(tuple(assignments))
 
     def _assign(self, members: tuple[gm.JoinGroupMember, ...]) -> list[gm.SyncGroupAssignment]:

@@ -467,10 +467,19 @@ class GroupWorld(BrokerLives):
         self._check_offsets()
 
     async def _calm_down(self) -> None:
-        """Let the members work without faults until they share all partitions."""
+        """Let the members work until they share all partitions.
+
+        The only fault is that the first new leader of a group ends before its SyncGroup request.
+        """
+        has_lost_leader = False
         self.members = [each for each in self.members if not each.is_fenced]
         for _ in range(CALM_ROUNDS):
             for member in self.members * 3:
+                if member.owes_assignments and not has_lost_leader:
+                    has_lost_leader = True
+                    self.members.remove(member)
+                    member.on_disconnected()
+                    break
                 member.act()
                 self.work.run_pending()
                 await self.turn()

@@ -135,6 +135,11 @@ def _(d: Difference) -> bool:
     return d.step.api == "SyncGroup" and d.theirs == "waiting" and is_refused
 
 
+@row("Leaving before the join", ends_program=True)
+def _(d: Difference) -> bool:
+    return d.step.version == 1 and _codes(d, "OffsetCommit") == (Code.REBALANCE_IN_PROGRESS, 0)
+
+
 @row("Old record formats")
 def _(d: Difference) -> bool:
     if (d.step.api, d.field) != ("Fetch", "records") or d.step.version >= 4:
