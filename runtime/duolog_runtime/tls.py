@@ -31,7 +31,7 @@ from .connection import Link
 
 MAX_HANDSHAKE_BYTES: Final = 64 * 1024
 """Maximum number of bytes received during the handshake. A certificate chain has a few KiB."""
-_SLICE_BYTES: Final = 4096
+HANDSHAKE_SLICE_BYTES: Final = 4096
 """Number of bytes passed to OpenSSL at a time during the handshake."""
 _JOIN_BYTES: Final = 16 * 1024
 """Shorter pieces are joined before the encryption. This is the maximum size of a TLS record."""
@@ -279,11 +279,10 @@ class TlsLayer(asyncio.Transport, asyncio.BufferedProtocol):
             self._link.close(RemoteProtocolError("TLS: the client does not use TLS"))
             return data
         while data:
-            self._incoming.write(data[:_SLICE_BYTES])
-            self._handshake_bytes += len(data[:_SLICE_BYTES])
-            data = data[_SLICE_BYTES:]
+            part, data = data[:HANDSHAKE_SLICE_BYTES], data[HANDSHAKE_SLICE_BYTES:]
+            self._handshake_bytes += len(part)
             try:
-                self._ssl.do_handshake()
+                self._compute_handshake(part)
             except ssl.SSLWantReadError:
                 self._send()
                 if self._handshake_bytes > MAX_HANDSHAKE_BYTES:
@@ -297,6 +296,11 @@ class TlsLayer(asyncio.Transport, asyncio.BufferedProtocol):
                 self._on_secured()
                 return memoryview(rest)
         return data
+
+    def _compute_handshake(self, data: Piece) -> None:
+        """Pass data to OpenSSL. Uses neither the socket nor the link. Raises SSLError."""
+        self._incoming.write(data)
+        self._ssl.do_handshake()
 
     def _deliver(self) -> None:
         """Decrypt data into the buffer of the link, as much at a time as fits."""

@@ -1,29 +1,29 @@
 """TLS of one listener: its certificates, the users of client certificates, paced handshakes.
 
-A handshake takes about a millisecond of CPU time. Each turn of the event loop runs one step of one
-handshake, so that a thousand new connections do not delay the requests of the open ones.
+A handshake takes about a millisecond of CPU time. A thread computes one step of one
+handshake at a time, so that a thousand new connections do not delay the requests of the open ones.
 """
 
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import Callable
-from typing import Final
+from functools import partial
 
+from duolog_protocol.codec import Piece
 from duolog_protocol.distinguished_name import subject_name
 from duolog_protocol.errors import DecodeError, RemoteProtocolError
 from duolog_runtime.clocks import Clock
 from duolog_runtime.connection import ServerLink
 from duolog_runtime.logs import Logger
-from duolog_runtime.tls import TlsLayer, TlsState
+from duolog_runtime.tls import HANDSHAKE_SLICE_BYTES, TlsLayer, TlsState
 from duolog_runtime.tls_context import ServerTls
 
 from ...access.principal_mapping import PrincipalMapping
 from ...access.rules import ANONYMOUS
 from ...security_config import ListenerSecurity
 from ...security_files import tls_files
-
-_HANDSHAKE_READ_BYTES: Final = 8 * 1024
 
 
 class TlsListener:
@@ -64,30 +64,31 @@ class TlsListener:
         return user
 
     def schedule(self) -> None:
-        """Continue the oldest waiting handshake in the next turn of the event loop."""
+        """Continue the oldest waiting handshake, unless another one is being computed."""
         if self.waiting and not self._is_scheduled:
             self._is_scheduled = True
-            self._loop.call_soon(self._step)
-
-    def _step(self) -> None:
-        self._is_scheduled = False
-        if self.waiting:
             layer = next(iter(self.waiting))
             data = self.waiting.pop(layer)
-            self.schedule()
-            layer.proceed(data)
+            computed = self._loop.run_in_executor(None, layer.compute, data)
+            computed.add_done_callback(partial(self._on_computed, layer, data))
+
+    def _on_computed(self, layer: _PacedLayer, data: bytes, computed: asyncio.Future[None]) -> None:
+        self._is_scheduled = False
+        self.schedule()
+        computed.result()
+        layer.proceed(data)
 
 
 class _PacedLayer(TlsLayer):
     """A layer whose handshake waits for its turn after each read."""
 
-    __slots__ = ("listener",)
+    __slots__ = ("_errors", "listener")
     listener: TlsListener
     alerts_plain_clients = True
 
     def get_buffer(self, sizehint: int) -> memoryview:
         buffer = super().get_buffer(sizehint)
-        return buffer[:_HANDSHAKE_READ_BYTES] if self.state is TlsState.HANDSHAKE else buffer
+        return buffer[:HANDSHAKE_SLICE_BYTES] if self.state is TlsState.HANDSHAKE else buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         if self.state is not TlsState.HANDSHAKE:
@@ -96,6 +97,18 @@ class _PacedLayer(TlsLayer):
         self.pause_reading()
         self.listener.waiting[self] = bytes(self.get_buffer(0)[:nbytes])
         self.listener.schedule()
+
+    def compute(self, data: bytes) -> None:
+        """Do the cryptography of the next `proceed`. OpenSSL releases the GIL meanwhile."""
+        self._errors: list[ssl.SSLError] = []
+        try:
+            super()._compute_handshake(data)
+        except ssl.SSLError as error:
+            self._errors.append(error.with_traceback(None))
+
+    def _compute_handshake(self, data: Piece) -> None:
+        if self._errors:
+            raise self._errors.pop()
 
     def proceed(self, data: bytes) -> None:
         if not self.is_closing():
