@@ -234,6 +234,7 @@ def paced(target: Target) -> Iterator[Run]:
                         raise NoFigureError(f"the consumer failed: {message.error()}")
                     latencies.append(time.monotonic() - start - int(key) / PACED_PER_S)
                     received += 1
+            _flush(producer)  # frees the queue of the producer
             return received
 
         repeated = target.repeat(step)
@@ -244,4 +245,3 @@ def paced(target: Target) -> Iterator[Run]:
             return figures | {"p99_ms": sorted(latencies)[len(latencies) * 99 // 100] * 1e3}
 
         yield run
-        _flush(producer)
