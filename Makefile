@@ -15,7 +15,7 @@
 # make first-use     check the installation, and the speed and the cleanup of the pytest fixtures
 # make kazoo         run kazoo's test suite with zkserver (ARGS=--quick for a part, ARGS='--servers 3' for an ensemble)
 # make compat        compare zkserver with Apache ZooKeeper: its shells, a model of Kafka, the guide's examples
-# make kafka-clients run Kafka's clients with kbroker and write docs/kafka-clients.md (ARGS='--only aiokafka')
+# make kafka-clients run Kafka's clients with kbroker and write docs/use/kafka-clients.md (ARGS='--only aiokafka')
 # make differential  run random programs on both servers and on the originals (parts: differential-zk, differential-kafka)
 # make history       record concurrent clients and check the history (ARGS='--server apache')
 # make bench         run the benchmarks (bench/README.md)

@@ -9,7 +9,7 @@
 # Registry   http://127.0.0.1:8081         http://registry:8081
 #
 # Clients are not authenticated, so the ports are published on 127.0.0.1 only.
-# docs/kbroker-cluster.md describes how to operate the cluster.
+# docs/operate/kbroker-cluster.md describes how to operate the cluster.
 name: duolog
 
 x-daemon: &daemon

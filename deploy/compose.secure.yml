@@ -1,4 +1,4 @@
-# Adds TLS, logins and ACLs to the cluster of docker-compose.yml; see docs/security.md.
+# Adds TLS, logins and ACLs to the cluster of docker-compose.yml; see docs/operate/security.md.
 #
 #     export COMPOSE_FILE=docker-compose.yml:deploy/compose.secure.yml
 #     docker compose up --build --wait

@@ -1,7 +1,7 @@
 """The table of Kafka's broker settings (3.9 and 4.4) that are not fields of `BrokerConfig`.
 
 Such a setting is converted, has no effect, or stops the start. The first row that matches a name
-decides. `python -m kbroker.kafka_settings` prints the table for docs/existing-settings.md.
+decides. `python -m kbroker.kafka_settings` prints the table for docs/use/existing-settings.md.
 """
 
 from __future__ import annotations

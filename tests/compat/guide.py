@@ -29,7 +29,7 @@ from tests import apache_support
 from . import servers, shells
 from .kazoo import environment
 
-GUIDE: Final = servers.ROOT / "docs" / "point-your-zookeeper-program-at-zkserver.md"
+GUIDE: Final = servers.ROOT / "docs/use/point-your-zookeeper-program-at-zkserver.md"
 PRINTED_ADDRESS: Final = "127.0.0.1:2181"
 SECONDS: Final = 300
 """Maximum duration of one command. The first build of a Go module is slow."""

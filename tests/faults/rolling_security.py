@@ -1,4 +1,4 @@
-"""Secure an open cluster by rolling restarts under load, with the flags of docs/security.md.
+"""Secure an open cluster by rolling restarts under load, with the flags of security.md.
 
     python -m tests.faults.rolling_security [CHECKOUT]
 
@@ -46,7 +46,7 @@ from .broker_clients import read_log, stop_client
 from .broker_history import Delivery, History, LogRead, check
 from .cluster_clients import SESSION_MS, ConfluentProducer, NativeGroup, SteadyWriter, create_user
 
-GUIDE: Final = Path(__file__).parents[2] / "docs" / "security.md"
+GUIDE: Final = Path(__file__).parents[2] / "docs/operate/security.md"
 TOPIC: Final = "orders"
 STEP_S: Final = 60.0
 FLAGS: Final = ("--min-insync-replicas=2", f"--group-min-session-timeout-ms={SESSION_MS}")

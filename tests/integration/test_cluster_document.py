@@ -1,4 +1,4 @@
-"""The examples in `docs/kbroker-cluster.md` print what the document shows.
+"""The examples in `docs/operate/kbroker-cluster.md` print what the document shows.
 
 A cluster in this process takes the place of the containers. `deploy/check_compose.py` runs the
 Docker commands on an engine.
@@ -19,7 +19,7 @@ from tests.support import until
 
 from .test_command import Shell
 
-TEXT = (Path(__file__).resolve().parents[2] / "docs" / "kbroker-cluster.md").read_text()
+TEXT = (Path(__file__).resolve().parents[2] / "docs/operate/kbroker-cluster.md").read_text()
 
 
 class Containers(Cluster):

@@ -78,7 +78,7 @@ async def test_the_daemons_export_all_metrics_of_the_board_and_the_rules() -> No
         names = metrics_in(expression)
         assert names
         assert names <= known | RECORDED | FROM_PROMETHEUS, expression
-    document = (ROOT / "docs" / "kbroker-operating.md").read_text()
+    document = (ROOT / "docs/operate/kbroker-operating.md").read_text()
     named = set(re.findall(r"`((?:kafka|kbroker|process)_[a-z_]{3,}|registered)`", document))
     assert len(named) > 5
     assert named <= known

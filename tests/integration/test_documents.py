@@ -26,7 +26,7 @@ def programs_of(document: str) -> list[dict[str, Any]]:
 
 
 async def test_the_examples_of_consumer_groups_run(capsys: pytest.CaptureFixture[str]) -> None:
-    bill, ship, count, show_last = programs_of("docs/consumer-groups.md")
+    bill, ship, count, show_last = programs_of("docs/use/consumer-groups.md")
     async with asyncio.timeout(60), Cluster() as cluster:
         await bill["bill"](cluster.bootstrap_servers)
         await ship["ship"](cluster.bootstrap_servers)
@@ -41,8 +41,8 @@ async def test_the_examples_of_consumer_groups_run(capsys: pytest.CaptureFixture
 
 
 async def test_the_examples_of_producer_and_admin_run(capsys: pytest.CaptureFixture[str]) -> None:
-    order, upload = programs_of("docs/producer.md")
-    prepare, replay = programs_of("docs/admin.md")
+    order, upload = programs_of("docs/use/producer.md")
+    prepare, replay = programs_of("docs/use/admin.md")
     async with asyncio.timeout(60), Cluster() as cluster:
         for example in (order["order"], upload["upload"], prepare["prepare"], replay["replay"]):
             await example(cluster.bootstrap_servers)
@@ -56,12 +56,12 @@ async def test_the_examples_of_producer_and_admin_run(capsys: pytest.CaptureFixt
 
 
 def test_the_guide_of_admin_names_all_its_methods() -> None:
-    named = set(re.findall(r"`(\w+)`", (ROOT / "docs" / "admin.md").read_text()))
+    named = set(re.findall(r"`(\w+)`", (ROOT / "docs/use/admin.md").read_text()))
     assert {each for each in dir(Admin) if each[0] != "_"} - named == {"start", "stop"}
 
 
 async def test_the_examples_of_transactions_run() -> None:
-    transfer, notify = programs_of("docs/transactions.md")
+    transfer, notify = programs_of("docs/use/transactions.md")
     async with asyncio.timeout(60), Cluster() as cluster, asyncio.TaskGroup() as tasks:
         await transfer["transfer"](cluster.bootstrap_servers)
         pipeline = tasks.create_task(notify["notify"](cluster.bootstrap_servers))
@@ -76,13 +76,13 @@ async def test_the_examples_of_transactions_run() -> None:
 
 
 def test_the_example_for_kafka_programs_runs(capsys: pytest.CaptureFixture[str]) -> None:
-    (program,) = programs_of("docs/point-your-kafka-program-at-kbroker.md")
+    (program,) = programs_of("docs/use/point-your-kafka-program-at-kbroker.md")
     program["main"]()
     assert capsys.readouterr().out == "b'42'\n"
 
 
 async def test_the_examples_of_the_recipes_run() -> None:
-    text = (ROOT / "docs" / "zk-recipes.md").read_text()
+    text = (ROOT / "docs/use/zk-recipes.md").read_text()
     programs = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     assert len(programs) == 7
     for program in programs:
@@ -98,7 +98,7 @@ async def test_the_examples_of_the_recipes_run() -> None:
 
 
 def test_the_examples_of_the_simulation_run() -> None:
-    text = (ROOT / "docs" / "simulation.md").read_text()
+    text = (ROOT / "docs/test/simulation.md").read_text()
     programs = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     assert len(programs) == 3
     for program in programs:
@@ -122,7 +122,7 @@ def test_every_setting_of_the_daemons_is_documented() -> None:
 def test_the_document_of_settings_names_those_without_effect() -> None:
     from kbroker.partitions.topic_config import documentation
 
-    text = (ROOT / "docs" / "kbroker-settings.md").read_text().partition("## Brokers")[0]
+    text = (ROOT / "docs/operate/kbroker-settings.md").read_text().partition("## Brokers")[0]
     first_cells = [line.split("|")[1] for line in text.splitlines() if line.startswith("| `")]
     listed = {name for cell in first_cells for name in re.findall(r"`([^`]+)`", cell)}
     assert listed == {name for name, doc in documentation().items() if "No effect" in doc}

@@ -1,4 +1,4 @@
-"""The examples in `docs/zkserver-ensemble.md` run as printed, on free ports of this machine."""
+"""The examples in `zkserver-ensemble.md` run as printed, on free ports of this machine."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from zkserver.core.config import CoreConfig
 __all__ = ["source_roots"]
 
 ROOT = Path(__file__).resolve().parents[2]
-DOCUMENT = ROOT / "docs" / "zkserver-ensemble.md"
+DOCUMENT = ROOT / "docs/operate/zkserver-ensemble.md"
 SECONDS = 60
 PREFIXES = ("218", "700")
 """The first digits of the ports in the document. One digit or `$server` follows."""

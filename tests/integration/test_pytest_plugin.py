@@ -76,7 +76,7 @@ def test_the_fixtures_start_clusters_and_report_their_state(tmp_path: Path) -> N
 
 def test_the_examples_of_the_guides_run(tmp_path: Path) -> None:
     guides = ("test-your-program.md", "replace-your-kafka-container.md")
-    text = "".join((ROOT / "docs" / each).read_text() for each in guides)
+    text = "".join((ROOT / "docs/test" / each).read_text() for each in guides)
     programs = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     for number, program in enumerate(programs):
         (tmp_path / f"test_example_{number}.py").write_text(program)

@@ -45,7 +45,9 @@ def test_run_leaves_nothing_after_a_signal(tmp_path, number, status):
 
 @pytest.mark.long
 def test_the_example_of_faults_runs():
-    (script,) = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/any-language.md").read_text(), re.S)
+    (script,) = re.findall(
+        r"```sh\n(.*?)```", (ROOT / "docs/test/any-language.md").read_text(), re.S
+    )
     with started("sh", "-c", script) as run:
         assert (run.communicate(timeout=90)[0], run.returncode) == ("before\nafter\n", 0)
 

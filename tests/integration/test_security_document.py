@@ -1,4 +1,4 @@
-"""`duolog up --secure`, the commands for access, and the examples of docs/security.md."""
+"""`duolog up --secure`, the commands for access, and the examples of docs/operate/security.md."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from duolog_cluster.processes import Pair
 
 from .test_documents import ROOT, programs_of
 
-GUIDE = "docs/security.md"
+GUIDE = "docs/operate/security.md"
 
 
 @pytest.fixture(scope="module")

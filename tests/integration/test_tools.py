@@ -121,7 +121,7 @@ def test_the_examples_of_the_document(tmp_path: Path) -> None:
     shim.parent.mkdir()
     shim.write_text(f'#!/bin/sh\nexec {sys.executable} -m zkserver "$@"\n')
     shim.chmod(0o755)
-    document = (ROOT / "docs" / "zkserver-tools.md").read_text()
+    document = (ROOT / "docs/operate/zkserver-tools.md").read_text()
     count = 0
     for block in re.findall(r"```console\n(.*?)```", document, re.DOTALL):
         for command, expected in re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", block, re.MULTILINE):

@@ -1,6 +1,6 @@
 """Plant known bugs of replication in kbroker, one at a time. The invariants must find each of them.
 
-python -m tests.sim.cluster_mutants --table docs/kbroker-mutants.md      all mutants
+python -m tests.sim.cluster_mutants --table docs/internals/kbroker-mutants.md      all mutants
 python -m tests.sim.cluster_mutants --only NAME --seeds 100              one mutant in more seeds
 
 An `Edit` of a function that is imported by its name has the importing module as its owner.
@@ -44,7 +44,7 @@ bugs of Kafka. Each runs with three brokers and three zkservers: in a scenario o
 `tests/sim/cluster_scenarios.py` that was written for it, and in a few random histories. The same
 scenarios and seeds have no violation without a planted bug. To write the table again:
 
-    python -m tests.sim.cluster_mutants --table docs/kbroker-mutants.md
+    python -m tests.sim.cluster_mutants --table docs/internals/kbroker-mutants.md
 
 | Mutant | Bug | Scenario | Violated invariant | Found in seeds |
 |---|---|---|---|---|

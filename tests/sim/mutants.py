@@ -43,7 +43,7 @@ TABLE_HEAD: Final = (
     "ZooKeeper. The table shows in how many random seeds each was found, by which invariants, and",
     "in which scenarios of `tests/sim/directed.py`. To write it again:",
     "",
-    "    python -m tests.sim.mutants --seeds 60 --table docs/zab-mutants.md",
+    "    python -m tests.sim.mutants --seeds 60 --table docs/internals/zab-mutants.md",
     "",
     "| Mutant | Bug | Found in seeds | Found by (seeds) | Found in a scenario |",
     "|---|---|---|---|---|",

@@ -66,4 +66,4 @@ def test_mutant_fits_the_code_and_is_in_the_table(name: str) -> None:
     mutant, scenario = MUTANTS[name]
     with mutant():  # fails if a function does not contain the text to replace
         row = f"| {name} | {mutant.bug} | {scenario.__name__} |"
-    assert row in (ROOT / "docs/kbroker-mutants.md").read_text()
+    assert row in (ROOT / "docs/internals/kbroker-mutants.md").read_text()

@@ -1,4 +1,4 @@
-"""Simulated clusters in virtual time, driven by one seed; see docs/simulation.md."""
+"""Simulated clusters in virtual time, driven by one seed; see docs/test/simulation.md."""
 
 from .cluster import SimCluster, SimMember
 from .loop import NothingHappensError, NotSimulatedError

@@ -171,7 +171,7 @@ def test_serializers_and_commands_read_each_other(duolog_module_cluster, kind, t
 
 @pytest.mark.long
 def test_the_example_of_the_guide(duolog_module_cluster):
-    guide, names = (Path(__file__).parents[3] / "docs/schema-registry.md").read_text(), {}
+    guide, names = (Path(__file__).parents[3] / "docs/use/schema-registry.md").read_text(), {}
     exec(re.search(r"```python\n(.*?)```", guide, re.S)[1], names)
     names["test_orders"](duolog_module_cluster)
 

@@ -1,4 +1,4 @@
-"""The comparison of kbroker with Apache Kafka; docs/testing.md describes it."""
+"""The comparison of kbroker with Apache Kafka; docs/internals/testing.md describes it."""
 
 import warnings
 

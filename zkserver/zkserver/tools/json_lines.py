@@ -5,8 +5,8 @@
     {"path": ..., "data": ..., "acl": [...], "stat": {...}, ...}     n times, parents first
     {"end": true, "sessions": n, "nodes": n}
 
-Owns the fields of every line and their checks; `docs/zkserver-tools.md` documents them. Zxids and
-session ids are hexadecimal strings, because many JSON parsers convert numbers to doubles.
+Owns the fields of every line and their checks; `docs/operate/zkserver-tools.md` documents them.
+Zxids and session ids are hexadecimal strings, because many JSON parsers convert numbers to doubles.
 """
 
 from __future__ import annotations

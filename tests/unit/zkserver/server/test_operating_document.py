@@ -1,4 +1,4 @@
-"""`docs/zkserver-operating.md` lists exactly the existing settings, words, commands and metrics."""
+"""`zkserver-operating.md` lists exactly the existing settings, words, commands and metrics."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from zkserver.server.four_letter_words import WORDS
 from zkserver.server.stats import Summary
 from zkserver.server.zk_server import ZkServer
 
-DOCUMENT = Path(__file__).resolve().parents[4] / "docs" / "zkserver-operating.md"
+DOCUMENT = Path(__file__).resolve().parents[4] / "docs/operate/zkserver-operating.md"
 
 
 def table(title: str) -> dict[str, list[str]]:
