@@ -36,6 +36,7 @@ REFUSING = {
         "offsets_commit_timeout_ms",
         "offsets_topic_segment_bytes",
         "replica_lag_time_max_ms",
+        "socket_request_max_bytes",
         "transaction_max_timeout_ms",
         "transaction_state_log_segment_bytes",
         "transactional_id_expiration_ms",
@@ -78,6 +79,7 @@ async def test_transactions_and_groups_work_with_all_extremes_together(pick, bro
     settings |= FEW_PARTITIONS | {"default_replication_factor": brokers}
     if pick is min:
         del settings["zookeeper_connection_timeout_ms"]  # 1 ms ends the start with an error
+        settings["socket_request_max_bytes"] = 1024  # the requests of the workload just fit
     if brokers > 1:
         del settings["broker_id"]
     cluster = Cluster(brokers=brokers, broker_settings=settings, topics={"t": 1})
