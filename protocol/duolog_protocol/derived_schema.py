@@ -7,7 +7,7 @@ that must not be copied, such as record batches, declare their schema explicitly
 from __future__ import annotations
 
 from types import NoneType, UnionType
-from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from .apis import Api
 from .codec import (
@@ -62,7 +62,7 @@ def _fields(cls: type[Any]) -> list[FieldType]:
 
 def _field(annotation: Any) -> FieldType:
     nullable = False
-    if get_origin(annotation) is UnionType:
+    if get_origin(annotation) in (UnionType, Union):
         annotation, other = get_args(annotation)
         if other is not NoneType:
             raise TypeError(f"{annotation} | {other} is not supported in a message")

@@ -14,15 +14,21 @@ from .acl_types import Needs
 Int8 = Annotated[int, "b"]
 Int16 = Annotated[int, "h"]
 Int32 = Annotated[int, "i"]
+Uuid = Annotated[str, "u"]
+"""A topic id as 22 characters; empty for the zero id."""
+TopicById = Annotated[str, "t"]
+"""The name of a topic, for which Kafka's protocol has the id: see `kafka.wire.RequestTopics`."""
+Records = Annotated[bytes, "r"]
+"""Record batches. Kafka's codec does not copy them, and also accepts a memoryview."""
 
 
 class DeclaredApi(DerivedApi):
     """An API with everything that the broker needs to know, except its handler.
 
-    In Kafka's protocol, the response begins with `throttle_time_ms`, which the codec adds.
+    In Kafka's protocol, the codec puts `throttle_time_ms` before the response if `has_throttle`.
     """
 
-    __slots__ = ("flexible_from", "kafka_versions", "needs", "refusal")
+    __slots__ = ("flexible_from", "has_throttle", "kafka_versions", "needs", "refusal")
 
     def __init__(
         self,
@@ -35,6 +41,7 @@ class DeclaredApi(DerivedApi):
         flexible_from: int,
         needs: tuple[Needs, ...],
         refusal: Callable[[Any, int, str], Any],
+        has_throttle: bool = True,
     ) -> None:
         """`refusal` returns the response for (request, error code, text)."""
         super().__init__(key, name, request, response)
@@ -42,3 +49,4 @@ class DeclaredApi(DerivedApi):
         self.flexible_from = flexible_from
         self.needs = needs
         self.refusal = refusal
+        self.has_throttle = has_throttle

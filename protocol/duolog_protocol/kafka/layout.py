@@ -9,6 +9,7 @@
             | t                ; topic id; the message has the name of the topic instead
             | "[" type "]"     ; list of simple values
             | "[" message "]"  ; list of structures
+            | "(" message ")"  ; structure with a class of its own
             | "{" message "}"  ; structure in a tagged field
             | "<" message ">"  ; list with exactly one element, encoded without its length
             | "-"              ; list that is always empty
@@ -27,23 +28,24 @@ from __future__ import annotations
 
 import re
 from types import UnionType
-from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin
+from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin
 
 LAST_VERSION: Final = 1 << 15
 LIST: Final = "[]"
 STRUCTURE: Final = "{}"
+NESTED: Final = "()"
 INLINE: Final = "<>"
 EMPTY_LIST: Final = "-"
 TRUE: Final = "true"
 ABSENT: Final = ""
 
 _LETTERS: Final = {int: "l", float: "d", bool: "z", str: "s", bytes: "y"}
-_CLOSING: Final = {"[": "]", "{": "}", "<": ">"}
+_CLOSING: Final = {"[": "]", "{": "}", "<": ">", "(": ")"}
 _NAME: Final = re.compile(r"\s*(?P<flat>\*)?(?P<name>[a-z_0-9]*)\s*")
-_SIMPLE_TYPE: Final = re.compile(r"(true|[bhildzsyrut-])(?=[\]}>,?@#=\s]|$)")
+_SIMPLE_TYPE: Final = re.compile(r"(true|[bhildzsyrut-])(?=[\]}>),?@#=\s]|$)")
 _SUFFIX: Final = re.compile(
     r"(?P<null>\?)?(?:@(?P<first>\d+)(?:(?P<open>\+)|-(?P<last>\d+))?)?(?:#(?P<tag>\d+))?"
-    r"(?:=(?P<default>[^,\]}>\s]+))?\s*"
+    r"(?:=(?P<default>\(\)|[^,\]}>)\s]+))?\s*"
 )
 
 
@@ -78,8 +80,10 @@ def _type_of(annotation: Any) -> str:
     if origin is Annotated:
         notes = "".join(arguments[1:])
         return notes if notes[0].isalpha() else _type_of(arguments[0]) + notes
-    if origin is UnionType:
+    if origin in (UnionType, Union):
         return f"{_type_of(arguments[0])}?"
+    if hasattr(annotation, "_fields"):
+        return f"({layout_of(annotation)})"
     if origin is not tuple:
         raise TypeError(f"{annotation} is not supported in a message")
     return f"[{(layout_of if hasattr(arguments[0], '_fields') else _type_of)(arguments[0])}]"

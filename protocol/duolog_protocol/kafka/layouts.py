@@ -273,7 +273,7 @@ def _layouts(text: str) -> dict[int, Layout]:
         request, response = map(layout_of, api.classes)
         found[api.key] = Layout(
             *(api.key, api.name, api.kafka_versions[0], api.kafka_versions[-1], api.flexible_from),
-            *(api.key, request, f"throttle_time_ms i, {response}"),
+            *(api.key, request, "throttle_time_ms i, " * api.has_throttle + response),
         )
     return dict(sorted(found.items()))
 

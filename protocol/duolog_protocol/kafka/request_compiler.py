@@ -12,7 +12,7 @@ from struct import Struct, unpack_from
 from types import NoneType
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
-from .layout import ABSENT, EMPTY_LIST, INLINE, LIST, STRUCTURE, TRUE, Field, in_version
+from .layout import ABSENT, EMPTY_LIST, INLINE, LIST, NESTED, STRUCTURE, TRUE, Field, in_version
 from .repeats import MAX_NAME_LENGTH, RepeatedPositions
 from .wire import (
     MAX_LIST_ELEMENTS,
@@ -169,6 +169,8 @@ class RequestCompiler:
             values[name] = self._list(cls, field, path)
         elif kind == INLINE:
             values[name] = self._inline(cls, field, path)
+        elif kind == NESTED:
+            values[name] = self._nested(element_class(cls, name), field, path)
         elif kind != ABSENT:
             assert kind != EMPTY_LIST, path
             values[name] = self._variable_size(field, path)
@@ -193,6 +195,21 @@ class RequestCompiler:
         if field.is_nullable:
             self._indent -= 1
         return variable
+
+    def _nested(self, cls: type[Any], field: Field, path: str) -> str:
+        """Read a structure. A negative byte before a nullable one means null."""
+        result = self._variable(field.name)
+        if field.is_nullable:
+            self._parts.append(_Part("b", result, path))
+            self._flush()
+            self._line(f"if {result} < 0: {result} = None")
+            self._line("else:")
+            self._indent += 1
+        values = self._structure(cls, field.fields, f"{path}.", {})
+        self._line(f"{result} = {self._new(cls, field.fields, values)}")
+        if field.is_nullable:
+            self._indent -= 1
+        return result
 
     def _inline(self, cls: type[Any], field: Field, path: str) -> str:
         """Read the only element of a list."""

@@ -7,6 +7,7 @@ The function appends encoded pieces to a list. Adjacent fields of fixed size are
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from struct import Struct
 from typing import Any, Final
 
@@ -16,6 +17,7 @@ from .layout import (
     EMPTY_LIST,
     INLINE,
     LIST,
+    NESTED,
     STRUCTURE,
     Field,
     in_version,
@@ -149,7 +151,7 @@ class ResponseCompiler:
             else:
                 self._field(cls, field, values)
         if tags:
-            self._tagged(tags, values)
+            self._tagged(cls, tags, values)
         elif self._is_flexible:
             self._fixed.append(("B", "0"))
 
@@ -171,6 +173,8 @@ class ResponseCompiler:
             self._variable_size(field, value)
         elif kind == LIST:
             self._list(cls, field, value)
+        elif kind == NESTED:
+            self._nested(element_class(cls, field.name), field, value)
         elif kind == INLINE:
             self._flush()
             element = element_class(cls, field.name)
@@ -179,6 +183,18 @@ class ResponseCompiler:
                 self._field(element, each, inner)
         else:
             assert kind == ABSENT, field
+
+    def _nested(self, cls: type[Any], field: Field, value: str) -> None:
+        """Write a structure. The byte before a nullable one is -1 for null, otherwise 1."""
+        if field.is_nullable:
+            self._fixed.append(("b", f"-1 if {value} is None else 1"))
+            self._flush()
+            self._line(f"if {value} is not None:")
+            self._indent += 1
+        self._structure(cls, field.fields, self._unpack(cls, value))
+        if field.is_nullable:
+            self._flush()
+            self._indent -= 1
 
     def _variable_size(self, field: Field, value: str) -> None:
         """Write a string or bytes."""
@@ -279,23 +295,33 @@ class ResponseCompiler:
     def _cached(self, element: type[Any], flat: Field) -> str:
         """Return the name of a function that encodes the elements without records."""
         assert element._fields[-1] == "records", element
+        encode = self._function(
+            lambda: self._structure(element, flat.fields, self._unpack(element, "entry"))
+        )
+        return self._constant("encode", RepeatedAnswers(encode).encode)
+
+    def _function(self, write: Callable[[], None]) -> Callable[[Any], bytes]:
+        """Compile the lines of `write` to a function that returns the encoded `entry`."""
+        self._flush()
         outer, self._lines, self._indent = (self._lines, self._indent), [], 1
-        self._structure(element, flat.fields, self._unpack(element, "entry"))
+        write()
         self._flush()
         self._line("return b''.join(out)")
         exec("def element(entry):\n    out = []\n" + "\n".join(self._lines), self._names)
         self._lines, self._indent = outer
-        return self._constant("encode", RepeatedAnswers(self._names["element"]).encode)
+        function: Callable[[Any], bytes] = self._names["element"]
+        return function
 
-    def _tagged(self, fields: list[Field], values: dict[str, str]) -> None:
+    def _tagged(self, cls: type[Any], fields: list[Field], values: dict[str, str]) -> None:
         """Write tagged structures. Omits those that are None or have a negative first field."""
         present, arguments = [], []
         for field in fields:
-            if field.kind != STRUCTURE:  # a number, which is omitted if it is 0
+            if field.kind != STRUCTURE:  # omitted if it is the default, 0 or empty
                 value = values[field.name]
-                pack = self._constant("pack", Struct(f">{_FIXED[field.kind]}").pack)
-                present.append(value)
-                arguments.append(f"({field.tag}, {pack}({value}) if {value} else None)")
+                write = partial(self._field, cls, field, {field.name: "entry"})
+                pack = self._constant("pack", self._function(write))
+                present.append(f"{value} != {field.default}" if field.default else value)
+                arguments.append(f"({field.tag}, {pack}({value}) if {present[-1]} else None)")
                 continue
             letters = "".join(_FIXED[each.kind] for each in field.fields)
             pack = self._constant("pack", Struct(f">{letters}B").pack)

@@ -1,7 +1,8 @@
 """Kafka's own message definitions, interpreted field by field.
 
-`tests/data/kafka-3.9.0/messages.jsonl` holds names, types and versions from the JSON files of Kafka
-3.9.0 (`clients/src/main/resources/common/message`). Nothing here uses the codec under test.
+`tests/data/kafka-4.4.0/messages.jsonl` holds names, types and stable versions from the JSON files
+in the jar of kafka-clients (`common/message`). The file of 3.9.0 adds the versions that Kafka 4 has
+dropped. Nothing here uses the codec under test.
 """
 
 from __future__ import annotations
@@ -13,8 +14,27 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-DATA = Path(__file__).parents[3] / "data" / "kafka-3.9.0" / "messages.jsonl"
-MESSAGES = {each["key"]: each for each in map(json.loads, DATA.read_text().splitlines())}
+
+def _definitions(release: str) -> dict[int, dict[str, Any]]:
+    path = Path(__file__).parents[3] / "data" / f"kafka-{release}" / "messages.jsonl"
+    return {each["key"]: each for each in map(json.loads, path.read_text().splitlines())}
+
+
+def _restore(fields: list[dict[str, Any]], old_fields: list[dict[str, Any]]) -> None:
+    """Insert the fields that only dropped versions have."""
+    by_name = {each["name"]: each for each in fields}
+    for at, old in enumerate(old_fields):
+        if old["name"] not in by_name:
+            fields.insert(at, old)
+        elif "fields" in old:
+            _restore(by_name[old["name"]]["fields"], old["fields"])
+
+
+MESSAGES = _definitions("4.4.0")
+for _key, _old in _definitions("3.9.0").items():
+    MESSAGES[_key]["versions"] = "0-" + MESSAGES[_key]["versions"].partition("-")[2]
+    for _side in ("request", "response"):
+        _restore(MESSAGES[_key][_side], _old[_side])
 FIXED = {
     "int8": "b",
     "int16": "h",
@@ -85,13 +105,15 @@ class Codec:
         if kind == "uuid":
             return value
         if kind == "{}":
-            return self.structure(field["fields"], value)
+            if not covers(field.get("nullable", "none"), self.version):
+                return self.structure(field["fields"], value)
+            return b"\xff" if value is None else b"\1" + self.structure(field["fields"], value)
         letter = "h" if kind == "string" else "i"
         if value is None:
             assert covers(field["nullable"], self.version), field["name"]
             return self.length(letter, -1)
         if kind.startswith("[]"):
-            item = {**field, "type": kind[2:] or "{}"}
+            item = {**field, "type": kind[2:] or "{}", "nullable": "none"}
             return self.length("i", len(value)) + b"".join(self.value(item, x) for x in value)
         data = value.encode() if kind == "string" else value
         return self.length(letter, len(data)) + data
@@ -133,13 +155,15 @@ class Codec:
         if kind == "uuid":
             return reader.take(16)
         if kind == "{}":
+            if covers(field.get("nullable", "none"), self.version) and reader.take(1) == b"\xff":
+                return None
             return self.read_structure(field["fields"], reader)
         size = reader.varint() - 1 if self.flexible else reader.length(kind == "string")
         if size == -1:
             assert covers(field.get("nullable", "none"), self.version), f"{field['name']} is null"
             return None
         if kind.startswith("[]"):
-            item = {**field, "type": kind[2:] or "{}"}
+            item = {**field, "type": kind[2:] or "{}", "nullable": "none"}
             return [self.read_value(item, reader) for _ in range(size)]
         data = reader.take(size)
         return data.decode() if kind == "string" else data

@@ -87,6 +87,7 @@ NATIVE_NAMES = {
         "transaction_result": "is_committed",
     },
     28: {
+        "generation_id_or_member_epoch": "generation_id",
         "name": "topic",
         "partition_index": "partition",
         "committed_offset": "offset",
