@@ -96,6 +96,9 @@ class BrokerConfig:
     """Id of this broker; -1 means a generated id of 1001 or higher (Kafka: `broker.id`)."""
     rack: str = ""
     """Rack of this broker (Kafka: `broker.rack`)."""
+    auto_feature_upgrade_enable: bool = True
+    """Enable Kafka 4's features once every broker supports them. After that, the cluster cannot
+    return to an older release. False on any broker holds the feature levels back."""
     loop: Literal["auto", "uvloop", "asyncio"] = "auto"
     """Event loop; `auto` means uvloop if it is installed."""
     log_level: Literal["debug", "info", "warning", "error"] = "info"

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
+from .features import NO_FEATURES, Features
 from .listeners import Listener
 
 NO_LEADER: Final = -1
@@ -41,6 +42,10 @@ class BrokerInfo(NamedTuple):
     """Addresses for clients."""
     lost_logs: Mapping[tuple[str, int], int] = MappingProxyType({})
     """Replaces `directory_epoch` for the partitions whose directory was missing at a start."""
+    features: Features = NO_FEATURES
+    """Highest levels that the release of the broker supports."""
+    holds_features: bool = False
+    """The broker forbids the controller to raise the levels without a request."""
 
     def has_log_since(self, epoch: int, *, loses_unsynced: bool) -> bool:
         """Return whether the broker still has the records it stored in this broker epoch.
@@ -143,6 +148,12 @@ class MetadataImage(NamedTuple):
     topics: Mapping[str, TopicImage]
     unreadable: frozenset[str] = frozenset()
     """Topics with invalid znodes. They exist but are offline; their data on disk is kept."""
+    features: Features = NO_FEATURES
+    """Finalized levels. `brokers` omits the brokers that do not support them."""
+    features_epoch: int = -1
+    """mzxid of the znode with the levels; -1 if there is none."""
+    group_configs: Mapping[str, Mapping[str, str]] = MappingProxyType({})
+    """Valid settings of each group that has any, by group id and Kafka's names."""
 
     def partition(self, topic: str, partition: int) -> PartitionImage | None:
         """State of a partition, None if it does not exist."""

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 from duolog_protocol.errors import CorruptRecordError
 from duolog_protocol.types import Stat
 
+from .features import NO_FEATURES, Features
 from .listeners import PLAINTEXT, Listener, parse_listener
 from .metadata_image import NO_LEADER, THIS_EPOCH, Assignment, BrokerInfo, PartitionImage
 
@@ -33,6 +34,7 @@ ALL_BROKERS: Final = "<default>"
 """Name of the znode with the dynamic settings of all brokers."""
 DELETE_TOPICS: Final = "/admin/delete_topics"
 CLUSTER_ID: Final = "/cluster/id"
+FEATURES: Final = "/feature"
 PRODUCER_IDS: Final = "/latest_producer_id_block"
 FIRST_CONTROLLER_EPOCH: Final = 0
 PRODUCER_ID_BLOCK: Final = 1000
@@ -115,11 +117,13 @@ def encode_broker(
     log_epochs: tuple[int, int] | None = None,
     lost_logs: Mapping[tuple[str, int], int] | None = None,
     protocols: Mapping[str, str] | None = None,
+    features: Features = NO_FEATURES,
+    holds_features: bool = False,
 ) -> bytes:
     """Encode a broker's registration, version 5.
 
     `log_epochs` has the directory epoch and the crash epoch. Kafka has no fields for them, for
-    `lost_logs` and for `is_stopping`.
+    `lost_logs`, `is_stopping` and `holds_features`.
     """
     listeners = listeners or (Listener(PLAINTEXT, host, port),)
     value: dict[str, Any] = {
@@ -130,8 +134,14 @@ def encode_broker(
         "timestamp": str(timestamp_ms),
         "endpoints": [str(each) for each in listeners],
         "listener_security_protocol_map": protocols or {each.name: PLAINTEXT for each in listeners},
-        "features": {},
+        "features": {
+            name: {"min_version": 0, "max_version": level}
+            for name, level in features.by_name().items()
+            if level
+        },
     }
+    if holds_features:
+        value["holds_features"] = True
     if rack is not None:
         value["rack"] = rack
     if log_epochs is not None:
@@ -155,6 +165,11 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
     if not all(type(each) is list and [*map(type, each)] == [str, int, int] for each in lost):
         raise CorruptZnodeError(path, 0, "its lost_logs is not a list of partitions with epochs")
 
+    ranges = _field(path, value, "features", dict) if "features" in value else {}
+    levels = {
+        name: _field(path, _field(path, ranges, name, dict), "max_version", int) for name in ranges
+    }
+
     def log_epoch(name: str) -> int:
         epoch: int = _field(path, value, name, int) if name in value else -1
         return stat.czxid if epoch == THIS_EPOCH else epoch
@@ -173,7 +188,20 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
             (topic, number): stat.czxid if epoch == THIS_EPOCH else epoch
             for topic, number, epoch in lost
         },
+        Features.of(levels),
+        value.get("holds_features") is True,
     )
+
+
+def encode_features(features: Features) -> bytes:
+    """Encode the finalized feature levels, version 2."""
+    return _encode({"version": 2, "features": features.by_name(), "status": 1})
+
+
+def decode_features(data: bytes | None) -> dict[str, int]:
+    """Decode the finalized feature levels, including those that this release does not know."""
+    levels = _field(FEATURES, _decode(FEATURES, data), "features", dict)
+    return {name: _number(FEATURES, levels, name, 0, (1 << 15) - 1) for name in levels}
 
 
 def encode_controller(broker_id: int, timestamp_ms: int) -> bytes:

@@ -434,7 +434,9 @@ class Broker:
         _, host, port = next(each for each in listeners if each.name == name)
         protocols = {key: each.protocol for key, each in listener_security(self.config).items()}
         return Registration(
-            broker_id, host, port, self.config.rack or None, listeners, self._continuity, protocols
+            *(broker_id, host, port, self.config.rack or None, listeners, self._continuity),
+            protocols,
+            holds_features=not self.config.auto_feature_upgrade_enable,
         )
 
     def _wire(

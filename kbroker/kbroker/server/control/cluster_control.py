@@ -16,6 +16,7 @@ from ..network.dialer import PLAIN_DIALER, Dialer
 from .broker_settings import BrokerSettings
 from .config_control import ConfigControl
 from .controller_link import ControllerLink
+from .feature_control import FeatureControl
 from .partition_control import PartitionControl
 from .producer_ids import allocate_block
 from .registrar import Registrar
@@ -65,6 +66,7 @@ class ClusterControl:
         self.reassign = partitions.reassign
         self.rebalance_leaders_soon = partitions.rebalance_leaders_soon
         self.alter_configs = ConfigControl(link, settings, clock, log).alter
+        FeatureControl(link, log)
 
     @property
     def image(self) -> MetadataImage:

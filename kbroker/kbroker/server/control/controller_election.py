@@ -18,6 +18,7 @@ from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
 
 from ...controller import znodes
+from ...controller.features import NO_FEATURES, Features
 from ...controller.metadata_image import NO_LEADER, MetadataImage
 from .broker_monitor import BrokerMonitor
 from .registrar import Registrar, session_id_of
@@ -68,19 +69,28 @@ class ControllerElection:
             return
         controller_id = self._reader.controller(data)
         known = image.brokers.get(controller_id)
-        if known is not None and self._monitor.is_dead(controller_id, known.epoch):
-            await self._claim(from_dead=controller_id)
+        if known is None:
+            is_lost = await self._is_too_old(controller_id, image.features)
+        else:
+            is_lost = self._monitor.is_dead(controller_id, known.epoch)
+        if is_lost:
+            await self._claim(controller_id, image.features)
         else:
             self.controller_id = controller_id
 
-    async def _claim(self, from_dead: int = NO_LEADER) -> None:
-        """Try to become the controller. `from_dead`: replace this controller, which is dead."""
+    async def _is_too_old(self, broker_id: int, features: Features) -> bool:
+        """Return whether a broker is registered with a release that lacks the levels."""
+        found = await self._reader.broker(broker_id)
+        return found is not None and not found.features.includes(features)
+
+    async def _claim(self, from_dead: int = NO_LEADER, features: Features = NO_FEATURES) -> None:
+        """Try to become the controller; replace `from_dead`, which is dead or too old."""
         await create_if_missing(
             self._zk, znodes.CONTROLLER_EPOCH, str(znodes.FIRST_CONTROLLER_EPOCH).encode()
         )
         data, stat = await self._zk.get(znodes.CONTROLLER_EPOCH)
         epoch = znodes.decode_epoch(data) + 1
-        if from_dead != NO_LEADER and not await self._is_dead_controller(from_dead):
+        if from_dead != NO_LEADER and not await self._is_dead_controller(from_dead, features):
             self._wake()
             return
         claim = znodes.encode_controller(self._registrar.broker_id, self._clock.wall_ms())
@@ -102,8 +112,8 @@ class ControllerElection:
             raise
         await self._become_controller()
 
-    async def _is_dead_controller(self, broker_id: int) -> bool:
-        """Return whether a dead broker is still the controller.
+    async def _is_dead_controller(self, broker_id: int, features: Features) -> bool:
+        """Return whether a dead or too old broker is still the controller.
 
         The caller has read the controller epoch before, and its write checks that version.
         """
@@ -113,7 +123,9 @@ class ControllerElection:
             return False
         stat = await self._zk.exists(znodes.broker_path(broker_id))
         return self._reader.controller(data) == broker_id and (
-            stat is None or self._monitor.is_dead(broker_id, stat.czxid)
+            stat is None
+            or self._monitor.is_dead(broker_id, stat.czxid)
+            or await self._is_too_old(broker_id, features)
         )
 
     async def _become_controller(self) -> None:

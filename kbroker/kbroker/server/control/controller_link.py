@@ -36,6 +36,7 @@ from duolog_runtime.logs import Logger
 
 from ...controller import planning as decide
 from ...controller import znodes
+from ...controller.features import SUPPORTED
 from ...controller.metadata_image import (
     EMPTY_IMAGE,
     NO_LEADER,
@@ -201,9 +202,11 @@ class ControllerLink:
             return
         if refreshes_count := len(self._refreshes):
             await self.zk.sync(znodes.TOPICS)  # the watch events arrive before its response
+        if self.image.features != SUPPORTED or not self.registered.is_set():
+            self.image = await self.reader.features(self.image, self._on_watch)
         await self._elect()
         await self.changes.watch()
-        brokers = await self.reader.brokers(self._on_watch)
+        brokers = self.reader.able(await self.reader.brokers(self._on_watch), self.image.features)
         me = brokers.get(self.registrar.broker_id)
         if me is None or me.epoch != self.registrar.epoch:
             self._lose_registration("the registration was removed")

@@ -24,10 +24,11 @@ from duolog_runtime.logs import Logger
 
 from ...controller import planning as decide
 from ...controller import znodes
+from ...controller.features import SUPPORTED
 from .registration import Registration
 from .session_file import ClientId
 from .znode_reader import in_parallel
-from .znode_writer import create_if_missing
+from .znode_writer import create_if_missing, first_error_raised
 
 _REMEMBERED_SESSIONS: Final = 8
 
@@ -149,8 +150,7 @@ class Registrar:
         try:
             data, _ = await self._zk.get(znodes.CLUSTER_ID)
         except NoNodeError:
-            made = znodes.encode_cluster_id(decide.new_topic_id(self._rng))
-            await create_if_missing(self._zk, znodes.CLUSTER_ID, made)
+            await self._found_cluster()
             data, _ = await self._zk.get(znodes.CLUSTER_ID)
         cluster_id = znodes.decode_cluster_id(data)
         known = self.cluster_id
@@ -166,6 +166,16 @@ class Registrar:
             broker_id = znodes.RESERVED_BROKER_MAX_ID + stat.version
             self._registration = self._registration._replace(broker_id=broker_id)
         await self._on_identity(self.broker_id, cluster_id)
+
+    async def _found_cluster(self) -> None:
+        """Create the cluster id. A new cluster has its feature levels before it has a broker."""
+        transaction = self._zk.transaction()
+        cluster_id = decide.new_topic_id(self._rng)
+        transaction.create(znodes.CLUSTER_ID, znodes.encode_cluster_id(cluster_id))
+        if not self._registration.holds_features and not await self._zk.exists(znodes.FEATURES):
+            transaction.create(znodes.FEATURES, znodes.encode_features(SUPPORTED))
+        with suppress(NodeExistsError):
+            first_error_raised(await transaction.commit())
 
 
 def session_id_of(zk: ZkClient) -> int:

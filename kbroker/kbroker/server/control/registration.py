@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from ...controller import znodes
+from ...controller.features import SUPPORTED
 from ...controller.listeners import Listener
 from ...storage.continuity import Continuity
 
@@ -22,6 +23,7 @@ class Registration(NamedTuple):
     continuity: Continuity | None = None
     protocols: Mapping[str, str] | None = None
     """Security protocol of each listener, for tools."""
+    holds_features: bool = False
 
     def encode(self, wall_ms: int, *, is_stopping: bool = False) -> bytes:
         """Return the data of the znode."""
@@ -36,4 +38,6 @@ class Registration(NamedTuple):
             log_epochs=None if logs is None else (logs.directory_epoch, logs.crash_epoch),
             lost_logs=None if logs is None else logs.log_epochs,
             protocols=self.protocols,
+            features=SUPPORTED,
+            holds_features=self.holds_features,
         )

@@ -30,6 +30,7 @@ ROOTS: Final = frozenset(
     for path in (
         *znodes.PERSISTENT_PARENTS,
         *(znodes.CONTROLLER, znodes.CONTROLLER_EPOCH, znodes.CLUSTER_ID, znodes.PRODUCER_IDS),
+        znodes.FEATURES,
     )
 )
 """The children of the root that belong to the cluster, besides those of ACLs."""

@@ -12,12 +12,13 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final, TypeVar
 
 from duolog.zk import WatchedEvent, ZkClient
-from duolog_protocol.errors import NoNodeError, TransportError
+from duolog_protocol.errors import ConfigError, NoNodeError, TransportError
 from duolog_protocol.types import Stat
 from duolog_runtime.logs import Logger
 
 from ...controller import planning as decide
 from ...controller import znodes
+from ...controller.features import SUPPORTED, Features
 from ...controller.metadata_image import (
     NO_LEADER,
     BrokerInfo,
@@ -55,10 +56,11 @@ class ZnodeReader:
             else:
                 self._pass_over(f"{znodes.BROKER_IDS}/{name}", "is not a broker id")
         ids.sort()
-        found = await in_parallel(ids, self._broker)
+        found = await in_parallel(ids, self.broker)
         return {each.broker_id: each for each in found if each is not None}
 
-    async def _broker(self, broker_id: int) -> BrokerInfo | None:
+    async def broker(self, broker_id: int) -> BrokerInfo | None:
+        """Return the registration of a broker; None if it is missing or invalid."""
         try:
             data, stat = await self._zk.get(znodes.broker_path(broker_id))
             return znodes.decode_broker(broker_id, data, stat)
@@ -67,6 +69,34 @@ class ZnodeReader:
         except CorruptZnodeError as error:
             self._pass_over(error.path, error.problem)
             return None
+
+    async def features(self, image: MetadataImage, watch: Watch) -> MetadataImage:
+        """Return the image with the finalized feature levels; `watch` is called when they change.
+
+        Raises ConfigError if this release does not support them.
+        """
+        stat = await self._zk.exists(znodes.FEATURES, watch=watch)
+        if stat is None or stat.mzxid == image.features_epoch:
+            return image
+        data, stat = await self._zk.get(znodes.FEATURES)
+        try:
+            levels = znodes.decode_features(data)
+        except CorruptZnodeError as error:
+            self._pass_over(error.path, error.problem)
+            return image
+        for name, level in levels.items():
+            if level > SUPPORTED.by_name().get(name, 0):
+                raise ConfigError(name, level, "the cluster has this level: run a newer release")
+        features = Features(*map(max, image.features, Features.of(levels)))
+        return image._replace(features=features, features_epoch=stat.mzxid)
+
+    def able(self, brokers: dict[int, BrokerInfo], features: Features) -> dict[int, BrokerInfo]:
+        """Return the brokers that support the levels. The others must not lead or join an ISR."""
+        found = {key: each for key, each in brokers.items() if each.features.includes(features)}
+        for key in brokers.keys() - found.keys():
+            problem = "the release is too old for the feature levels of the cluster: upgrade it"
+            self._pass_over(znodes.broker_path(key), problem)
+        return found
 
     def controller(self, data: bytes | None) -> int:
         """Decode the data of `/controller`. Returns `NO_LEADER` if it is invalid."""

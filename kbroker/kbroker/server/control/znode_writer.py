@@ -28,6 +28,7 @@ from duolog_runtime.logs import Logger
 
 from ...controller import planning as decide
 from ...controller import znodes
+from ...controller.features import Features
 from ...controller.image_slices import Slice, part_of, slices
 from ...controller.metadata_image import MetadataImage
 from ...controller.planning import StateChange, TopicPlan
@@ -163,6 +164,16 @@ class ZnodeWriter:
             await self._commit_deletion([znodes.broker_path(broker_id)])
         except NoNodeError:
             return  # its session has ended
+
+    async def write_features(self, image: MetadataImage, features: Features) -> MetadataImage:
+        """Finalize feature levels, and return the updated image. Raises ControllerLost."""
+        transaction, data = self._fenced(), znodes.encode_features(features)
+        if await self._zk.exists(znodes.FEATURES) is None:
+            transaction.create(znodes.FEATURES, data)
+        transaction.set_data(znodes.FEATURES, data)
+        stat = (await self._commit_fenced(transaction))[-1]
+        self._log.info("features_finalized", **features._asdict())
+        return image._replace(features=features, features_epoch=stat.mzxid)
 
     async def write_topic(self, plan: TopicPlan) -> int:
         """Write a new topic and its settings in one transaction, and return its zxid.
