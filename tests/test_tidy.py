@@ -57,7 +57,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
         "access": set(),
         "partitions": set(),
         "coordination": set(),
-        "groups": {"partitions", "coordination"},
+        "groups": {"partitions", "coordination", "controller"},
         "transactions": {"coordination"},
         "controller": {"partitions"},
         "storage": set(),

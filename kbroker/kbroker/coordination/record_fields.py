@@ -28,6 +28,11 @@ class FieldReader:
         self._position = 0
         self._is_flexible = False
 
+    @property
+    def is_at_end(self) -> bool:
+        """Whether all bytes were read."""
+        return self._position == len(self._data)
+
     def version(self, flexible_version: int) -> int:
         """Read the version of a value. `flexible_version`, the newest, has compact lengths."""
         version = self.i16()

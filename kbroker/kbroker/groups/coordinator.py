@@ -36,8 +36,10 @@ from duolog_protocol.broker.group_messages import (
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 
+from ..controller.metadata_image import EMPTY_IMAGE, MetadataImage
 from ..coordination.append_errors import commit_error
 from ..coordination.event_log import EventLog
+from ..coordination.record_fields import UnreadableRecordError
 from ..coordination.record_writer import InTransaction, RecordWriter
 from ..coordination.timers import Clock, Timers
 from .arrivals import Arrivals
@@ -46,12 +48,14 @@ from .committed_offsets import PartitionName, TopicIds, is_orphan, no_offset
 from .errors import join_error, sync_error
 from .group import Group
 from .hashing import utf16_length
+from .kinds import KINDS, Kind
 from .members import Client, JoinReply, SyncReply
 from .membership import GroupState
 from .offsets_topic_records import (
     NO_TIMESTAMP,
     NO_TOPIC_ID,
     GroupValue,
+    KindKey,
     OffsetKey,
     OffsetValue,
     Record,
@@ -85,6 +89,7 @@ class PartitionCoordinator:
         log: EventLog,
         on_decided: Callable[[], None],
         id_of: TopicIds = lambda _topic: NO_TOPIC_ID,
+        image: Callable[[], MetadataImage] = lambda: EMPTY_IMAGE,
     ) -> None:
         """`on_decided` is called when `writer` has records to append."""
         self.groups: dict[str, Group] = {}
@@ -92,19 +97,21 @@ class PartitionCoordinator:
         self._in_transactions: PendingValues[OffsetKey, OffsetValue] = PendingValues()
         self.arrivals = Arrivals(clock)
         self._around = Surroundings(
-            settings, self.writer, timers, clock, new_uuid, self.arrivals, log
+            settings, self.writer, timers, clock, new_uuid, self.arrivals, log, image
         )
         self._id_of = id_of
         self._restored_topics: set[tuple[str, bytes]] = set()
         """Name and id of the topics of the offsets from the log."""
         self._is_abandoned = False
         self._is_started = False
-        self._restored: list[Group] = []
+        self._restored: dict[str, Group] = {}
         """Groups from the log. The sessions of their members start after the replay."""
 
     # ---- records -------------------------------------------------------------------------------
 
-    def apply(self, record: Record | Commit | InTransaction | Marker) -> None:
+    def apply(
+        self, record: Record | tuple[KindKey, bytes] | Commit | InTransaction | Marker
+    ) -> None:
         """Apply one record of the log to the state."""
         if self._is_abandoned:
             return
@@ -121,7 +128,10 @@ class PartitionCoordinator:
             return
         key, value = record
         group = self.groups.get(key.group_id)
-        if isinstance(key, OffsetKey):
+        if isinstance(key, KindKey):
+            assert isinstance(value, bytes)
+            self._restore_kind(key, value)
+        elif isinstance(key, OffsetKey):
             assert value is None or isinstance(value, OffsetValue)
             self._in_transactions.supersede(key)
             if value is not None:
@@ -137,10 +147,21 @@ class PartitionCoordinator:
             assert value is None or isinstance(value, GroupValue)
             if group is None and value is not None:
                 group = self._create(key.group_id)
-            if group is not None:
+            if group is not None and not self._is_started:
                 group.membership.apply(value)
-                if not self._is_started:
-                    self._restored.append(group)
+                self._restored[key.group_id] = group
+            elif group is not None and not group.is_storing:  # else its kind has changed since
+                group.membership.apply(value)
+
+    def _restore_kind(self, key: KindKey, value: bytes) -> None:
+        for group_type, entry in KINDS.items():
+            if key.version in entry.key_versions:
+                group = self.groups.get(key.group_id) or self._create(key.group_id)
+                kind = group.kind or group.add_kind(group_type)
+                if kind.group_type != group_type:
+                    raise UnreadableRecordError(f"group {key.group_id} has records of two kinds")
+                self._restored[key.group_id] = group
+                kind.restore(key, value)
 
     def _apply_pending(self, producer_id: int, key: OffsetKey, value: OffsetValue) -> None:
         if not self._is_started:
@@ -171,16 +192,16 @@ class PartitionCoordinator:
         self._is_started = True
         self._restored_topics.clear()
         while self._restored and not self._is_abandoned:
-            membership = self._restored.pop().membership
-            membership.start_sessions()
-            yield len(membership.members)
+            _, group = self._restored.popitem()
+            group.start()
+            yield group.members_count
 
     def abandon(self) -> None:
         """Refuse all waiting requests with NOT_COORDINATOR and stop all timers."""
         self._is_abandoned = True
         for group in self.groups.values():
-            if not group.is_empty or group.membership.members.pending:
-                group.membership.abandon()
+            if not group.is_empty or group.membership.members.pending or group.store:
+                group.abandon()
         self.writer.refuse(KafkaErrorCode.NOT_COORDINATOR)
 
     def release(self) -> Iterator[int]:
@@ -188,11 +209,26 @@ class PartitionCoordinator:
         self._restored.clear()
         while self.groups:
             _, group = self.groups.popitem()
-            group.membership.abandon()
+            group.abandon()
             yield group.offsets.count
         self.groups.clear()
 
     # ---- members -------------------------------------------------------------------------------
+
+    def claim(self, group_id: str, group_type: str) -> Kind | None:
+        """Return the group of this kind; None if another kind has the id.
+
+        The group is created if the id is unused, or if it has only offsets and the kind is
+        `consumer`. The caller then writes its first records.
+        """
+        group = self.groups.get(group_id) or self._create(group_id)
+        if group.kind is not None:
+            return group.kind if group.group_type == group_type else None
+        if not (group.is_empty if group_type == "consumer" else group.is_unused):
+            return None
+        kind = group.add_kind(group_type)
+        group.remove_classic()
+        return kind
 
     def join(self, request: JoinGroupRequest, client: Client, reply: JoinReply) -> None:
         """Add a member to a group. The first member creates the group."""
@@ -208,6 +244,17 @@ class PartitionCoordinator:
             reply(join_error(KafkaErrorCode.INVALID_REQUEST, request.member_id))
         elif group is None and request.member_id:
             reply(join_error(KafkaErrorCode.UNKNOWN_MEMBER_ID, request.member_id))
+        elif group is not None and group.kind is not None:
+            reply(join_error(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL, request.member_id))
+        elif group is not None and group.store is not None and group.is_storing:
+            # A repeated append must not replace the record of a later generation.
+            group.store.when_stored(
+                lambda code: (
+                    reply(join_error(code, request.member_id))
+                    if code
+                    else self.join(request, client, reply)
+                )
+            )
         else:
             if group is None:
                 group = self._create(request.group_id)
@@ -253,7 +300,9 @@ class PartitionCoordinator:
         With a producer id and its epoch, the offsets stay pending until its transaction ends.
         """
         group = self.groups.get(request.group_id)
-        if group is not None:
+        if group is not None and group.kind is not None:
+            problem = KafkaErrorCode.GROUP_ID_NOT_FOUND
+        elif group is not None:
             member = (request.generation_id, request.member_id, request.group_instance_id)
             problem = group.membership.check_commit(*member)
             # A producer need not name a member, and its member need not have synced (KIP-447).
@@ -339,7 +388,7 @@ class PartitionCoordinator:
     def describe_group(self, group_id: str) -> DescribedGroup:
         """Describe a group with its members. An unknown group has the state `Dead`."""
         group = self.groups.get(group_id)
-        if group is None:
+        if group is None or group.kind is not None:
             return DescribedGroup(0, None, group_id, GroupState.DEAD.value, "", "", ())
         return group.describe()
 
@@ -354,6 +403,18 @@ class PartitionCoordinator:
             reply(KafkaErrorCode.GROUP_ID_NOT_FOUND)
         elif not group.is_empty:
             reply(KafkaErrorCode.NON_EMPTY_GROUP)
+        elif group.store is not None and (group.kind is not None or group.is_storing):
+            if group.kind is not None:
+                group.remove_kind()
+            group.store.when_stored(
+                lambda code: reply(code) if code else self._delete_classic(group, reply)
+            )
+        else:
+            self._delete_classic(group, reply)
+
+    def _delete_classic(self, group: Group, reply: Callable[[KafkaErrorCode], None]) -> None:
+        if group.kind is not None or not group.is_empty:  # a member has joined meanwhile
+            reply(KafkaErrorCode.NON_EMPTY_GROUP)
         else:
             group.membership.forget_pending_members()
             self._delete_offsets(group, group.offsets.partitions(), reply, with_group=True)
@@ -363,7 +424,7 @@ class PartitionCoordinator:
     ) -> None:
         """Delete committed offsets of topics to which no member subscribes."""
         group = self.groups.get(request.group_id)
-        if group is None:
+        if group is None or group.kind is not None:
             reply(OffsetDeleteResponse(int(KafkaErrorCode.GROUP_ID_NOT_FOUND), ()))
             return
         membership = group.membership
@@ -402,7 +463,7 @@ class PartitionCoordinator:
             return is_orphan(value.topic_id, self._id_of(topic))
 
         group = self.groups.get(group_id)
-        if group is None or self._is_abandoned:
+        if group is None or group.kind is not None or self._is_abandoned:
             return
         retention_ms = self._around.settings.offsets_retention_ms
         partitions = group.expired_partitions(self._around.clock.wall_ms(), retention_ms)
@@ -436,7 +497,7 @@ class PartitionCoordinator:
 
     def _forget_if_unused(self, group: Group) -> None:
         if group.is_unused and self.groups.get(group.group_id) is group:
-            self.groups.pop(group.group_id).membership.abandon()
+            self.groups.pop(group.group_id).abandon()
 
 
 def _fits_into_records(request: JoinGroupRequest, client: Client) -> bool:

@@ -10,25 +10,100 @@ from collections.abc import Sequence
 from duolog_protocol.broker.group_messages import DescribedGroup, DescribedMember, ListedGroup
 
 from .committed_offsets import CommittedOffsets, PartitionName
+from .group_store import GroupStore
+from .kinds import KINDS, Kind
 from .membership import GroupState, Membership
-from .offsets_topic_records import NO_TIMESTAMP, GroupKey, OffsetKey, OffsetValue, Record
+from .offsets_topic_records import (
+    NO_TIMESTAMP,
+    GroupKey,
+    OffsetKey,
+    OffsetValue,
+    Record,
+    encode_group_key,
+)
 from .subscriptions import CONSUMER_PROTOCOL_TYPE
 from .surroundings import Surroundings
 
 
 class Group:
-    """One consumer group: its membership and its offsets."""
+    """One group id: its offsets, and the members of the kind that has the id now."""
 
-    __slots__ = ("group_id", "membership", "offsets")
+    __slots__ = ("_around", "group_id", "kind", "membership", "offsets", "store")
 
     def __init__(self, group_id: str, around: Surroundings) -> None:
         self.group_id = group_id
         self.offsets = CommittedOffsets()
         self.membership = Membership(group_id, around)
+        """The classic group. It is unused while `kind` is set."""
+        self.kind: Kind | None = None
+        self.store: GroupStore | None = None
+        """Set once the group had a `kind`."""
+        self._around = around
+
+    @property
+    def group_type(self) -> str:
+        """The kind of the group, as ListGroups names it."""
+        return "classic" if self.kind is None else self.kind.group_type
+
+    @property
+    def state(self) -> str:
+        """The state, with Kafka's name."""
+        return self.membership.state.value if self.kind is None else self.kind.state
+
+    @property
+    def members_count(self) -> int:
+        """Number of members."""
+        return len((self.kind or self.membership).members)
+
+    @property
+    def is_storing(self) -> bool:
+        """Whether the log lacks records of a `kind`, or of the change to a classic group."""
+        return self.store is not None and self.store.is_busy
+
+    def add_kind(self, group_type: str) -> Kind:
+        """Set an empty `kind`."""
+        self.store = self.store or GroupStore(self._around)
+        self.kind = KINDS[group_type].new(self.group_id, self._around, self.store)
+        return self.kind
+
+    def remove_kind(self) -> None:
+        """Delete `kind` with its records. The offsets stay."""
+        assert self.kind is not None
+        assert self.store is not None
+        self.store.add([(key, None) for key in self.kind.stored_keys()])
+        self.kind.abandon()
+        self.kind = None
+
+    def remove_classic(self) -> None:
+        """Delete the classic group with its record, after `add_kind`. The offsets stay."""
+        assert self.store is not None
+        if self.membership.generation_id:
+            self.store.add([(encode_group_key(self.group_id), None)])
+        self.membership.abandon()
+        self.membership = Membership(self.group_id, self._around)
+
+    def start(self) -> None:
+        """Start the sessions of the members, after the replay."""
+        if self.kind is not None and self.membership.generation_id:
+            # A change of the kind was interrupted. In both directions, the classic record is
+            # complete while it exists.
+            self.remove_kind()
+        if self.kind is None:
+            self.membership.start_sessions()
+        else:
+            self.kind.start()
+
+    def abandon(self) -> None:
+        """Refuse the waiting requests with NOT_COORDINATOR and stop all timers."""
+        for part in (self.membership, self.kind, self.store):
+            if part is not None:
+                part.abandon()
 
     @property
     def is_empty(self) -> bool:
         """Whether the group has no members. It may have offsets."""
+        if self.kind is not None:
+            return not len(self.kind.members)
         return self.membership.state is GroupState.EMPTY
 
     @property
@@ -37,6 +112,8 @@ class Group:
         membership = self.membership
         return (
             self.is_empty
+            and self.kind is None
+            and not self.is_storing
             and membership.generation_id == 0
             and not membership.members.pending
             and not self.offsets
@@ -117,7 +194,5 @@ class Group:
 
     def as_listed(self) -> ListedGroup:
         """Return the entry of ListGroups."""
-        membership = self.membership
-        return ListedGroup(
-            self.group_id, membership.protocol_type or "", membership.state.value, "classic"
-        )
+        protocol_type = self.membership.protocol_type if self.kind is None else self.group_type
+        return ListedGroup(self.group_id, protocol_type or "", self.state, self.group_type)

@@ -13,6 +13,7 @@
     member        = member_id string | group_instance_id string? | client_id string
                     | client_host string | rebalance_timeout i32 | session_timeout i32
                     | subscription bytes | assignment bytes
+    key of a kind = version i16 > 2 | group string | name string, in some versions
 
 A record without a value deletes the offset or group of its key. Older and newer versions of the
 values can be read too, because a data directory of Kafka may contain them.
@@ -48,6 +49,7 @@ _OFFSET_KEY: Final = _I16.pack(1)
 _GROUP_KEY: Final = _I16.pack(2)
 _GROUP_VALUE: Final = _I16.pack(3)
 _NULL_STRING: Final = _I16.pack(-1)
+_KIND_KEYS: Final = frozenset({*range(3, 9), 16, *range(1000, 1010)})
 _FLEXIBLE_VERSION: Final = 4
 _ID_BYTES: Final = 16
 _ID_TAG: Final = bytes([1, 0, _ID_BYTES])
@@ -68,6 +70,20 @@ class GroupKey(NamedTuple):
     """Names the metadata of one group."""
 
     group_id: str
+
+
+class KindKey(NamedTuple):
+    """Names a record of a group that is not classic (`kinds`)."""
+
+    version: int
+    group_id: str
+    name: str | None = None
+    """A member id or a regular expression, if the version has one."""
+
+    def encode(self) -> bytes:
+        """Encode the key."""
+        name = b"" if self.name is None else encode_string(self.name)
+        return _I16.pack(self.version) + encode_string(self.group_id) + name
 
 
 class OffsetValue(NamedTuple):
@@ -123,11 +139,13 @@ def encode_record(record: Record) -> tuple[bytes, bytes | None]:
     return encode_group_key(key.group_id), None if value is None else encode_group_value(value)
 
 
-def decode_record(encoded_key: bytes, value: bytes) -> Record | None:
+def decode_record(encoded_key: bytes, value: bytes) -> Record | tuple[KindKey, bytes] | None:
     """Decode a record; None if the version of its key is unknown. Raises UnreadableRecordError."""
     key = decode_key(encoded_key)
     if isinstance(key, GroupKey):
         return key, decode_group_value(value)
+    if isinstance(key, KindKey):
+        return key, value
     return None if key is None else (key, decode_offset_value(value))
 
 
@@ -206,7 +224,7 @@ def _nullable(text: str | None) -> bytes:
     return _NULL_STRING if text is None else encode_string(text)
 
 
-def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
+def decode_key(key: bytes) -> OffsetKey | GroupKey | KindKey | None:
     """Decode a key. Returns None for the keys that only later versions of Kafka write.
 
     Raises UnreadableRecordError.
@@ -217,6 +235,8 @@ def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
         return OffsetKey(reader.string(), intern(reader.string()), reader.i32())
     if version == 2:
         return GroupKey(reader.string())
+    if version in _KIND_KEYS:
+        return KindKey(version, reader.string(), None if reader.is_at_end else reader.string())
     return None
 
 

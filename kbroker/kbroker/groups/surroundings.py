@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from ..controller.metadata_image import MetadataImage
 from ..coordination.event_log import EventLog
 from ..coordination.record_writer import RecordWriter
 from ..coordination.timers import Clock, Timers
@@ -23,3 +24,5 @@ class Surroundings(NamedTuple):
     new_uuid: Callable[[], str]
     arrivals: Arrivals
     log: EventLog
+    image: Callable[[], MetadataImage]
+    """Returns the current metadata of the cluster."""

@@ -36,6 +36,7 @@ class MemoryTopic:
     def __init__(self, partitions_count: int = 50) -> None:
         self.name = "__consumer_offsets"
         self.partitions_count = partitions_count
+        self.image = EMPTY_IMAGE
         self.logs: dict[int, list[bytes]] = {}
         self.next_offsets: dict[int, int] = {}
         self.refusal = KafkaErrorCode.NONE

@@ -23,6 +23,7 @@ from duolog_protocol.errors import Error
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
 
+from ...controller.metadata_image import MetadataImage
 from ...coordination.record_writer import RecordWriter
 from ...coordination.timers import Timers
 from ...groups.hashing import partition_of
@@ -49,6 +50,11 @@ class CoordinatorTopic(Protocol):
     @property
     def partitions_count(self) -> int:
         """Number of partitions; the configured one while the topic does not exist."""
+        ...
+
+    @property
+    def image(self) -> MetadataImage:
+        """The current metadata of the cluster."""
         ...
 
     def append(

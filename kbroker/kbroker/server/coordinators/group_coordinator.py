@@ -54,6 +54,7 @@ class GroupCoordinator(CoordinatorHost[PartitionCoordinator]):
             log=self._log,
             on_decided=partial(self._append_soon, led),
             id_of=self._id_of,
+            image=lambda: self.topic.image,
         )
 
     def _id_of(self, topic: str) -> bytes | None:

@@ -14,6 +14,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskExecutor, run_on_disk
 
+from ...controller.metadata_image import MetadataImage
 from ...controller.topic_names import CONSUMER_OFFSETS
 from ...partitions.purgatory import Purgatory
 from ..control.topic_creation import TopicCreation
@@ -57,6 +58,11 @@ class InternalTopic:
         """See `coordinator_host.CoordinatorTopic`."""
         topic = self._control.image.topics.get(self.name)
         return self._new_partitions if topic is None else len(topic.partitions)
+
+    @property
+    def image(self) -> MetadataImage:
+        """See `coordinator_host.CoordinatorTopic`."""
+        return self._control.image
 
     def append(
         self, partition: int, batch: bytes, on_acknowledged: Callable[[KafkaErrorCode], None]

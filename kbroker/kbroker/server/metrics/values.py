@@ -344,15 +344,13 @@ def _groups(broker: BrokerView) -> Iterator[Row]:
     """
     coordinators = [] if broker.groups is None else broker.groups.coordinators
     groups = [group for each in coordinators for group in each.groups.values()]
-    states = Counter([each.membership.state for each in groups])
+    states = Counter([each.membership.state for each in groups if each.kind is None])
     prefix = "kafka_coordinator_group_groupmetadatamanager"
     yield gauge(f"{prefix}_numgroups", "Groups", len(groups))
     for state in GroupState:
         name = f"{prefix}_numgroups{state.value.lower()}"
         yield gauge(name, f"Groups in the state {state.value}", states[state])
-    members = [
-        (labels(consumergroup=each.group_id), len(each.membership.members.by_id)) for each in groups
-    ]
+    members = [(labels(consumergroup=each.group_id), each.members_count) for each in groups]
     yield "kafka_consumergroup_members", "Members of the group", "gauge", members
     ends = {
         (each.key.topic, each.key.partition): each.state.high_watermark

@@ -110,7 +110,7 @@ def test_the_oldest_version_of_a_group_has_one_timeout() -> None:
 
 
 def test_keys_of_later_kinds_of_groups_are_passed_over() -> None:
-    assert decode_key(bytes.fromhex("0003" + "000167")) is None
+    assert decode_key(bytes.fromhex("0011" + "000167")) is None
 
 
 @pytest.mark.parametrize("version", [3, 4])

@@ -1,0 +1,62 @@
+"""The kinds of groups besides the classic one. All kinds share one namespace of group ids.
+
+The replay passes the last value of each key to its kind, in any order. Compaction removes earlier
+records too, so a kind must not depend on their order; it derives its indexes in `start`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sized
+from typing import Final, NamedTuple, Protocol
+
+from .group_store import GroupStore
+from .offsets_topic_records import KindKey
+from .surroundings import Surroundings
+
+
+class Kind(Protocol):
+    """The members of a group that is not classic. It writes its records to a `GroupStore`."""
+
+    @property
+    def group_type(self) -> str:
+        """The type and the protocol type in ListGroups."""
+        ...
+
+    @property
+    def state(self) -> str:
+        """The state, with Kafka's name."""
+        ...
+
+    @property
+    def members(self) -> Sized:
+        """The members."""
+        ...
+
+    def restore(self, key: KindKey, value: bytes) -> None:
+        """Take a record of the replay. Raises UnreadableRecordError."""
+        ...
+
+    def start(self) -> None:
+        """Start the sessions of the members, after the replay."""
+        ...
+
+    def abandon(self) -> None:
+        """Stop all timers: the group was deleted, or this broker is not its coordinator now."""
+        ...
+
+    def stored_keys(self) -> Iterable[bytes]:
+        """Return the encoded keys of all records of the group, which its deletion removes."""
+        ...
+
+
+class KindOfGroup(NamedTuple):
+    """An entry of the table of kinds."""
+
+    key_versions: frozenset[int]
+    """The versions of the keys of its records."""
+    new: Callable[[str, Surroundings, GroupStore], Kind]
+    """Creates an empty group with this id."""
+
+
+KINDS: Final[dict[str, KindOfGroup]] = {}
+"""The kinds by their `group_type`."""
