@@ -18,6 +18,7 @@ from .codec import (
     Schema,
     data,
     long_list,
+    since,
     string,
     structure,
 )
@@ -33,13 +34,18 @@ INLINE_COUNT: Final = 16
 
 
 class DerivedApi(Api[Any, Any]):
-    """An API whose schemas are derived on first use, so that a process starts sooner."""
+    """An API whose schemas are derived on first use, so that a process starts sooner.
+
+    With `max_version` 1, version 0 lacks the fields that have a default.
+    """
 
     __slots__ = ("classes",)
 
-    def __init__(self, key: int, name: str, request: type[Any], response: type[Any]) -> None:
+    def __init__(
+        self, key: int, name: str, request: type[Any], response: type[Any], *, max_version: int = 0
+    ) -> None:
         unset: Any = None
-        super().__init__(key, name, unset, unset)
+        super().__init__(key, name, unset, unset, max_version=max_version)
         del self.request, self.response
         self.classes = request, response
 
@@ -47,13 +53,16 @@ class DerivedApi(Api[Any, Any]):
         """Fill the empty slots `request` and `response`."""
         if name not in ("request", "response"):
             raise AttributeError(name)
-        self.request, self.response = map(schema_of, self.classes)
+        self.request, self.response = (schema_of(x, self.max_version) for x in self.classes)
         return getattr(self, name)
 
 
-def schema_of(cls: type[Any]) -> Schema[Any]:
+def schema_of(cls: type[Any], defaults_since: int = 0) -> Schema[Any]:
     """Return the schema of a NamedTuple class. Raises TypeError for an unsupported annotation."""
-    return Schema(cls, *_fields(cls))
+    fields = dict(zip(cls._fields, _fields(cls), strict=True))
+    for name, default in cls._field_defaults.items():
+        fields[name] = since(defaults_since, fields[name], default)
+    return Schema(cls, *fields.values())
 
 
 def _fields(cls: type[Any]) -> list[FieldType]:

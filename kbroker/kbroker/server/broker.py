@@ -512,6 +512,8 @@ class Broker:
                 [each.handlers for each in (*families, security_apis)],
                 version=self._version,
                 max_frame_bytes=min(config.socket_request_max_bytes, MAX_RESPONSE_BYTES),
+                image=lambda: control.image,
+                broker_id=lambda: control.broker_id,
             ),
             self.control.topic_name,
             self.replicas.fetch_problem,

@@ -118,9 +118,12 @@ class Administration(Protocol):
         ...
 
     async def reassign(
-        self, partitions: tuple[NewReplicas, ...], timeout_ms: int
+        self, partitions: tuple[NewReplicas, ...], timeout_ms: int, *, may_resize: bool = True
     ) -> tuple[ElectionResult, ...]:
-        """Begin, replace or cancel reassignments. Raises as `create_partitions`."""
+        """Begin, replace or cancel reassignments. Raises as `create_partitions`.
+
+        Without `may_resize`, a target must keep the number of replicas.
+        """
         ...
 
 

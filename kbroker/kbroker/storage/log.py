@@ -62,6 +62,7 @@ from kbroker.storage.segment import Segment
 from kbroker.storage.segment_list import SegmentList
 from kbroker.storage.timestamps import (
     EARLIEST_LOCAL_TIMESTAMP,
+    EARLIEST_PENDING_UPLOAD_TIMESTAMP,
     LATEST_TIERED_TIMESTAMP,
     TimestampAndOffset,
     search,
@@ -292,7 +293,7 @@ class Log:
         return found
 
     def list_offset(self, timestamp_ms: int, end_offset: int) -> Steps[TimestampAndOffset | None]:
-        """Return the result of ListOffsets for a timestamp or a special value from -1 to -5.
+        """Return the result of ListOffsets for a timestamp or a special value from -1 to -6.
 
         Returns None if there is no such record below `end_offset`, which the client cannot read.
 
@@ -304,10 +305,10 @@ class Log:
             start_offset = self.log_start_offset
             epoch = self.epochs.epoch_for_offset(start_offset)
             return TimestampAndOffset(NO_TIMESTAMP, start_offset, epoch)
-        if timestamp_ms == LATEST_TIERED_TIMESTAMP:
+        if timestamp_ms in {LATEST_TIERED_TIMESTAMP, EARLIEST_PENDING_UPLOAD_TIMESTAMP}:
             return None
         if timestamp_ms < 0 and timestamp_ms != MAX_TIMESTAMP:
-            raise ValueError(f"{timestamp_ms} is neither a timestamp nor one of -1 ... -5")
+            raise ValueError(f"{timestamp_ms} is neither a timestamp nor one of -1 ... -6")
         self.check_online()
         generation = self.unsynced.generation
 

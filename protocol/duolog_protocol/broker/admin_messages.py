@@ -19,6 +19,8 @@ class ResourceType(IntEnum):
     TOPIC = 2
     BROKER = 4
     BROKER_LOGGER = 8
+    CLIENT_METRICS = 16
+    GROUP = 32
 
 
 class ConfigSource(IntEnum):
@@ -29,6 +31,7 @@ class ConfigSource(IntEnum):
     DYNAMIC_DEFAULT_BROKER_CONFIG = 3
     STATIC_BROKER_CONFIG = 4
     DEFAULT_CONFIG = 5
+    DYNAMIC_GROUP_CONFIG = 8
 
 
 class ConfigType(IntEnum):
@@ -302,6 +305,8 @@ class AlterReassignmentsRequest(NamedTuple):
 
     timeout_ms: int
     partitions: tuple[NewReplicas, ...]
+    allow_replication_factor_change: bool = True
+    """False refuses a target with another number of replicas (KIP-860)."""
 
 
 class AlterReassignmentsResponse(NamedTuple):
@@ -415,7 +420,11 @@ CREATE_PARTITIONS: Final = DerivedApi(
 ELECT_LEADERS: Final = DerivedApi(43, "ElectLeaders", ElectLeadersRequest, ElectLeadersResponse)
 ALTER_CONFIGS: Final = DerivedApi(44, "AlterConfigs", AlterConfigsRequest, AlterConfigsResponse)
 ALTER_REASSIGNMENTS: Final = DerivedApi(
-    45, "AlterPartitionReassignments", AlterReassignmentsRequest, AlterReassignmentsResponse
+    45,
+    "AlterPartitionReassignments",
+    AlterReassignmentsRequest,
+    AlterReassignmentsResponse,
+    max_version=1,
 )
 LIST_REASSIGNMENTS: Final = DerivedApi(
     46, "ListPartitionReassignments", ListReassignmentsRequest, ListReassignmentsResponse

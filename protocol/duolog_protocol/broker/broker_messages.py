@@ -1,6 +1,6 @@
 """Messages between a client and kbroker.
 
-API keys and fields are those of Kafka 3.9. Where Kafka nests partitions in topics, the list here is
+API keys and fields are those of Kafka. Where Kafka nests partitions in topics, the list here is
 flat and every partition names its topic. The context of every response is `throttle_time_ms`. An
 error code inside a body is a `KafkaErrorCode` and concerns that entry only; the error code of the
 envelope concerns the whole request.
@@ -80,6 +80,8 @@ class ProduceRequest(NamedTuple):
     timeout_ms: int
     """Maximum time to wait for the acknowledgements of replicas."""
     partitions: tuple[ProducePartition, ...]
+    is_transaction_v2: bool = False
+    """The request also adds its partitions to the transaction (KIP-890)."""
 
 
 class ProducePartitionResponse(NamedTuple):
@@ -407,6 +409,7 @@ PRODUCE: Final = Api(
         _short_or_long_list(
             structure(ProducePartition, _TOPIC, INT32, _BATCHES), MAX_PARTITIONS_PER_REQUEST
         ),
+        since(1, BOOL, False),
     ),
     Schema(
         ProduceResponse,
@@ -418,6 +421,7 @@ PRODUCE: Final = Api(
             MAX_PARTITIONS_PER_REQUEST,
         ),
     ),
+    max_version=1,
 )
 FETCH: Final = Api(
     1,

@@ -1,6 +1,6 @@
 """Messages of transactions: the coordinator's requests and what administrators see of them.
 
-The API keys and fields are those of Kafka 3.9, newest version. Kafka groups partitions by topic;
+The API keys and fields are those of Kafka 4.4, newest version. Kafka groups partitions by topic;
 here each partition names its topic. `error_code` fields are `KafkaErrorCode`s. InitProducerId is in
 `broker_messages`.
 """
@@ -67,12 +67,16 @@ class EndTxnRequest(NamedTuple):
     producer_epoch: int
     is_committed: bool
     """False: aborted."""
+    is_transaction_v2: bool = False
+    """The producer gets a new epoch (KIP-890)."""
 
 
 class EndTxnResponse(NamedTuple):
-    """The result."""
+    """The result; with `is_transaction_v2`, also the id and epoch for the next transaction."""
 
     error_code: int
+    producer_id: int = -1
+    producer_epoch: int = -1
 
 
 class TxnMarker(NamedTuple):
@@ -90,6 +94,8 @@ class WriteTxnMarkersRequest(NamedTuple):
     """End transactions in partitions. A coordinator or an operator sends it to their leader."""
 
     markers: tuple[TxnMarker, ...]
+    transaction_versions: tuple[int, ...] = ()
+    """Level of `transaction.version` of each marker (KIP-1228); empty means 0 for all."""
 
 
 class TxnMarkerResult(NamedTuple):
@@ -117,6 +123,8 @@ class TxnOffsetCommitRequest(NamedTuple):
     member_id: str
     group_instance_id: str | None
     partitions: tuple[OffsetCommitPartition, ...]
+    is_transaction_v2: bool = False
+    """The request also adds the group to the transaction (KIP-890)."""
 
 
 class TxnOffsetCommitResponse(NamedTuple):
@@ -194,6 +202,8 @@ class ListTransactionsRequest(NamedTuple):
     producer_ids: tuple[int, ...]
     min_duration_ms: int
     """List only transactions that are open for longer; -1: list all."""
+    id_pattern: str | None = None
+    """Regular expression that the whole transactional id must match (KIP-1152)."""
 
 
 class ListedTransaction(NamedTuple):
@@ -219,12 +229,12 @@ ADD_PARTITIONS_TO_TXN: Final = DerivedApi(
 ADD_OFFSETS_TO_TXN: Final = DerivedApi(
     25, "AddOffsetsToTxn", AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
 )
-END_TXN: Final = DerivedApi(26, "EndTxn", EndTxnRequest, EndTxnResponse)
+END_TXN: Final = DerivedApi(26, "EndTxn", EndTxnRequest, EndTxnResponse, max_version=1)
 WRITE_TXN_MARKERS: Final = DerivedApi(
-    27, "WriteTxnMarkers", WriteTxnMarkersRequest, WriteTxnMarkersResponse
+    27, "WriteTxnMarkers", WriteTxnMarkersRequest, WriteTxnMarkersResponse, max_version=1
 )
 TXN_OFFSET_COMMIT: Final = DerivedApi(
-    28, "TxnOffsetCommit", TxnOffsetCommitRequest, TxnOffsetCommitResponse
+    28, "TxnOffsetCommit", TxnOffsetCommitRequest, TxnOffsetCommitResponse, max_version=1
 )
 DESCRIBE_PRODUCERS: Final = DerivedApi(
     61, "DescribeProducers", DescribeProducersRequest, DescribeProducersResponse
@@ -233,7 +243,7 @@ DESCRIBE_TRANSACTIONS: Final = DerivedApi(
     65, "DescribeTransactions", DescribeTransactionsRequest, DescribeTransactionsResponse
 )
 LIST_TRANSACTIONS: Final = DerivedApi(
-    66, "ListTransactions", ListTransactionsRequest, ListTransactionsResponse
+    66, "ListTransactions", ListTransactionsRequest, ListTransactionsResponse, max_version=1
 )
 
 TRANSACTION_APIS: Final[dict[int, AnyApi]] = {

@@ -25,6 +25,7 @@ from ..broker.sasl_messages import (
 from ..codec import Piece
 from ..error_codes import KafkaErrorCode
 from ..errors import DecodeError, LocalProtocolError
+from . import api_versions
 from .conversions import (
     CONVERSIONS,
     FIRST_FETCH_WITH_ZSTD,
@@ -105,6 +106,7 @@ class KafkaCodec:
         *,
         keeps_old_messages: bool = False,
         max_elements: int = MAX_LIST_ELEMENTS,
+        topic_id: Callable[[str], str | None] | None = None,
     ) -> None:
         """Support the APIs of Kafka whose native API key is in `served`.
 
@@ -112,11 +114,13 @@ class KafkaCodec:
         unknown. `fetch_problem` returns the error code for a topic, a partition and a version of
         Fetch before 10, or 0 if the consumer can read the records of the partition. With
         `keeps_old_messages`, the caller converts the `OldMessages` of a Produce request, which can
-        take long. `max_elements` limits the elements in all lists of a request.
+        take long. `max_elements` limits the elements in all lists of a request. `topic_id` is the
+        inverse of `topic_name`.
         """
         self._max_elements = max_elements
         self._keeps_old_messages = keeps_old_messages
         self._topic_name = topic_name
+        self._topic_id = topic_id
         self._fetch_problem = fetch_problem
         self._layouts = {
             layout.key: layout for layout in KAFKA_APIS.values() if layout.native_key in served
@@ -170,7 +174,7 @@ class KafkaCodec:
             raise DecodeError(f"{plan.name} request of {end - start} bytes ends in its header")
         if type(buffer) is bytearray and plan.key != PRODUCE.key:
             buffer = bytes(buffer)
-        topics = RequestTopics(self._topic_name) if plan.has_topic_ids else None
+        topics = RequestTopics(self._topic_name, self._topic_id) if plan.has_topic_ids else None
         request = message = plan.read(buffer, position, end, topics)
         convert = plan.conversion.read
         if convert is not None:
@@ -200,9 +204,13 @@ class KafkaCodec:
         self, call: KafkaCall, message: Any, throttle_time_ms: int = 0, amend: Amend | None = None
     ) -> list[Piece]:
         """Encode a response. Raises LocalProtocolError if the message cannot be encoded."""
+        code = 0
         if call.key == API_VERSIONS.key:
-            message = KafkaApiVersionsResponse(self.api_ranges)
-        return _write(call.header, message, 0, throttle_time_ms, amend)
+            plan, _, request, _ = call.header
+            message, code = api_versions.response_of(
+                request, message, plan.version, self.api_ranges
+            )
+        return _write(call.header, message, code, throttle_time_ms, amend)
 
     def error(
         self,
@@ -313,7 +321,7 @@ def _write(
             message = convert(request, message, plan.version, topics)
         if amend is not None:
             message = amend(message, topics)
-        if type(message) is OffsetCommitResponse and not (error_code or throttle_time_ms or topics):
+        if type(message) is OffsetCommitResponse and not (error_code or throttle_time_ms):
             return _write_commit(header, message)
         return plan.write(correlation_id, message, error_code, throttle_time_ms, topics)
     except (struct.error, AttributeError, TypeError, ValueError, KeyError) as error:
@@ -334,7 +342,7 @@ _kept_commits: dict[object, bytes] = {}
 def _write_commit(header: Header, message: OffsetCommitResponse) -> list[Piece]:
     """Encode a response that a consumer gets again and again, with another correlation id."""
     plan, correlation_id, _, topics = header
-    key = plan.name, plan.version, tuple(message.partitions)
+    key = plan.name, plan.version, tuple(message.partitions), tuple((topics or {}).items())
     frame = _kept_commits.get(key)
     if frame is None:
         frame = b"".join(plan.write(0, message, 0, 0, topics))

@@ -10,7 +10,6 @@ from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Any, Final, NamedTuple, Self
 
-from ..apis import ApiVersionRange
 from ..batches.compression import Codec
 from ..batches.old_message_sets import MAGIC_AT, OldMessages, convert_some, to_batch
 from ..batches.records import CODEC_MASK, MAGIC, CorruptBatchError, iter_headers
@@ -20,7 +19,8 @@ from ..broker import group_messages as group
 from ..codec import Piece
 from ..error_codes import KafkaErrorCode
 from ..errors import BrokerError, DecodeError
-from . import versions
+from . import api_versions, versions
+from .api_versions import KafkaApiVersionsResponse as KafkaApiVersionsResponse  # noqa: PLC0414
 from .error_responses import retriable_code
 from .layout import LAST_VERSION
 from .versions import RefusedError as RefusedError  # noqa: PLC0414
@@ -159,7 +159,7 @@ def _write_produce(
     request: broker.ProduceRequest,
     response: broker.ProduceResponse,
     version: int,
-    _topics: RequestTopics | None,
+    topics: RequestTopics | None,
 ) -> Any:
     """Add the errors of records and of omitted partitions.
 
@@ -171,6 +171,8 @@ def _write_produce(
         partitions = tuple(
             [answered.get(each[:2]) or _without_zstd(each, version) for each in request.partitions]
         )
+    if topics is not None and topics.has_unknown:
+        partitions = tuple(versions.with_unknown_ids(partitions))
     found: list[tuple[Any, ...]] = []
     for each in partitions:
         if not each[2]:
@@ -535,12 +537,19 @@ class KafkaDescribeGroupsResponse(NamedTuple):
 def _write_describe_groups(
     request: group.DescribeGroupsRequest,
     response: group.DescribeGroupsResponse,
-    _version: int,
+    version: int,
     _topics: RequestTopics | None,
 ) -> KafkaDescribeGroupsResponse:
+    """From version 6 on, a group that does not exist has an error (KIP-1043)."""
     operations = GROUP_OPERATIONS if request.include_authorized_operations else NO_OPERATIONS
+    missing = KafkaErrorCode.GROUP_ID_NOT_FOUND
     return KafkaDescribeGroupsResponse(
-        [KafkaDescribedGroup(*each, operations) for each in response.groups]
+        [
+            KafkaDescribedGroup(missing, "The group does not exist.", *each[2:], NO_OPERATIONS)
+            if version >= 6 and each.state == "Dead" and not each.error_code
+            else KafkaDescribedGroup(*each, operations)
+            for each in response.groups
+        ]
     )
 
 
@@ -600,35 +609,30 @@ def _write_describe_cluster(
     return KafkaDescribeClusterResponse(*response, operations)
 
 
-# ---- ApiVersions -------------------------------------------------------------------------------
-
-
-class KafkaApiVersionsResponse(NamedTuple):
-    """Kafka's `ApiVersionsResponse`, with the APIs and versions that the codec supports."""
-
-    apis: tuple[ApiVersionRange, ...]
-
-
 CONVERSIONS: Final[dict[int, Conversion]] = {
     0: Conversion(response=KafkaProduceResponse, read=_read_produce, write=_write_produce),
     1: Conversion(write=_write_fetch),
     2: Conversion(write=versions.write_list_offsets),
     3: Conversion(KafkaMetadataRequest, KafkaMetadataResponse, _read_metadata, _write_metadata),
     8: Conversion(write=versions.write_offset_commit),
-    9: Conversion(write=versions.write_offset_fetch, last_version=1),
+    9: Conversion(write=versions.write_offset_fetch),
     11: Conversion(write=versions.write_join_group, last_version=6),
     13: Conversion(write=versions.write_leave_group, last_version=2),
     14: Conversion(read=versions.read_sync_group),
     15: Conversion(response=KafkaDescribeGroupsResponse, write=_write_describe_groups),
-    18: Conversion(response=KafkaApiVersionsResponse, read=versions.read_api_versions),
+    18: Conversion(
+        api_versions.KafkaApiVersionsRequest, KafkaApiVersionsResponse, api_versions.read_request
+    ),
     19: Conversion(response=KafkaCreateTopicsResponse, write=_write_create_topics),
     20: Conversion(KafkaDeleteTopicsRequest, None, _read_delete_topics, _write_delete_topics),
     22: Conversion(read=versions.read_init_producer_id),
     24: Conversion(write=versions.write_add_partitions),
     25: Conversion(write=versions.write_old_fencing, last_version=1),
     26: Conversion(write=versions.write_old_fencing, last_version=1),
+    27: Conversion(versions.KafkaWriteMarkersRequest, read=versions.read_markers),
     28: Conversion(write=versions.write_txn_offset_commit),
     32: Conversion(write=_write_describe_configs, last_version=0),
+    45: Conversion(None, versions.KafkaReassignmentsResponse, write=versions.write_reassignments),
     60: Conversion(
         KafkaDescribeClusterRequest,
         KafkaDescribeClusterResponse,

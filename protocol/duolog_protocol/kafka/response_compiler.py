@@ -160,7 +160,8 @@ class ResponseCompiler:
         if kind == EMPTY_LIST:
             self._length("i", "0")
             return
-        value = values[field.name]
+        value = values.get(field.name) or field.default
+        assert value or kind == ABSENT, f"{cls.__name__} has no field {field.name}"
         if kind == "t":
             self._fixed.append(("16s", f"topics[{value}]"))
         elif kind == "u":

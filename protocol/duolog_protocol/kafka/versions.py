@@ -7,20 +7,22 @@ Source: Kafka `KafkaApis`, `AbstractResponse` and its subclasses.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable
-from typing import Any, Final
+from collections.abc import Container, Iterable
+from typing import Any, Final, NamedTuple
 
-from ..apis import ApiVersionsRequest
+from ..broker import admin_messages as admin
 from ..broker import broker_messages as broker
 from ..broker import group_messages as group
 from ..broker import transaction_messages as txn
 from ..error_codes import KafkaErrorCode
-from .wire import RequestTopics
+from .wire import UNKNOWN_ID_MARK, RequestTopics
 
-_FIRST_WITH_TIMESTAMP: Final = {-1: 0, -2: 0, -3: 7, -4: 8, -5: 9}
+_FIRST_WITH_TIMESTAMP: Final = {-1: 0, -2: 0, -3: 7, -4: 8, -5: 9, -6: 11}
 """First version of ListOffsets that has each special timestamp."""
-_SOFTWARE: Final = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?")
+_UNKNOWN_TOPIC: Final = (
+    KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+    KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED,
+)
 
 
 class RefusedError(Exception):
@@ -33,13 +35,14 @@ class RefusedError(Exception):
         """The native response; `code` is its error code if the message has no such field."""
 
 
-def read_api_versions(
-    request: ApiVersionsRequest, version: int, _topics: RequestTopics | None
-) -> ApiVersionsRequest:
-    """Refuse an invalid name or version of the client's software (KIP-511)."""
-    if version >= 3 and not all(map(_SOFTWARE.fullmatch, request)):
-        raise RefusedError(KafkaErrorCode.INVALID_REQUEST, ((),))
-    return request
+def with_unknown_ids(entries: Iterable[Any], codes: Container[int] = _UNKNOWN_TOPIC) -> list[Any]:
+    """Report UNKNOWN_TOPIC_ID instead of `codes` for the entries whose topic id has no name."""
+    return [
+        each._replace(error_code=KafkaErrorCode.UNKNOWN_TOPIC_ID)
+        if each.error_code in codes and each.topic.startswith(UNKNOWN_ID_MARK)
+        else each
+        for each in entries
+    ]
 
 
 def write_list_offsets(
@@ -86,10 +89,13 @@ def write_offset_commit(
     _request: group.OffsetCommitRequest,
     response: group.OffsetCommitResponse,
     version: int,
-    _topics: RequestTopics | None,
+    topics: RequestTopics | None,
 ) -> Any:
     """Report an unknown group with its own error code, from version 9 on."""
-    if version < 9 or not isinstance(response, group.UnknownGroupCommit):
+    is_unknown_group = version >= 9 and isinstance(response, group.UnknownGroupCommit)
+    if topics is not None and topics.has_unknown:
+        response = group.OffsetCommitResponse(tuple(with_unknown_ids(response.partitions)))
+    if not is_unknown_group:
         return response
     old, new = KafkaErrorCode.ILLEGAL_GENERATION, KafkaErrorCode.GROUP_ID_NOT_FOUND
     return (_replaced(response.partitions, old, new),)
@@ -108,10 +114,22 @@ def read_sync_group(
 def write_offset_fetch(
     request: group.OffsetFetchRequest,
     response: group.OffsetFetchResponse,
-    _version: int,
-    _topics: RequestTopics | None,
+    version: int,
+    topics: RequestTopics | None,
 ) -> group.OffsetFetchResponse:
-    """Report an error of the group for each partition: versions 0 and 1 have no group error."""
+    """Report an error of the group for each partition: versions 0 and 1 have no group error.
+
+    A response with topic ids omits the offsets of deleted topics.
+    """
+    if topics is not None:
+        codes = (0, *_UNKNOWN_TOPIC)
+        groups = []
+        for found in response.groups:
+            kept = [each for each in found.partitions if topics.include(each.topic)]
+            groups.append(found._replace(partitions=tuple(with_unknown_ids(kept, codes))))
+        return group.OffsetFetchResponse(tuple(groups))
+    if version > 1:
+        return response
     answer = response.groups[0]
     if not answer.error_code:
         return response
@@ -169,8 +187,35 @@ def read_init_producer_id(
 def write_old_fencing(
     _request: Any, response: Any, _version: int, _topics: RequestTopics | None
 ) -> Any:
-    """Apply `old_fencing_code` to a response that has only an error code."""
-    return (old_fencing_code(response.error_code),)
+    """Apply `old_fencing_code` to the error code of a response."""
+    return response._replace(error_code=old_fencing_code(response.error_code))
+
+
+class KafkaTxnMarker(NamedTuple):
+    """`TxnMarker` with its version."""
+
+    producer_id: int
+    producer_epoch: int
+    is_committed: bool
+    partitions: tuple[group.TopicPartitionName, ...]
+    coordinator_epoch: int
+    transaction_version: int
+
+
+class KafkaWriteMarkersRequest(NamedTuple):
+    """Kafka's `WriteTxnMarkersRequest`."""
+
+    markers: tuple[KafkaTxnMarker, ...]
+
+
+def read_markers(
+    request: KafkaWriteMarkersRequest, version: int, _topics: RequestTopics | None
+) -> txn.WriteTxnMarkersRequest:
+    """Move the versions of the markers to a list of their own."""
+    return txn.WriteTxnMarkersRequest(
+        tuple([txn.TxnMarker(*each[:-1]) for each in request.markers]),
+        tuple([each.transaction_version for each in request.markers if version >= 2]),
+    )
 
 
 def write_add_partitions(
@@ -189,7 +234,31 @@ def write_txn_offset_commit(
     _request: txn.TxnOffsetCommitRequest,
     response: txn.TxnOffsetCommitResponse,
     version: int,
-    _topics: RequestTopics | None,
+    topics: RequestTopics | None,
 ) -> Any:
     """Let the producer abort after a failed verification, from version 4 on (KIP-890)."""
+    if topics is not None and topics.has_unknown:
+        response = txn.TxnOffsetCommitResponse(tuple(with_unknown_ids(response.partitions)))
     return response if version < 4 else (_replaced(response.partitions, *_ABORTABLE),)
+
+
+# ---- Administration ----------------------------------------------------------------------------
+
+
+class KafkaReassignmentsResponse(NamedTuple):
+    """`AlterReassignmentsResponse` with a flag of its request."""
+
+    error_code: int
+    error_message: str | None
+    partitions: tuple[admin.ElectionResult, ...]
+    allow_replication_factor_change: bool
+
+
+def write_reassignments(
+    request: admin.AlterReassignmentsRequest,
+    response: admin.AlterReassignmentsResponse,
+    _version: int,
+    _topics: RequestTopics | None,
+) -> KafkaReassignmentsResponse:
+    """Repeat the flag of the request."""
+    return KafkaReassignmentsResponse(*response, request.allow_replication_factor_change)

@@ -178,10 +178,16 @@ class RequestTopics(dict[str, bytes]):
     an unknown topic.
     """
 
-    __slots__ = ("_resolve", "has_unknown")
+    __slots__ = ("_find_id", "_resolve", "has_unknown")
 
-    def __init__(self, resolve: Callable[[str], str | None]) -> None:
+    def __init__(
+        self,
+        resolve: Callable[[str], str | None],
+        find_id: Callable[[str], str | None] | None = None,
+    ) -> None:
+        """`resolve` returns the name for an id, `find_id` the id for a name; None if unknown."""
         self._resolve = resolve
+        self._find_id = find_id
         self.has_unknown = False
 
     def name(self, topic_id: bytes) -> str:
@@ -193,6 +199,12 @@ class RequestTopics(dict[str, bytes]):
             name = UNKNOWN_ID_MARK + text
         self[name] = topic_id
         return name
+
+    def include(self, name: str) -> bool:
+        """Add a topic that only the response has. Returns false if the topic does not exist."""
+        if name not in self and self._find_id is not None and (text := self._find_id(name)):
+            self[name] = topic_id_bytes(text)
+        return name in self
 
     def name_of(self, text: str) -> str:
         """Return the name of a topic, given its id as text."""

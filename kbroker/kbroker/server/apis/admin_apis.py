@@ -126,7 +126,11 @@ class AdminApis:
         self, context: RequestContext, request: AlterReassignmentsRequest
     ) -> None:
         """Begin or cancel moves of partitions to other brokers."""
-        results = await self._administration.reassign(request.partitions, request.timeout_ms)
+        results = await self._administration.reassign(
+            request.partitions,
+            request.timeout_ms,
+            may_resize=request.allow_replication_factor_change,
+        )
         context.answer(AlterReassignmentsResponse(0, None, results))
 
     def on_list_reassignments(

@@ -160,7 +160,7 @@ class PartitionControl:
         return tuple([each for each in found if not (is_for_all and each.error_code == unneeded)])
 
     async def reassign(
-        self, partitions: tuple[NewReplicas, ...], timeout_ms: int
+        self, partitions: tuple[NewReplicas, ...], timeout_ms: int, *, may_resize: bool = True
     ) -> tuple[ElectionResult, ...]:
         """See Administration."""
         self._link.check_controller()
@@ -169,7 +169,11 @@ class PartitionControl:
         }
 
         def begin(image: MetadataImage, at: ElectionPartition) -> StateChange | Refusal | None:
-            writer = self._writer
+            writer, state, target = self._writer, image.partition(*at), targets[at]
+            count = len(state.assignment.target) if state is not None else 0
+            if not may_resize and target is not None and count not in {0, len(target)}:
+                text = f"the replication factor would change from {count} to {len(target)}"
+                return Refusal(KafkaErrorCode.INVALID_REPLICATION_FACTOR, text)
             return requested_reassignment(
                 image, *at, targets[at], writer.controller_epoch, writer.defaults
             )

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from duolog_protocol.apis import (
     API_VERSIONS,
     AnyApi,
     ApiVersionsRequest,
-    ApiVersionsResponse,
+    Feature,
     api_ranges,
 )
 from duolog_protocol.broker.broker_messages import BROKER_APIS
@@ -16,8 +16,11 @@ from duolog_protocol.broker.catalog import ALL_APIS
 from duolog_protocol.broker.sasl_messages import SASL_APIS
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
+from duolog_protocol.kafka.api_versions import BrokerVersions
 
 from ...access.permissions import LOGIN_APIS, PERMISSIONS
+from ...controller.features import SUPPORTED, Features
+from ...controller.metadata_image import EMPTY_IMAGE, MetadataImage
 from .requests import Handler, RequestContext
 
 
@@ -25,8 +28,16 @@ class Apis:
     """All handlers by API key; `served` has the definitions of the same APIs."""
 
     def __init__(
-        self, handlers: Iterable[dict[int, Handler]], *, version: str, max_frame_bytes: int
+        self,
+        handlers: Iterable[dict[int, Handler]],
+        *,
+        version: str,
+        max_frame_bytes: int,
+        image: Callable[[], MetadataImage] = lambda: EMPTY_IMAGE,
+        broker_id: Callable[[], int] = lambda: -1,
     ) -> None:
+        self._version, self._max_frame_bytes = version, max_frame_bytes
+        self._image, self._broker_id = image, broker_id
         self.handlers: dict[int, Handler] = {API_VERSIONS.key: self.on_api_versions}
         self.handlers |= dict.fromkeys(SASL_APIS, _on_sasl)
         for family in handlers:
@@ -36,13 +47,26 @@ class Apis:
         unchecked = [key for key in self.served.keys() - LOGIN_APIS if not PERMISSIONS.get(key)]
         assert not unchecked, f"APIs {unchecked} declare no permission"
         assert self.served.keys() >= BROKER_APIS.keys()
-        self._versions = ApiVersionsResponse(
-            "kbroker", version, api_ranges(self.served), (), max_frame_bytes
-        )
+        self._ranges = api_ranges(self.served)
+
+    def topic_id(self, name: str) -> str | None:
+        """Return the id of a topic, None if it does not exist."""
+        topic = self._image().topics.get(name)
+        return None if topic is None else topic.topic_id
 
     def on_api_versions(self, context: RequestContext, _request: ApiVersionsRequest) -> None:
-        """Return the supported APIs and versions."""
-        context.answer(self._versions)
+        """Return the supported APIs and versions, and the feature levels."""
+        image = self._image()
+        found = BrokerVersions(
+            "kbroker", self._version, self._ranges, _levels(image.features), self._max_frame_bytes
+        )
+        found.supported, found.features_epoch = _levels(SUPPORTED), image.features_epoch
+        found.cluster_id, found.broker_id = image.cluster_id, self._broker_id()
+        context.answer(found)
+
+
+def _levels(features: Features) -> tuple[Feature, ...]:
+    return tuple([Feature(name, level) for name, level in features.by_name().items() if level])
 
 
 def _on_sasl(_context: RequestContext, _request: object) -> None:

@@ -210,6 +210,7 @@ class Connections:
             topic_name,
             fetch_problem,
             keeps_old_messages=True,
+            topic_id=apis.topic_id,
             max_elements=self._limits.max_elements,
         )
 

@@ -68,6 +68,7 @@ VALUES = {
     "TimeoutMs": 5000,
     "timeoutMs": 5000,
     "DurationFilter": -1,
+    "TransactionalIdPattern": None,
     "IncludeClusterAuthorizedOperations": True,
     "ForgottenTopicsData": [],
     **{name: [] for name in ("StatesFilter", "TypesFilter", "StateFilters", "ProducerIdFilters")},
@@ -99,9 +100,8 @@ def forms(api, topic_id="", **changed):
         native = group.DescribeRebalanceRequest("x")
     for layout in [each for each in KAFKA_APIS.values() if each.native_key == api.key]:
         last = 3 if api.name == "AddPartitionsToTxn" and not changed else layout.max_version
-        values = (
-            VALUES | changed | ({"TopicId": topic_id_bytes(topic_id)} if api is kb.FETCH else {})
-        )
+        has_names = api in (kb.METADATA, kb.DELETE_TOPICS)
+        values = VALUES | changed | ({} if has_names else {"TopicId": topic_id_bytes(topic_id)})
         for version in sorted({last if changed else layout.min_version, last}):
             body = body_of(MESSAGES[layout.key]["request"], version, values)
             frame = Codec(layout.key, version).request(1, "test", body)

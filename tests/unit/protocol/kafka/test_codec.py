@@ -64,8 +64,8 @@ def test_api_versions_lists_what_is_served(codec: KafkaCodec) -> None:
     call = read(codec, 18, 3, {"ClientSoftwareName": "x", "ClientSoftwareVersion": "1"})
     body = reply(18, 3, codec.response(call, None))
     ranges = {each["ApiKey"]: (each["MinVersion"], each["MaxVersion"]) for each in body["ApiKeys"]}
-    assert ranges[0] == (0, 11)
-    assert ranges[3] == (0, 12)
+    assert ranges[0] == (0, 13)
+    assert ranges[3] == (0, 13)
     assert 10 not in ranges, "no handler for coordinators"
 
 
@@ -73,12 +73,12 @@ def test_an_unknown_version_of_api_versions_is_answered_in_version_0(codec: Kafk
     frame = struct.pack(">hhih", 18, 99, 11, -1) + b"whatever"
     body = reply(18, 0, codec.read((frame, 0, len(frame))))
     assert body["ErrorCode"] == KafkaErrorCode.UNSUPPORTED_VERSION
-    assert {"ApiKey": 18, "MinVersion": 0, "MaxVersion": 4} in body["ApiKeys"]
+    assert {"ApiKey": 18, "MinVersion": 0, "MaxVersion": 5} in body["ApiKeys"]
 
 
 @pytest.mark.parametrize(
     ("key", "version", "problem"),
-    [(0, 12, "Produce request has version 12; .* 0 to 11"), (4, 0, "API 4 is not supported")],
+    [(0, 14, "Produce request has version 14; .* 0 to 13"), (4, 0, "API 4 is not supported")],
 )
 def test_other_unknown_versions_close_the_connection(
     codec: KafkaCodec, key: int, version: int, problem: str

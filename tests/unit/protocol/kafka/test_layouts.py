@@ -35,7 +35,7 @@ EVERY = [
 ]
 ACL_NAMES = {f"{name}_filter": name for name in NATIVE[29].request.cls._fields}
 NATIVE_NAMES = {
-    0: {"name": "topic", "index": "partition"},
+    0: {"name": "topic", "topic_id": "topic", "index": "partition"},
     1: {"partition_index": "partition", "epoch": "leader_epoch", "topic_id": "topic"},
     2: {
         "name": "topic",
@@ -45,6 +45,7 @@ NATIVE_NAMES = {
     },
     3: {"partition_index": "partition", "replica_nodes": "replicas", "isr_nodes": "isr"},
     8: {
+        "topic_id": "topic",
         "name": "topic",
         "partition_index": "partition",
         "committed_offset": "offset",
@@ -54,6 +55,7 @@ NATIVE_NAMES = {
         "generation_id_or_member_epoch": "generation_id",
     },
     9: {
+        "topic_id": "topic",
         "name": "topic",
         "partition_index": "partition",
         "partition_indexes": "partition",
@@ -84,9 +86,11 @@ NATIVE_NAMES = {
         "name": "topic",
         "partition_index": "partition",
         "partition_indexes": "partition",
+        "transaction_version": "transaction_versions",
         "transaction_result": "is_committed",
     },
     28: {
+        "topic_id": "topic",
         "generation_id_or_member_epoch": "generation_id",
         "name": "topic",
         "partition_index": "partition",
@@ -135,6 +139,7 @@ NATIVE_NAMES = {
     66: {
         "state_filters": "states",
         "producer_id_filters": "producer_ids",
+        "transactional_id_pattern": "id_pattern",
         "duration_filter": "min_duration_ms",
         "transaction_state": "state",
         "unknown_state_filters": "unknown_states",
@@ -149,7 +154,9 @@ REQUEST_NAMES = {
     20: {"name": "names", "topic_id": "names"},
 }
 """As `NATIVE_NAMES`, for requests only."""
-UNUSED = re.compile("ClusterId|.*CommitTimestamp|.*ReplicaDirectoryId|.*MaxNumOffsets")
+UNUSED = re.compile(
+    "ClusterId|NodeId|TimeoutMs|.*HighWatermark|.*CommitTimestamp|.*ReplicaDirectoryId|.*MaxNumOffsets"
+)
 """Fields of requests that no handler needs."""
 ONE_ELEMENT_BELOW = {9: 8, 10: 4, 13: 3, 24: 4}
 """By API: first version whose responses hold more than one element."""
@@ -193,6 +200,12 @@ def sample_response(kind: Any, values: count[int], elements: int, name: str = ""
     return f"text {value}" if kind is str else b"data %d" % value if kind is bytes else value
 
 
+def with_topics_of(response: Any, request: Any) -> Any:
+    """Only the topics of a request have ids."""
+    pairs = zip(response.partitions, request.partitions, strict=False)
+    return response._replace(partitions=tuple(p._replace(topic=q.topic) for p, q in pairs))
+
+
 def response_for(call: KafkaCall, key: int, version: int) -> Any:
     """A sample response that fits the request, as far as its version can express it."""
     elements = 1 if version < ONE_ELEMENT_BELOW.get(key, 0) else 2
@@ -211,6 +224,11 @@ def response_for(call: KafkaCall, key: int, version: int) -> Any:
         return message._replace(
             partitions=tuple(p._replace(topic=t, **changes) for p, t in answered)
         )
+    if version >= {8: 10, 28: 6}.get(key, 99):
+        return with_topics_of(message, call.message)
+    if key == 9 and version >= 10:
+        groups = zip(message.groups, call.message.groups, strict=True)
+        return message._replace(groups=tuple(with_topics_of(*each) for each in groups))
     if key == 3:
         indexed = [each._replace(topic_index=i) for i, each in enumerate(message.partitions)]
         return message._replace(partitions=indexed)
@@ -280,6 +298,8 @@ def test_a_response_leaves_with_every_value_in_its_field(key: int, version: int)
     added = {name for name, _ in found - expected}
     assert added <= {
         *("throttle_time_ms", "error_code", "is_default"),
+        *{35: ["is_cordoned"], 42: ["error_message"], 60: ["is_fenced"]}.get(key, ()),
+        *["allow_replication_factor_change"] * (key == 45),
         *("topic_authorized_operations", "cluster_authorized_operations", "authorized_operations"),
     }
 

@@ -1,0 +1,80 @@
+"""Kafka's form of ApiVersions, with feature levels (KIP-584) and the check of KIP-1242."""
+
+from __future__ import annotations
+
+import re
+from typing import Final, NamedTuple
+
+from ..apis import ApiVersionRange, ApiVersionsRequest, ApiVersionsResponse, Feature
+from ..error_codes import KafkaErrorCode
+from .versions import RefusedError
+from .wire import RequestTopics
+
+_SOFTWARE: Final = re.compile(r"[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?")
+_FIRST_WITH_LEVEL_ZERO: Final = 4
+"""Older clients fail on a supported feature whose minimum level is 0 (KAFKA-17011)."""
+
+
+class BrokerVersions(ApiVersionsResponse):
+    """A response with the facts that only Kafka's protocol has. `features` are finalized."""
+
+    supported: tuple[Feature, ...]
+    features_epoch: int
+    cluster_id: str
+    broker_id: int
+
+
+class KafkaApiVersionsRequest(NamedTuple):
+    """Kafka's `ApiVersionsRequest`, with the broker that the client expects at this address."""
+
+    client_software_name: str
+    client_software_version: str
+    cluster_id: str | None
+    node_id: int
+
+
+class FeatureRange(NamedTuple):
+    """Levels of one feature, both ends inclusive."""
+
+    name: str
+    min_level: int
+    max_level: int
+
+
+class KafkaApiVersionsResponse(NamedTuple):
+    """Kafka's `ApiVersionsResponse`, with the APIs and versions that the codec supports."""
+
+    apis: tuple[ApiVersionRange, ...]
+    supported: tuple[FeatureRange, ...] = ()
+    features_epoch: int = -1
+    finalized: tuple[FeatureRange, ...] = ()
+
+
+def read_request(
+    request: KafkaApiVersionsRequest, version: int, _topics: RequestTopics | None
+) -> ApiVersionsRequest:
+    """Refuse an invalid name or version of the software (KIP-511), and half of an identity."""
+    is_incomplete = (request.cluster_id is None) != (request.node_id == -1)
+    if is_incomplete or (version >= 3 and not all(map(_SOFTWARE.fullmatch, request[:2]))):
+        raise RefusedError(KafkaErrorCode.INVALID_REQUEST, KafkaApiVersionsResponse(()))
+    return ApiVersionsRequest(*request[:2])
+
+
+def response_of(
+    request: KafkaApiVersionsRequest,
+    response: ApiVersionsResponse,
+    version: int,
+    apis: tuple[ApiVersionRange, ...],
+) -> tuple[KafkaApiVersionsResponse, int]:
+    """Return Kafka's response and its error code."""
+    if not isinstance(response, BrokerVersions):
+        return KafkaApiVersionsResponse(apis), 0
+    if request.cluster_id is not None and request[2:] != (response.cluster_id, response.broker_id):
+        return KafkaApiVersionsResponse(()), KafkaErrorCode.REBOOTSTRAP_REQUIRED
+    supported = response.supported if version >= _FIRST_WITH_LEVEL_ZERO else ()
+    return KafkaApiVersionsResponse(
+        apis,
+        tuple([FeatureRange(name, 0, level) for name, level in supported]),
+        response.features_epoch,
+        tuple([FeatureRange(name, level, level) for name, level in response.features]),
+    ), 0
