@@ -16,6 +16,7 @@ from duolog_protocol.apis import API_VERSIONS
 from duolog_protocol.batches.records import CorruptBatchError, read_header
 from duolog_protocol.broker import admin_messages as admin
 from duolog_protocol.broker import broker_messages as broker
+from duolog_protocol.broker import cluster_messages as cluster
 from duolog_protocol.broker import group_messages as group
 from duolog_protocol.broker import transaction_messages as txn
 from duolog_protocol.broker.acl_types import CLUSTER_NAME, AclResourceType, Needs
@@ -37,7 +38,6 @@ TRANSACTION: Final = AclResourceType.TRANSACTIONAL_ID
 _TOPIC_DENIED: Final = DENIED[TOPIC][0]
 _UNKNOWN: Final = int(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 _FIRST_ADD_PARTITIONS_OF_BROKERS: Final = 4
-_GROUP_SETTINGS: Final = 32
 _READ_GROUP: Final = Needs(Op.READ, GROUP, "group_id")
 _WRITE_TRANSACTION: Final = Needs(Op.WRITE, TRANSACTION, "transactional_id")
 _READ_TOPICS: Final = Needs(Op.READ, TOPIC, each="partitions")
@@ -154,6 +154,20 @@ def _metadata(check: Check) -> None:
     check.edit("topics", lambda topics: [*topics, *denied])
 
 
+def _topic_partitions(check: Check) -> None:
+    """The handler omits hidden topics itself: they must not count for a page or a cursor."""
+    rights, request = check.rights, check.request
+    allows = rights.check if request.topics else rights.has
+    check.request = cluster.VisibleTopicsRequest(*request)
+    check.request.is_visible = lambda name: allows(Op.DESCRIBE, TOPIC, name)
+
+    def own(topic: cluster.DescribedTopic) -> cluster.DescribedTopic:
+        operations = rights.among(topic.topic_authorized_operations, TOPIC, topic.name or "")
+        return topic._replace(topic_authorized_operations=operations)
+
+    check.edit("topics", lambda topics: [own(each) for each in topics])
+
+
 def _may_create(check: Check, name: str) -> bool:
     return check.rights.has(Op.CREATE) or check.rights.check(Op.CREATE, TOPIC, name)
 
@@ -224,7 +238,7 @@ def _delete_topics(check: Check) -> None:
 
 
 def _settings(operation: Op) -> Step:
-    kinds = {admin.ResourceType.TOPIC: TOPIC, _GROUP_SETTINGS: GROUP}
+    kinds = {admin.ResourceType.TOPIC: TOPIC, admin.ResourceType.GROUP: GROUP}
 
     def step(check: Check) -> None:
         def problem_of(resource: Any) -> Problem | None:
@@ -370,6 +384,7 @@ PERMISSIONS: Final[dict[int, tuple[Step, ...]]] = {
     broker.DESCRIBE_CONFIGS.key: (
         Needs(Op.DESCRIBE_CONFIGS, TOPIC, each="topics", results="results"),
     ),
+    cluster.DESCRIBE_TOPIC_PARTITIONS.key: (_topic_partitions,),
     admin.DELETE_RECORDS.key: (Needs(Op.DELETE, TOPIC, each="partitions"),),
     admin.OFFSET_FOR_LEADER_EPOCH.key: (_epoch_ends,),
     admin.DESCRIBE_RESOURCES.key: (_settings(Op.DESCRIBE_CONFIGS),),

@@ -13,6 +13,7 @@ import json
 import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
+from urllib.parse import quote
 
 from duolog_protocol.errors import CorruptRecordError
 from duolog_protocol.types import Stat
@@ -28,6 +29,7 @@ BROKER_SEQID: Final = "/brokers/seqid"
 TOPICS: Final = "/brokers/topics"
 TOPIC_CONFIGS: Final = "/config/topics"
 BROKER_CONFIGS: Final = "/config/brokers"
+GROUP_CONFIGS: Final = "/config/groups"
 CONFIG_CHANGES: Final = "/config/changes"
 CONFIG_CHANGE_PREFIX: Final = "config_change_"
 ALL_BROKERS: Final = "<default>"
@@ -54,6 +56,7 @@ PERSISTENT_PARENTS: Final = (
     "/log_dir_event_notification",
     TOPIC_CONFIGS,
     BROKER_CONFIGS,
+    GROUP_CONFIGS,
     "/config/clients",
     "/config/users",
     "/config/ips",
@@ -99,6 +102,12 @@ def topic_config_path(topic: str) -> str:
 def broker_config_path(broker: str) -> str:
     """Path of the znode with the dynamic settings of a broker, or of `ALL_BROKERS`."""
     return f"{BROKER_CONFIGS}/{broker}"
+
+
+def group_config_path(group_id: str) -> str:
+    """Path of the znode with a group's settings."""
+    name = group_id.replace(".", "%2E") if group_id in {".", ".."} else quote(group_id, "")
+    return f"{GROUP_CONFIGS}/{name}"
 
 
 def delete_topic_path(topic: str) -> str:

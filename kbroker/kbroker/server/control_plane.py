@@ -22,6 +22,7 @@ from duolog_protocol.broker.broker_messages import (
     DeleteTopicResponse,
     NewTopicRequest,
 )
+from duolog_protocol.broker.cluster_messages import UpdateFeaturesRequest, UpdateFeaturesResponse
 from duolog_protocol.types import TopicPartition
 
 from ..controller.metadata_image import MetadataImage
@@ -124,6 +125,10 @@ class Administration(Protocol):
 
         Without `may_resize`, a target must keep the number of replicas.
         """
+        ...
+
+    async def update_features(self, request: UpdateFeaturesRequest) -> UpdateFeaturesResponse:
+        """Raise feature levels, also if they are held back. Raises as `create_partitions`."""
         ...
 
 

@@ -5,6 +5,7 @@ from typing import Final
 from ..apis import AnyApi
 from .admin_messages import ADMIN_APIS
 from .broker_messages import BROKER_APIS
+from .cluster_messages import CLUSTER_APIS
 from .declaration import DeclaredApi
 from .group_messages import GROUP_APIS
 from .sasl_messages import SASL_APIS
@@ -12,6 +13,12 @@ from .security_messages import SECURITY_APIS
 from .transaction_messages import TRANSACTION_APIS
 
 ALL_APIS: Final[dict[int, AnyApi]] = (
-    BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS | SASL_APIS | SECURITY_APIS
+    BROKER_APIS
+    | CLUSTER_APIS
+    | GROUP_APIS
+    | ADMIN_APIS
+    | TRANSACTION_APIS
+    | SASL_APIS
+    | SECURITY_APIS
 )
 DECLARED_APIS: Final = {key: api for key, api in ALL_APIS.items() if isinstance(api, DeclaredApi)}

@@ -45,7 +45,7 @@ _NAME: Final = re.compile(r"\s*(?P<flat>\*)?(?P<name>[a-z_0-9]*)\s*")
 _SIMPLE_TYPE: Final = re.compile(r"(true|[bhildzsyrut-])(?=[\]}>),?@#=\s]|$)")
 _SUFFIX: Final = re.compile(
     r"(?P<null>\?)?(?:@(?P<first>\d+)(?:(?P<open>\+)|-(?P<last>\d+))?)?(?:#(?P<tag>\d+))?"
-    r"(?:=(?P<default>\(\)|[^,\]}>)\s]+))?\s*"
+    r"(?:=(?P<default>\([\d,]*\)|[^,\]}>)\s]+))?\s*"
 )
 
 

@@ -6,7 +6,7 @@ from .draft import WAIT_MS, Draft, new_topic, request, settings, topic_id
 from .servers import BROKER_ID
 from .steps import INT32_MAX, INT64_MAX, Step
 
-TOPIC, BROKER = 2, 4
+TOPIC, BROKER, GROUP = 2, 4, 32
 SET, DELETE, APPEND, SUBTRACT = range(4)
 SPACED_LIST = " compact , delete"
 VALUES = {
@@ -35,6 +35,25 @@ VALUES = {
     "no.such.setting": [1],
 }
 """Values at and beyond the limits."""
+GROUP_VALUES = {
+    "consumer.session.timeout.ms": [45_000, " 60000", 60_001, 0, "soon"],
+    "consumer.heartbeat.interval.ms": [5000, 15_000, 15_001, 0],
+    "consumer.assignment.interval.ms": [0, 15_001, -1],
+    "share.auto.offset.reset": [
+        "earliest",
+        "Latest",
+        "none",
+        "by_duration:P1DT2.5S",
+        "by_duration:P",
+    ],
+    "share.delivery.count.limit": [1, 2, 10, 11],
+    "share.isolation.level": ["read_committed", "READ_COMMITTED"],
+    "share.partition.max.record.locks": [99, 100, 4000, 4001],
+    "share.record.lock.duration.ms": [999, 15_000, 60_001],
+    "share.renew.acknowledge.enable": ["FALSE", 1],
+    "share.session.timeout.ms": [50_000, 60_001],
+    "no.such.setting": [1],
+}
 
 
 def _values(d: Draft, least: int = 0) -> dict:
@@ -51,7 +70,8 @@ def _replicas(d: Draft) -> list[int]:
 @request("ApiVersions", topics=1.5)
 def api_versions(d: Draft, step: Step) -> dict:
     name = d.pick("oracle", "a-b.c", "oracle", d.pick("", "in valid", "-a"))
-    return {"client_software_name": name, "client_software_version": d.mostly("1.0", "")}
+    identity = d.pick({}, {}, {"node_id": BROKER_ID}, {"cluster_id": "other", "node_id": BROKER_ID})
+    return {"client_software_name": name, "client_software_version": d.mostly("1.0", "")} | identity
 
 
 @request("Metadata", topics=14)
@@ -115,6 +135,15 @@ def _resources(d: Draft, may_repeat: bool = True) -> list[dict]:
     return [{"resource_type": TOPIC, "resource_name": each} for each in names]
 
 
+def _group(d: Draft) -> dict:
+    return {"resource_type": GROUP, "resource_name": d.mostly("@g", "@a/b ü", "")}
+
+
+def _group_changes(d: Draft, **more: int) -> list[dict]:
+    values = {name: d.choice(GROUP_VALUES[name]) for name in d.some(list(GROUP_VALUES))[:2]}
+    return [_group(d) | {"configs": [each | more for each in settings(values)]}] * d.chance(0.4)
+
+
 @request("DescribeConfigs", settings=10)
 def describe_configs(d: Draft, step: Step) -> dict:
     keys = d.mostly(d.sample(list(VALUES), 5), None, [])
@@ -122,6 +151,8 @@ def describe_configs(d: Draft, step: Step) -> dict:
     if d.chance(0.1):
         broker = {"resource_type": BROKER, "resource_name": d.pick(str(BROKER_ID), "7", "x")}
         resources.insert(0, broker | {"configuration_keys": ["message.max.bytes"]})
+    if d.chance(0.3):
+        resources.append(_group(d) | {"configuration_keys": d.sample(list(GROUP_VALUES), 6)})
     return {"resources": resources, "include_synonyms": d.chance(0.3)}
 
 
@@ -129,7 +160,7 @@ def describe_configs(d: Draft, step: Step) -> dict:
 def alter_configs(d: Draft, step: Step) -> dict:
     # Kafka 4.4 never answers some requests with a repeated topic.
     resources = [each | {"configs": settings(_values(d))} for each in _resources(d, False)]
-    return {"resources": resources, "validate_only": d.chance(0.6)}
+    return {"resources": resources + _group_changes(d), "validate_only": d.chance(0.6)}
 
 
 @request("IncrementalAlterConfigs", settings=6)
@@ -147,6 +178,7 @@ def incremental_alter_configs(d: Draft, step: Step) -> dict:
         for change in (x for each in resources for x in each["configs"]):
             if change["name"] == "cleanup.policy" and change["config_operation"] != DELETE:
                 change["config_operation"] = SET  # the guide's row "Lists with spaces"
+    resources += _group_changes(d, config_operation=d.mostly(d.pick(SET, SET, DELETE), APPEND))
     return {"resources": resources, "validate_only": d.chance()}
 
 
@@ -166,7 +198,8 @@ def alter_partition_reassignments(d: Draft, step: Step) -> dict:
     def entry(_topic: str, number: int) -> dict:
         return {"partition_index": number, "replicas": d.pick(None, _replicas(d), _replicas(d))}
 
-    return {"topics": d.partitions("name", "partitions", entry)}
+    topics = d.partitions("name", "partitions", entry)
+    return {"topics": topics, "allow_replication_factor_change": d.chance()}
 
 
 @request("ListPartitionReassignments", topics=1)
@@ -178,3 +211,34 @@ def list_partition_reassignments(d: Draft, step: Step) -> dict:
 def describe_cluster(d: Draft, step: Step) -> dict:
     kind = d.pick(1, 1, 1, 2, 0)
     return {"include_cluster_authorized_operations": d.chance(), "endpoint_type": kind}
+
+
+@request("DescribeTopicPartitions", topics=6)
+def describe_topic_partitions(d: Draft, step: Step) -> dict:
+    """Always name topics: the pages of all topics depend on the other programs."""
+    names = d.topic_names() + d.mostly([], ["@a"], [""])
+    cursor = {
+        "topic_name": d.mostly(d.choice(names), "@z"),
+        "partition_index": d.pick(0, 1, 1, -1, 5),
+    }
+    return {
+        "topics": [{"name": each} for each in names],
+        "response_partition_limit": d.mostly(d.pick(1, 2, 3, 2000), 0, -1, INT32_MAX),
+        "cursor": d.pick(None, cursor),
+    }
+
+
+@request("ListConfigResources", settings=2)
+def list_config_resources(d: Draft, step: Step) -> dict:
+    return {"resource_types": d.some([TOPIC, BROKER, 8, 16, GROUP], 0) + d.mostly([], [0], [3])}
+
+
+@request("UpdateFeatures", settings=1)
+def update_features(d: Draft, step: Step) -> dict:
+    """Never lower a level: Kafka would do it, for all programs."""
+    levels = {"group.version": 1, "transaction.version": 2, "no.such.feature": 1}
+    updates = [
+        {"feature": name, "max_version_level": d.mostly(levels[name], 9, -1), "upgrade_type": 1}
+        for name in d.some(list(levels))
+    ]
+    return {"timeout_ms": WAIT_MS, "feature_updates": updates, "validate_only": d.chance()}

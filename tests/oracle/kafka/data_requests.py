@@ -8,6 +8,7 @@ from .steps import HOUR_MS, INT32_MAX, INT64_MAX, PAST_MS, Learned, Step
 from .transaction_requests import PRODUCERS
 
 LATEST, EARLIEST, MAX_TIMESTAMP, EARLIEST_LOCAL, LATEST_TIERED = -1, -2, -3, -4, -5
+PENDING_UPLOAD = -6
 
 
 def end_of(topic: str, number: int, delta: int = 0) -> Learned:
@@ -102,7 +103,7 @@ def fetch(d: Draft, step: Step) -> dict:
     if is_in_session:
         step.actor = step.note = "session"
         step.user = "%a" if d.is_secure and d.style < 0.2 else ""
-        step.version = 7 + int(d.style * 1000) % 11
+        step.version = 7 + int(d.style * 1000) % 12
         epoch = Learned("session_epoch", "session", 0)
         fields["session_id"] = Learned("session_id", "session", 0)
         fields["session_epoch"] = d.pick(epoch, epoch, d.mostly(epoch, 999, -1), 0)
@@ -120,7 +121,7 @@ def list_offsets(d: Draft, step: Step) -> dict:
     times = [LATEST, EARLIEST]
     if step.version:  # version 0 searches by the times of files
         times += [PAST_MS + d.randrange(1000), d.pick(0, PAST_MS + 990, PAST_MS + 2000, INT64_MAX)]
-        times += [d.pick(EARLIEST_LOCAL, LATEST_TIERED, -9)]
+        times += [d.pick(EARLIEST_LOCAL, LATEST_TIERED, PENDING_UPLOAD, -9)]
         times += [] if d.has_clock_times or _deletes_records(d) else [MAX_TIMESTAMP]
 
     def entry(_topic: str, number: int) -> dict:

@@ -6,12 +6,12 @@ To cover another API, write a function with `@request` in a module `*_requests.p
 from __future__ import annotations
 
 import random
-import uuid
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from .steps import INT32_MAX, Learned, Step
+from .steps import INT32_MAX, Step
+from .steps import topic_id as topic_id  # noqa: PLC0414
 
 WAIT_MS = 60_000
 MAKERS: dict[str, Callable[[Draft, Step], dict]] = {}
@@ -32,10 +32,6 @@ def request(api: str, **weights: float) -> Callable:
         return make
 
     return register
-
-
-def topic_id(name: str) -> Learned:
-    return Learned("topic_id", name, uuid.uuid5(uuid.NAMESPACE_DNS, name))
 
 
 def settings(values: dict[str, Any]) -> list[dict]:

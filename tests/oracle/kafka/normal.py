@@ -16,6 +16,7 @@ ORDERED = {
     ("AlterConfigs", "responses"),
     ("IncrementalAlterConfigs", "responses"),
     ("FindCoordinator", "coordinators"),
+    ("DescribeTopicPartitions", "partitions"),
     ("LeaveGroup", "members"),
     ("DescribeTransactions", "transaction_states"),
 }
@@ -99,6 +100,10 @@ class Normalizer:
             for each in topic.partitions
         }
 
+    def topic(self, entry: Any) -> str:
+        """Return the name of a topic whose entry has either a name or an id."""
+        return self.ids.get(entry.topic_id) or self.text(entry.name)
+
     def text(self, value: str) -> str:
         return value.replace(self._prefix, "@").replace(self._user_prefix, "%")
 
@@ -124,6 +129,8 @@ class Normalizer:
     def _key(self, name: str, value: Any) -> str:
         if name == "entity":
             return str(sorted(f"{each.entity_type}={each.entity_name}" for each in value))
+        if name == "topic_id" and value and value.version == 5 and value not in self.ids:
+            return str(value)  # an id that the program has invented
         return str(value and self._value(name, value))
 
 

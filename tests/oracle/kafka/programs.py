@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from importlib import import_module
+from pathlib import Path
 from typing import NamedTuple
 
 from duolog_protocol.kafka.layouts import KAFKA_APIS
 
-from . import admin_requests  # noqa: F401  (registers its requests)
 from .draft import WEIGHTS, Draft
 from .security_requests import acl
 from .steps import HOUR_MS, INT64_MAX, Step
 from .stories import STORIES
 from .transaction_requests import PRODUCERS, TIMEOUT_MS
+
+for _path in sorted(Path(__file__).parent.glob("*_requests.py")):
+    import_module(f"{__package__}.{_path.stem}")  # registers its requests
 
 VERSIONS = {
     each.name: range(each.min_version, each.max_version + 1) for each in KAFKA_APIS.values()
@@ -34,6 +38,7 @@ SUBJECTS = [
     *("story", "records", "groups", "transactions", "topics", "settings"),
     *("story", "records", "groups", "transactions", "security"),
 ]
+SUBJECTS += sorted(WEIGHTS.keys() - set(SUBJECTS))
 OLD_INTERVAL = 7
 """One in so many programs uses the dropped versions."""
 PIPELINED = {"Produce", "Fetch", "ListOffsets", "OffsetCommit", "OffsetFetch", "Heartbeat"}

@@ -295,13 +295,16 @@ class _Run:
                 self._learn_offsets(request, response)
 
     def _learn_offsets(self, request: Any, response: Any) -> None:
-        sent = {(t.name, p.index): p.records for t in request.topic_data for p in t.partition_data}
+        name_of = self._normal.topic
+        sent = {
+            (name_of(t), p.index): p.records for t in request.topic_data for p in t.partition_data
+        }
         for topic in response.responses:
             for each in topic.partition_responses:
                 if each.error_code:
                     continue
-                partition, count = (self._normal.text(topic.name), each.index), 1
-                records = sent[topic.name, each.index]
+                partition, count = (name_of(topic), each.index), 1
+                records = sent[partition]
                 if request.API_VERSION >= 3 and len(records) >= HEADER.size:
                     header = Header(*HEADER.unpack_from(records))
                     key, count = (

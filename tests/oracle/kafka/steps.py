@@ -8,6 +8,7 @@ users, and each `Learned` value by what the broker has answered before.
 from __future__ import annotations
 
 import time
+import uuid
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -35,6 +36,10 @@ class Learned(NamedTuple):
 
     def __repr__(self) -> str:
         return f"<{self.field} of {self.owner}{f' {self.delta:+}' if self.delta else ''}>"
+
+
+def topic_id(name: str) -> Learned:
+    return Learned("topic_id", name, uuid.uuid5(uuid.NAMESPACE_DNS, name))
 
 
 @dataclass(slots=True)

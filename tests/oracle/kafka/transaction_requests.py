@@ -61,6 +61,8 @@ def add_offsets_to_txn(d: Draft, step: Step) -> dict:
 @request("TxnOffsetCommit", transactions=7)
 def txn_offset_commit(d: Draft, step: Step) -> dict:
     group = member(d, d.choice(MEMBERS)) if d.chance(0.4) else {"group_id": d.choice(GROUPS)}
+    if "generation_id" in group:
+        group["generation_id_or_member_epoch"] = group.pop("generation_id")
     return _sender(d, step) | group | {"topics": offsets(d)}
 
 

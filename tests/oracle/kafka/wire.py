@@ -1,9 +1,13 @@
-"""Connections in Kafka's protocol. kafka-python encodes and decodes the body of every message."""
+"""Connections in Kafka's protocol. kafka-python encodes and decodes the body of every message.
+
+If it lacks an API or its newest version, it gets Kafka's definition from `tests/data`.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import struct
+import warnings
 from collections import deque
 from collections.abc import Callable
 from functools import cache
@@ -12,6 +16,10 @@ from typing import Any
 from kafka.protocol import admin, consumer, metadata, producer, sasl
 from kafka.protocol.api_message import ApiMessage
 
+from tests.unit.protocol.kafka.oracle import MESSAGES, api_versions
+
+from .steps import topic_id
+
 CLASSES = {
     name: getattr(module, name)
     for module in (admin, consumer, metadata, producer, sasl)
@@ -19,18 +27,55 @@ CLASSES = {
 }
 CLOSED = "connection closed"
 PASSWORD = "secret"
+KEYS = {each["name"]: key for key, each in MESSAGES.items()}
 
 
-def _filled(cls: Any, fields: dict[str, Any], resolve: Callable[[Any], Any]) -> Any:
+def _schema(field: dict) -> dict:
+    found = field | {"nullableVersions": field.get("nullable", "none")}
+    if "fields" in field:
+        found["type"] = f"{field['type'].strip('{}')}{field['name']}Entry"
+        found["fields"] = [_schema(each) for each in field["fields"]]
+    return found
+
+
+@cache
+def _class_of(api: str, side: str) -> Any:
+    key, name = KEYS[api], f"{api}{side.title()}"
+    if name in CLASSES and CLASSES[name].max_version >= api_versions(key)[-1]:
+        return CLASSES[name]
+    schema = {
+        "name": name,
+        "type": side,
+        "apiKey": -key,  # the real key would replace the class that kafka-python's clients use
+        "validVersions": MESSAGES[key]["versions"],
+        "flexibleVersions": MESSAGES[key]["flexible"],
+        "fields": [_schema(each) for each in MESSAGES[key][side]],
+    }
+    # The name of the class only selects the file whose content the patch replaces.
+    patch = {"json_patch": classmethod(lambda *_: schema)}
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # of its loader
+        return type("HeartbeatRequest", (ApiMessage,), patch)
+
+
+def _filled(cls: Any, fields: dict, resolve: Callable[[Any], Any], version: int) -> Any:
+    """A topic that has only its name gets its id in the versions without names."""
     values = {}
+    if (
+        "name" in fields
+        and "topic_id" in cls.fields
+        and not cls.fields["name"].for_version_q(version)
+    ):
+        fields = {"topic_id": topic_id(fields["name"])} | fields
     for name, value in fields.items():
         if type(value) is int:
             values[name] = value
+        elif type(value) is dict:
+            values[name] = _filled(cls.fields[name].data_class, value, resolve, version)
         elif type(value) is not list:
             values[name] = resolve(value)
         elif value and type(value[0]) is dict:
             entry = cls.fields[name].data_class
-            values[name] = [_filled(entry, each, resolve) for each in value]
+            values[name] = [_filled(entry, each, resolve, version) for each in value]
         else:
             values[name] = [resolve(each) for each in value]
     return cls(**values)
@@ -40,7 +85,7 @@ def request_of(
     api: str, version: int, fields: dict[str, Any], resolve: Callable[[Any], Any] = lambda x: x
 ) -> Any:
     """Create a request. The encoder omits the fields that the version does not have."""
-    request = _filled(CLASSES[f"{api}Request"], fields, resolve)
+    request = _filled(_class_of(api, "request"), fields, resolve, version)
     request.API_VERSION = version
     return request
 
@@ -126,8 +171,8 @@ def _framing(cls: Any, version: int) -> tuple[int, bytes, int, Any]:
     """Return API key, end of the request header, size of the response header and response class."""
     api, tags = cls.name.removesuffix("Request"), b"\0" * cls.flexible_version_q(version)
     return (
-        cls.API_KEY,
+        KEYS[api],
         tags,
         4 if api == "ApiVersions" else 4 + len(tags),
-        CLASSES[f"{api}Response"],
+        _class_of(api, "response"),
     )

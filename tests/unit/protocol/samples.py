@@ -18,6 +18,7 @@ from duolog_protocol.quorum.long_requests import encode_fields
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, Stat
 from duolog_protocol.zk import zk_messages as zk
 from tests.unit.protocol.broker.admin_samples import ADMIN_REQUESTS, ADMIN_RESPONSES
+from tests.unit.protocol.broker.cluster_samples import CLUSTER_REQUESTS, CLUSTER_RESPONSES
 from tests.unit.protocol.broker.group_samples import GROUP_REQUESTS, GROUP_RESPONSES
 from tests.unit.protocol.broker.security_samples import SECURITY_REQUESTS, SECURITY_RESPONSES
 from tests.unit.protocol.broker.transaction_samples import (
@@ -235,6 +236,8 @@ REQUESTS = ZK_REQUESTS | BROKER_REQUESTS | GROUP_REQUESTS | ADMIN_REQUESTS | TRA
 RESPONSES = (
     ZK_RESPONSES | BROKER_RESPONSES | GROUP_RESPONSES | ADMIN_RESPONSES | TRANSACTION_RESPONSES
 )
+REQUESTS |= CLUSTER_REQUESTS
+RESPONSES |= CLUSTER_RESPONSES
 REQUESTS |= SECURITY_REQUESTS
 RESPONSES |= SECURITY_RESPONSES
 NATIVE_APIS: dict[int, AnyApi] = zk.ZK_APIS | catalog.ALL_APIS

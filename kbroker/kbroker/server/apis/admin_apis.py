@@ -41,6 +41,7 @@ from duolog_protocol.broker.admin_messages import (
     PartitionOffset,
     Reassignment,
 )
+from duolog_protocol.broker.cluster_messages import UPDATE_FEATURES, UpdateFeaturesRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 
 from ...controller.metadata_image import NO_LEADER
@@ -104,7 +105,14 @@ class AdminApis:
             DESCRIBE_LOG_DIRS.key: self.on_describe_log_dirs,
             ELECT_LEADERS.key: self.on_elect_leaders,
             OFFSET_FOR_LEADER_EPOCH.key: self.on_offset_for_leader_epoch,
+            UPDATE_FEATURES.key: self.on_update_features,
         }
+
+    async def on_update_features(
+        self, context: RequestContext, request: UpdateFeaturesRequest
+    ) -> None:
+        """Raise feature levels."""
+        context.answer(await self._administration.update_features(request))
 
     async def on_create_partitions(
         self, context: RequestContext, request: CreatePartitionsRequest

@@ -1,4 +1,4 @@
-"""Handlers that describe and change the settings of topics and of this broker.
+"""Handlers that describe and change the settings of topics, groups and this broker.
 
 Source: Kafka `ConfigHelper`, `ConfigAdminManager`.
 """
@@ -26,16 +26,24 @@ from duolog_protocol.broker.admin_messages import (
     DescribeResourcesResponse,
     ResourceType,
 )
+from duolog_protocol.broker.cluster_messages import (
+    LIST_CONFIG_RESOURCES,
+    ListConfigResourcesRequest,
+    ListConfigResourcesResponse,
+    ListedResource,
+)
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import (
     BrokerError,
     ConfigError,
     InvalidRequestError,
     UnknownTopicOrPartitionError,
+    UnsupportedVersionError,
 )
 
 from ...config import TOPIC_DEFAULTS
 from ...controller.topic_names import name_problem
+from ...groups import group_config
 from ...partitions.setting_types import Rule, text_of
 from ...partitions.topic_config import RULES, documentation
 from ..control.broker_settings import DYNAMIC, BrokerSettings, documentation_of_all, type_of
@@ -66,9 +74,29 @@ class ConfigApis:
         self.handlers: dict[int, Handler] = {
             DESCRIBE_RESOURCES.key: self.on_describe_resources,
             ALTER_CONFIGS.key: self.on_alter_configs,
+            LIST_CONFIG_RESOURCES.key: self.on_list_resources,
         }
 
     # ---- description ---------------------------------------------------------------------------
+
+    def on_list_resources(
+        self, context: RequestContext, request: ListConfigResourcesRequest
+    ) -> None:
+        """List the resources that have settings (KIP-1142)."""
+        image = self._control.image
+        brokers = [str(each) for each in image.brokers]
+        names: dict[int, Iterable[str]] = {
+            ResourceType.GROUP: image.group_configs,
+            ResourceType.CLIENT_METRICS: (),
+            ResourceType.BROKER_LOGGER: brokers,
+            ResourceType.BROKER: brokers,
+            ResourceType.TOPIC: image.topics,
+        }
+        kinds = dict.fromkeys(request.resource_types or names)
+        if unknown := kinds.keys() - names.keys():
+            raise UnsupportedVersionError(f"resource type {min(unknown)} does not exist")
+        found = [ListedResource(name, int(kind)) for kind in kinds for name in names[kind]]
+        context.answer(ListConfigResourcesResponse(0, tuple(found)))
 
     def on_describe_resources(
         self, context: RequestContext, request: DescribeResourcesRequest
@@ -112,6 +140,8 @@ class ConfigApis:
             case ResourceType.BROKER_LOGGER:
                 self._check_broker(resource.name)
                 return ()  # the log level cannot be changed at run time
+            case ResourceType.GROUP:
+                return self._describe_group(resource, request)
             case other:
                 raise InvalidRequestError(f"Unsupported resource type: {other}")
 
@@ -163,6 +193,29 @@ class ConfigApis:
             type_of=lambda name: RULES[name].config_type,
             is_read_only=lambda _name: False,
             documents=documentation() if request.include_documentation else {},
+        )
+
+    def _describe_group(
+        self, resource: ConfigResource, request: DescribeResourcesRequest
+    ) -> list[DescribedConfig]:
+        if not resource.name:
+            raise InvalidRequestError("the group id must not be empty")
+        overrides = self._control.image.group_configs.get(resource.name, {})
+        settings = group_config.SETTINGS
+
+        def synonyms(name: str) -> list[ConfigSynonym]:
+            source = int(ConfigSource.DYNAMIC_GROUP_CONFIG)
+            own = [ConfigSynonym(name, overrides[name], source)] if name in overrides else []
+            return own + self._settings.synonyms(f"group.{name}")
+
+        return _described(
+            _wanted(settings, resource),
+            request,
+            synonyms,
+            default_of=lambda name: settings[name].default,
+            type_of=lambda name: settings[name].rule.config_type,
+            is_read_only=lambda _name: False,
+            documents={name: each.documentation for name, each in settings.items()},
         )
 
     def _describe_broker(

@@ -28,11 +28,16 @@ from duolog_protocol.broker.broker_messages import (
     PartitionMetadata,
     TopicMetadata,
 )
+from duolog_protocol.broker.cluster_messages import (
+    DESCRIBE_TOPIC_PARTITIONS,
+    DescribeTopicPartitionsRequest,
+)
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError
 from duolog_protocol.kafka.conversions import CreatedTopics
 
 from ...controller.metadata_image import NO_LEADER, MetadataImage, TopicImage
+from ...controller.partition_pages import page_of
 from ...controller.topic_names import INTERNAL_TOPICS, name_problem
 from ...partitions.topic_config import TopicConfig, documentation
 from ..control.topic_creation import TopicCreation
@@ -67,6 +72,7 @@ class TopicApis:
             CREATE_TOPICS.key: self.on_create_topics,
             DELETE_TOPICS.key: self.on_delete_topics,
             DESCRIBE_CONFIGS.key: self.on_describe_configs,
+            DESCRIBE_TOPIC_PARTITIONS.key: self.on_describe_partitions,
         }
 
     async def on_metadata(self, context: RequestContext, request: MetadataRequest) -> None:
@@ -133,6 +139,12 @@ class TopicApis:
             )
             for number, partition in topic.partitions.items()
         ]
+
+    def on_describe_partitions(
+        self, context: RequestContext, request: DescribeTopicPartitionsRequest
+    ) -> None:
+        """Describe one page of partitions."""
+        context.answer(page_of(self._control.image, request))
 
     async def on_create_topics(self, context: RequestContext, request: CreateTopicsRequest) -> None:
         """Create topics. An error of one topic does not affect the others."""

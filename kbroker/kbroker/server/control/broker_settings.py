@@ -88,6 +88,10 @@ class BrokerSettings:
         """Return the effective value of a setting."""
         return self.synonyms(name)[0].value or ""
 
+    def find(self, name: str) -> str | None:
+        """Return the effective value of a setting; None if the broker has no such setting."""
+        return self.value(name) if name in self._built_in else None
+
     def synonyms(self, name: str) -> list[ConfigSynonym]:
         """Return all values of a setting with their sources; the first one is effective."""
         places = (

@@ -66,7 +66,7 @@ class ClusterControl:
         self.reassign = partitions.reassign
         self.rebalance_leaders_soon = partitions.rebalance_leaders_soon
         self.alter_configs = ConfigControl(link, settings, clock, log).alter
-        FeatureControl(link, log)
+        self.update_features = FeatureControl(link, log).update
 
     @property
     def image(self) -> MetadataImage:

@@ -1,4 +1,4 @@
-"""Control plane: changes of topic and broker settings.
+"""Control plane: changes of the settings of topics, brokers and groups.
 
 Every broker can change settings, as in Kafka's ZooKeeper mode. A write is conditional on the
 version of the znode, so that concurrent changes are not lost. This broker applies a change before
@@ -9,7 +9,7 @@ Source: Kafka `ZkAdminManager`, `AdminZkClient`, `DynamicBrokerConfig`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from duolog.zk import WatchedEvent
@@ -32,14 +32,18 @@ from ...controller import planning as decide
 from ...controller import znodes
 from ...controller.config_changes import changed_settings
 from ...controller.topic_names import name_problem
+from ...groups import group_config
 from ...partitions.topic_config import RULES, Durability, field_name
 from .admin_queue import Job
 from .broker_settings import BrokerSettings, check_dynamic, type_of
 from .controller_link import ControllerLink
+from .group_settings import GroupSettings
 from .znode_writer import first_error_raised
 
 CHANGE_NOTE_MS: Final = 15 * 60_000
 """Age at which the notification of a change is deleted, as in Kafka."""
+MAX_GROUP_ID_CHARS: Final = 1024
+MAX_CONFIGURED_GROUPS: Final = 10_000
 _TRIES: Final = 30
 
 
@@ -56,6 +60,7 @@ class ConfigControl:
         self._log = log
         self._read_in_epoch: int | None = None
         """Broker epoch in which the dynamic settings were read; None after a change."""
+        self._groups = GroupSettings(link, log)
         link.follow(self._update_broker_configs)
 
     async def alter(
@@ -71,8 +76,10 @@ class ConfigControl:
             try:
                 await self._alter(resource, validate_only, is_replacing)
             except ConfigError as error:
-                is_topic = resource.resource_type == ResourceType.TOPIC
-                code = KafkaErrorCode.INVALID_CONFIG if is_topic else KafkaErrorCode.INVALID_REQUEST
+                is_broker = resource.resource_type == ResourceType.BROKER
+                code = (
+                    KafkaErrorCode.INVALID_REQUEST if is_broker else KafkaErrorCode.INVALID_CONFIG
+                )
                 return answer(resource, code, str(error))
             except BrokerError as error:
                 return answer(resource, error.code, str(error))
@@ -102,6 +109,10 @@ class ConfigControl:
                 owner = znodes.BROKER_CONFIGS
                 path = znodes.broker_config_path(resource.name or znodes.ALL_BROKERS)
                 defaults = {each: self._settings.value(each) for each in self._settings.names}
+            case ResourceType.GROUP:
+                self._check_group(resource.name)
+                owner, path = znodes.GROUP_CONFIGS, znodes.group_config_path(resource.name)
+                defaults = {}
             case _:
                 raise InvalidRequestError(f"Unknown resource type {resource.resource_type}")
         is_topic = resource.resource_type == ResourceType.TOPIC
@@ -113,13 +124,15 @@ class ConfigControl:
                 current,
                 resource.changes,
                 is_replacing=is_replacing,
-                type_of=_topic_setting_type if is_topic else type_of,
+                type_of=_TYPES_OF[resource.resource_type],
                 defaults=defaults,
             )
             if is_topic:
                 if problem := name_problem(resource.name):
                     raise BrokerError(problem, KafkaErrorCode.INVALID_TOPIC_EXCEPTION)
                 self._settings.topic_defaults.with_overrides(changed).check_consistency()
+            elif resource.resource_type == ResourceType.GROUP:
+                group_config.check(changed, self._settings.find)
             else:
                 check_dynamic(changed)
             if not exists:  # Kafka checks this last
@@ -135,6 +148,16 @@ class ConfigControl:
             f"{path}: settings not changed after {_TRIES} attempts, because other brokers changed "
             "them at the same time: retry"
         )
+
+    def _check_group(self, group_id: str) -> None:
+        if not 0 < len(group_id) <= MAX_GROUP_ID_CHARS:
+            raise InvalidRequestError(
+                f"the group id has {len(group_id)} characters, must have 1 to {MAX_GROUP_ID_CHARS}"
+            )
+        configured = self._link.image.group_configs
+        if len(configured) >= MAX_CONFIGURED_GROUPS and group_id not in configured:
+            text = f"{len(configured)} groups have settings already: delete those of old groups"
+            raise BrokerError(text, KafkaErrorCode.POLICY_VIOLATION)
 
     async def _has_topic(self, name: str) -> bool:
         """Return whether a topic exists, also if the controller has created it a moment ago."""
@@ -168,6 +191,8 @@ class ConfigControl:
         transaction.check(znodes.TOPICS, topics_version)
         if version is None:
             transaction.create(path, znodes.encode_config(settings))
+        elif not settings and owner == znodes.GROUP_CONFIGS:
+            transaction.delete(path, version)
         else:
             transaction.set_data(path, znodes.encode_config(settings), version)
         note = f"{znodes.CONFIG_CHANGES}/{znodes.CONFIG_CHANGE_PREFIX}"
@@ -196,7 +221,10 @@ class ConfigControl:
     async def _apply(self, resource: AlteredResource, settings: dict[str, str]) -> None:
         """Apply changed settings on this broker."""
         image = self._link.image
-        if resource.resource_type != ResourceType.TOPIC:
+        if resource.resource_type == ResourceType.GROUP:
+            await self._groups.read([resource.name])
+            image = self._link.image
+        elif resource.resource_type == ResourceType.BROKER:
             await self._read_broker_configs()
         elif topic := image.topics.get(resource.name):
             image = decide.apply_topic(image, topic._replace(configs=settings))
@@ -248,3 +276,10 @@ class ConfigControl:
 def _topic_setting_type(name: str) -> Any:
     field_name(name)  # raises ConfigError for an unknown name
     return RULES[name].config_type
+
+
+_TYPES_OF: Final[dict[int, Callable[[str], Any]]] = {
+    ResourceType.TOPIC: _topic_setting_type,
+    ResourceType.BROKER: type_of,
+    ResourceType.GROUP: lambda name: group_config.rule_of(name).config_type,
+}

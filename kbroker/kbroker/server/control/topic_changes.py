@@ -1,8 +1,8 @@
 """Detects which topics have changed in zkserver since the broker read them.
 
-Every broker sets one recursive watch on the topics, one on their settings and one on the
-registrations of brokers. A broker therefore learns its new leaderships from zkserver; the
-controller sends no requests to it.
+Every broker sets one recursive watch on the topics, one each on the settings of topics and groups,
+and one on the registrations of brokers. A broker therefore learns its new leaderships from
+zkserver; the controller sends no requests to it.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from duolog_protocol.types import EventType
 from ...controller import znodes
 from ...controller.metadata_image import MetadataImage
 
-_WATCHED: Final = (znodes.TOPICS, znodes.TOPIC_CONFIGS, znodes.BROKER_IDS)
+_WATCHED: Final = (znodes.TOPICS, znodes.TOPIC_CONFIGS, znodes.GROUP_CONFIGS, znodes.BROKER_IDS)
 
 Changed = Mapping[str, frozenset[int] | None]
 """Changed topics, each with the numbers of the partitions whose states have changed.
@@ -40,13 +40,14 @@ class TopicChanges:
         self._newest_zxids: dict[tuple[str, int | None], int] = {}
         """zxid of the last change by (topic, partition); partition None means the topic itself."""
         self._ignored_zxids: dict[str, int] = {}
+        self._groups: set[str] | None = None
 
     async def watch(self) -> None:
         """Set the watches, unless they are active. New watches make all topics count as changed."""
         if len(self._tasks) == len(_WATCHED) and not any(task.done() for task in self._tasks):
             return
         self.stop()
-        self._are_all_changed = True
+        self.mark_all()
         for path in _WATCHED:
             stream = self._zk.events(path, recursive=True)
             self._streams.append(stream)
@@ -63,8 +64,13 @@ class TopicChanges:
         self._streams.clear()
 
     def mark_all(self) -> None:
-        """Treat all topics as changed."""
-        self._are_all_changed = True
+        """Treat all topics and groups as changed."""
+        self._are_all_changed, self._groups = True, None
+
+    def take_groups(self) -> set[str] | None:
+        """Return the names of the znodes of groups that changed since the last call; None: all."""
+        changed, self._groups = self._groups, set()
+        return changed
 
     def ignore(self, topic: str, zxid: int) -> None:
         """Leave out the creation of a topic by this broker, which puts it into the image itself."""
@@ -97,7 +103,10 @@ class TopicChanges:
         try:
             async for event in stream:
                 if event.type is EventType.COMPACTED:  # zkserver no longer knows some events
-                    self._are_all_changed = True
+                    self.mark_all()
+                elif path == znodes.GROUP_CONFIGS:
+                    if self._groups is not None and (name := event.path[len(path) + 1 :]):
+                        self._groups.add(name)
                 elif path != znodes.BROKER_IDS and not self._note(
                     event.path[len(path) + 1 :], event.zxid
                 ):

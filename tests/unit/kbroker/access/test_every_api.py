@@ -26,7 +26,7 @@ WRITE_ID = "WRITE TRANSACTIONAL_ID x"
 KAFKAS_TABLE = {
     "WRITE TOPIC x": "Produce",
     "READ TOPIC x": "Fetch DescribeProducers",
-    "DESCRIBE TOPIC x": "ListOffsets Metadata OffsetForLeaderEpoch",
+    "DESCRIBE TOPIC x": "ListOffsets Metadata OffsetForLeaderEpoch DescribeTopicPartitions",
     "CREATE TOPIC x": "CreateTopics",
     "DELETE TOPIC x": "DeleteTopics DeleteRecords",
     "ALTER TOPIC x": "CreatePartitions",

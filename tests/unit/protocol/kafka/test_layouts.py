@@ -236,6 +236,8 @@ def response_for(call: KafkaCall, key: int, version: int) -> Any:
         return message._replace(groups=(message.groups[0]._replace(error_code=0),))
     if key == 13 and version < 3:
         return message._replace(members=())
+    if key == 57 and version >= 2:
+        return message._replace(results=())
     if key == 19:
         topics = tuple(each._replace(error_code=0) for each in message.topics)
         return message._replace(topics=topics)

@@ -34,7 +34,7 @@ from tests.support import until
 from tests.unit.kbroker.server.apis.admin_support import AdminClient, admin_client
 
 SET, DELETE, APPEND, SUBTRACT = ConfigOperation
-TOPIC, BROKER, _ = ResourceType
+TOPIC, BROKER, *_ = ResourceType
 
 
 @pytest.fixture

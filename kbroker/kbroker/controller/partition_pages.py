@@ -1,0 +1,85 @@
+"""The pages of DescribeTopicPartitions. Pure.
+
+Source: Kafka `DescribeTopicPartitionsRequestHandler`; KIP-966.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from duolog_protocol.broker.cluster_messages import (
+    DescribedPartition,
+    DescribedTopic,
+    DescribeTopicPartitionsRequest,
+    DescribeTopicPartitionsResponse,
+    PartitionCursor,
+    VisibleTopicsRequest,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import InvalidRequestError
+from duolog_protocol.kafka.conversions import NO_OPERATIONS, TOPIC_OPERATIONS
+
+from .metadata_image import NO_LEADER, MetadataImage, PartitionImage
+from .topic_names import INTERNAL_TOPICS, name_problem
+
+MAX_PARTITIONS: Final = 2000
+"""Maximum size of a page, as with Kafka's default of `max.request.partition.size.limit`."""
+
+
+def page_of(
+    image: MetadataImage, request: DescribeTopicPartitionsRequest
+) -> DescribeTopicPartitionsResponse:
+    """Return the page that begins at the cursor. Raises InvalidRequestError."""
+    asked = {each.name for each in request.topics}
+    first_name, first_number = request.cursor or ("", 0)
+    if first_number < 0 or (asked and request.cursor and first_name not in asked):
+        raise InvalidRequestError(
+            f"the cursor {first_name[:249]!r}, {first_number} is no partition of the request"
+        )
+    names = sorted([name for name in asked or image.topics if name >= first_name])
+    denied: list[DescribedTopic] = []
+    if isinstance(request, VisibleTopicsRequest):
+        hidden = {name for name in names if not request.is_visible(name)}
+        names = [name for name in names if name not in hidden]
+        code = int(KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED)
+        denied = [
+            DescribedTopic(code, x, "", False, (), NO_OPERATIONS) for x in sorted(hidden & asked)
+        ]
+    left = max(min(request.response_partition_limit, MAX_PARTITIONS), 1)
+    found: list[DescribedTopic] = []
+    cursor = None
+    for name in names:
+        if not left:
+            cursor = PartitionCursor(name, 0)
+            break
+        topic = image.topics.get(name)
+        if topic is None:
+            found.append(_missing(name))
+            continue
+        start = first_number if name == first_name else 0
+        numbers = [each for each in sorted(topic.partitions) if each >= start]
+        page = tuple([_described(image, each, topic.partitions[each]) for each in numbers[:left]])
+        is_internal = name in INTERNAL_TOPICS
+        found.append(DescribedTopic(0, name, topic.topic_id, is_internal, page, TOPIC_OPERATIONS))
+        if len(numbers) > left:
+            cursor = PartitionCursor(name, numbers[left])
+            break
+        left -= len(page)
+    return DescribeTopicPartitionsResponse((*found, *denied), cursor)
+
+
+def _missing(name: str) -> DescribedTopic:
+    code = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+    if name_problem(name) is not None:
+        code = KafkaErrorCode.INVALID_TOPIC_EXCEPTION
+    return DescribedTopic(int(code), name, "", name in INTERNAL_TOPICS, (), TOPIC_OPERATIONS)
+
+
+def _described(image: MetadataImage, number: int, state: PartitionImage) -> DescribedPartition:
+    leader_id = state.leader_id if state.leader_id in image.brokers else NO_LEADER
+    return DescribedPartition(
+        *(0, number, leader_id, state.leader_epoch, state.replicas, state.isr),
+        tuple([broker_id for broker_id, _ in state.eligible]),
+        (),
+        tuple([each for each in state.replicas if each not in image.brokers]),
+    )

@@ -1,0 +1,142 @@
+"""The settings of one group, which override those of the broker (config resource GROUP). Pure.
+
+Source: Kafka `GroupConfig`; KIP-848, KIP-932.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+from duolog_protocol.broker.admin_messages import ConfigType
+from duolog_protocol.errors import ConfigError
+
+from ..controller.metadata_image import MetadataImage
+from ..partitions.setting_types import (
+    InvalidSettingError,
+    Rule,
+    UnknownSettingError,
+    nearest_name,
+    text_of,
+)
+
+BrokerValue = Callable[[str], str | None]
+"""Returns a setting of the broker by Kafka's name; None if the broker has no such setting."""
+
+_BY_DURATION: Final = (
+    r"(?i:P(?=[\dT])(?:(\d{1,9})D)?(?:T(?=\d)(?:(\d{1,9})H)?(?:(\d{1,12})M)?"
+    r"(?:(\d{1,15}(?:\.\d{0,9})?)S)?)?)"
+)
+
+
+def duration_ms(reset: str) -> int | None:
+    """Return the age in `by_duration:PnDTnHnMn.nS` (ISO 8601); None for any other text."""
+    found = re.fullmatch("by_duration:" + _BY_DURATION, reset, re.ASCII)
+    if found is None:
+        return None
+    units_ms = (86_400_000, 3_600_000, 60_000, 1000)
+    return round(sum(float(x or 0) * ms for x, ms in zip(found.groups(), units_ms, strict=True)))
+
+
+def _reset_problem(text: str) -> str | None:
+    if text in {"earliest", "latest"} or duration_ms(text) is not None:
+        return None
+    return "The value must be 'earliest', 'latest' or of the form 'by_duration:PnDTnHnMn.nS'"
+
+
+class Setting(NamedTuple):
+    """One setting of a group. `default` and `bounds` apply unless the broker has its own."""
+
+    rule: Rule
+    default: str
+    documentation: str
+    bounds: tuple[int, int] | None = None
+    """For `share.x`, the broker's settings are `group.share.min.x` and `group.share.max.x`."""
+
+
+def _number(default: int, least: int, bounds: tuple[int, int], documentation: str) -> Setting:
+    return Setting(Rule(ConfigType.INT, least), str(default), documentation, bounds)
+
+
+_SESSION: Final = _number(
+    45_000, 1, (45_000, 60_000), "Time without a heartbeat after which a member is removed, in ms."
+)
+_HEARTBEAT: Final = _number(5000, 1, (5000, 15_000), "Time between two heartbeats, in ms.")
+_ASSIGNMENT: Final = _number(
+    1000, 0, (0, 15_000), "Exists for Kafka's tools, and has no effect: assignments never wait."
+)
+SETTINGS: Final = {
+    "consumer.assignment.interval.ms": _ASSIGNMENT,
+    "consumer.heartbeat.interval.ms": _HEARTBEAT,
+    "consumer.session.timeout.ms": _SESSION,
+    "share.assignment.interval.ms": _ASSIGNMENT,
+    "share.auto.offset.reset": Setting(
+        Rule(ConfigType.STRING, problem=_reset_problem),
+        "latest",
+        "First offset of a partition that the group has never read.",
+    ),
+    "share.delivery.count.limit": _number(5, 2, (2, 10), "Maximum deliveries of a record."),
+    "share.heartbeat.interval.ms": _HEARTBEAT,
+    "share.isolation.level": Setting(
+        Rule(ConfigType.STRING, choices=("read_committed", "read_uncommitted")),
+        "read_uncommitted",
+        "Whether the group gets the records of open and aborted transactions.",
+    ),
+    "share.partition.max.record.locks": _number(
+        2000, 100, (100, 4000), "Maximum number of records in flight in one partition."
+    ),
+    "share.record.lock.duration.ms": _number(
+        30_000, 1000, (15_000, 60_000), "Time for which a member holds a record, in ms."
+    ),
+    "share.renew.acknowledge.enable": Setting(
+        Rule(ConfigType.BOOLEAN), "true", "Whether a member may renew its locks."
+    ),
+    "share.session.timeout.ms": _SESSION,
+}
+
+
+def number(image: MetadataImage, group_id: str, name: str, default: int) -> int:
+    """Return a numeric setting of a group, or `default` if the group does not override it."""
+    return int(image.group_configs.get(group_id, {}).get(name, default))
+
+
+def rule_of(name: str) -> Rule:
+    """Return the type and limits of a setting. Raises ConfigError for an unknown name."""
+    if name not in SETTINGS:
+        raise UnknownSettingError("group", name, nearest_name(name, list(SETTINGS)))
+    return SETTINGS[name].rule
+
+
+def default_of(name: str, broker: BrokerValue) -> str:
+    """Return the value for a group that does not override a setting."""
+    return broker(f"group.{name}") or SETTINGS[name].default
+
+
+def check(texts: Mapping[str, str], broker: BrokerValue) -> None:
+    """Raise ConfigError unless the settings of a group are valid and within the broker's bounds."""
+    values = {name: rule_of(name).parse(name, text) for name, text in texts.items()}
+    for name, value in values.items():
+        if (bounds := SETTINGS[name].bounds) is not None:
+            kind, _, rest = name.partition(".")
+            names = f"group.{kind}.min.{rest}", f"group.{kind}.max.{rest}"
+            low, high = int(broker(names[0]) or bounds[0]), int(broker(names[1]) or bounds[1])
+            if not low <= value <= high:
+                rule = f"must be in the range {low} to {high} ({names[0]}, {names[1]})"
+                raise InvalidSettingError(name, value, rule)
+    for kind in ("consumer", "share"):
+        names = f"{kind}.session.timeout.ms", f"{kind}.heartbeat.interval.ms"
+        session, heartbeat = [int(values.get(each) or default_of(each, broker)) for each in names]
+        if session <= heartbeat and values.keys() & names:
+            raise InvalidSettingError(names[0], session, f"must be greater than {names[1]}")
+
+
+def valid_part(texts: Mapping[str, str], problems: list[ConfigError]) -> dict[str, str]:
+    """Return stored settings in their normal form. Other tools can write invalid ones."""
+    found: dict[str, str] = {}
+    for name, text in texts.items():
+        try:
+            found[name] = text_of(rule_of(name).parse(name, text))
+        except ConfigError as error:
+            problems.append(error)
+    return found

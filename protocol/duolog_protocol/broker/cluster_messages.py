@@ -1,0 +1,165 @@
+"""Messages that list partitions and resources, and that change feature levels.
+
+Source: KIP-966 (DescribeTopicPartitions), KIP-1142 (ListConfigResources), KIP-584 and KIP-778
+(UpdateFeatures).
+"""
+
+# No postponed annotations: NamedTuple would compile each of them, which delays the start.
+from collections.abc import Callable
+from typing import Annotated, Final, NamedTuple
+
+from .acl_types import AclOperation, Needs
+from .declaration import DeclaredApi, Int8, Int16, Int32, Uuid
+
+# ---- DescribeTopicPartitions -------------------------------------------------------------------
+
+
+class TopicName(NamedTuple):
+    """A topic."""
+
+    name: str
+
+
+class PartitionCursor(NamedTuple):
+    """The first partition of a page."""
+
+    topic_name: str
+    partition_index: Int32
+
+
+class DescribeTopicPartitionsRequest(NamedTuple):
+    """Describe one page of partitions, in the order of names and numbers."""
+
+    topics: tuple[TopicName, ...]
+    """Empty means all topics."""
+    response_partition_limit: Int32
+    cursor: PartitionCursor | None
+
+
+class VisibleTopicsRequest(DescribeTopicPartitionsRequest):
+    """The request of a client that may not see every topic."""
+
+    is_visible: Callable[[str], bool]
+
+
+class DescribedPartition(NamedTuple):
+    """The state of a partition."""
+
+    error_code: Int16
+    partition_index: Int32
+    leader_id: Int32
+    leader_epoch: Int32
+    replica_nodes: tuple[Int32, ...]
+    isr_nodes: tuple[Int32, ...]
+    eligible_leader_replicas: tuple[Int32, ...] | None
+    last_known_elr: tuple[Int32, ...] | None
+    offline_replicas: tuple[Int32, ...]
+
+
+class DescribedTopic(NamedTuple):
+    """A topic with those of its partitions that are on this page."""
+
+    error_code: Int16
+    name: str | None
+    topic_id: Uuid
+    is_internal: bool
+    partitions: tuple[DescribedPartition, ...]
+    topic_authorized_operations: Int32
+
+
+class DescribeTopicPartitionsResponse(NamedTuple):
+    """One page; `next_cursor` is None on the last one."""
+
+    topics: tuple[DescribedTopic, ...]
+    next_cursor: PartitionCursor | None
+
+
+# ---- ListConfigResources -----------------------------------------------------------------------
+
+
+class ListConfigResourcesRequest(NamedTuple):
+    """List the resources of some types; empty means all. Version 0 lists client metrics."""
+
+    resource_types: Annotated[tuple[Int8, ...], "@1+=(16,)"]
+
+
+class ListedResource(NamedTuple):
+    """A resource that has settings."""
+
+    resource_name: str
+    resource_type: Annotated[Int8, "@1+"]
+
+
+class ListConfigResourcesResponse(NamedTuple):
+    """The resources."""
+
+    error_code: Int16
+    config_resources: tuple[ListedResource, ...]
+
+
+# ---- UpdateFeatures ----------------------------------------------------------------------------
+
+
+class FeatureUpdate(NamedTuple):
+    """The new level of one feature."""
+
+    feature: str
+    max_version_level: Int16
+    allow_downgrade: Annotated[bool, "@0=False"]
+    upgrade_type: Annotated[Int8, "@1+=1"]
+    """1 is an upgrade; 2 and 3 are downgrades."""
+
+
+class UpdateFeaturesRequest(NamedTuple):
+    """Finalize feature levels: all of them, or none."""
+
+    timeout_ms: Int32
+    feature_updates: tuple[FeatureUpdate, ...]
+    validate_only: Annotated[bool, "@1+=False"]
+
+
+class FeatureResult(NamedTuple):
+    """The result for one feature."""
+
+    feature: str
+    error_code: Int16
+    error_message: str | None
+
+
+class UpdateFeaturesResponse(NamedTuple):
+    """The result; `results` is empty after an error."""
+
+    error_code: Int16
+    error_message: str | None
+    results: Annotated[tuple[FeatureResult, ...], "@0-1"]
+
+
+DESCRIBE_TOPIC_PARTITIONS: Final = DeclaredApi(
+    *(75, "DescribeTopicPartitions"),
+    *(DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse),
+    kafka_versions=range(1),
+    flexible_from=0,
+    needs=(),  # the broker's table of permissions has a function for it
+    refusal=lambda request, code, _text: DescribeTopicPartitionsResponse(
+        tuple([DescribedTopic(code, x.name, "", False, (), -(1 << 31)) for x in request.topics]),
+        None,
+    ),
+)
+LIST_CONFIG_RESOURCES: Final = DeclaredApi(
+    *(74, "ListConfigResources", ListConfigResourcesRequest, ListConfigResourcesResponse),
+    kafka_versions=range(2),
+    flexible_from=0,
+    needs=(Needs(AclOperation.DESCRIBE_CONFIGS),),
+    refusal=lambda _request, code, _text: ListConfigResourcesResponse(code, ()),
+)
+UPDATE_FEATURES: Final = DeclaredApi(
+    *(57, "UpdateFeatures", UpdateFeaturesRequest, UpdateFeaturesResponse),
+    kafka_versions=range(3),
+    flexible_from=0,
+    needs=(Needs(AclOperation.ALTER),),
+    refusal=lambda _request, code, text: UpdateFeaturesResponse(code, text, ()),
+)
+
+CLUSTER_APIS: Final = {
+    api.key: api for api in (UPDATE_FEATURES, LIST_CONFIG_RESOURCES, DESCRIBE_TOPIC_PARTITIONS)
+}

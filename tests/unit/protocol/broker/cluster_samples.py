@@ -1,0 +1,18 @@
+"""Examples of the messages for pages of partitions, resources and feature levels."""
+
+from duolog_protocol.broker import cluster_messages as m
+
+PARTITION = m.DescribedPartition(0, 1, 2, 3, (2, 4), (2,), (4,), (), (4,))
+FIELDS = {
+    m.UPDATE_FEATURES: (
+        [1000, (m.FeatureUpdate("group.version", 1, False, 1),), False],
+        [0, None, (m.FeatureResult("group.version", 0, None),)],
+    ),
+    m.LIST_CONFIG_RESOURCES: ([(32,)], [0, (m.ListedResource("billing", 32),)]),
+    m.DESCRIBE_TOPIC_PARTITIONS: (
+        [(m.TopicName("orders"),), 1, m.PartitionCursor("orders", 1)],
+        [(m.DescribedTopic(0, "orders", "A" * 22, False, (PARTITION,), 8),), None],
+    ),
+}
+CLUSTER_REQUESTS = {api.key: [api.request.cls(*each[0])] for api, each in FIELDS.items()}
+CLUSTER_RESPONSES = {api.key: [api.response.cls(*each[1])] for api, each in FIELDS.items()}
