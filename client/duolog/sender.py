@@ -107,6 +107,8 @@ class Sender:
         """Called after batches got a result, because buffer memory is free again."""
         self.on_batch_failed: Callable[[ProducerBatch, Error], Error] | None = None
         """Fails the transaction of a batch, and returns the error for its records."""
+        self.is_transaction_v2 = False
+        """The brokers add the partitions of batches to the transaction (KIP-890)."""
         self._clock = cluster.clock
         self._wake = asyncio.Event()
         self.wake = self._wake.set
@@ -274,6 +276,7 @@ class Sender:
             settings.acks,
             settings.request_timeout_ms * 9 // 10,
             tuple(partitions),
+            self.is_transaction_v2,
         )
         deadline_ms = now_ms + settings.request_timeout_ms
         in_flight = _InFlight(

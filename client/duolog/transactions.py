@@ -10,11 +10,13 @@
 Requests run in tasks of the producer and are repeated until they have an answer. A timeout or a
 cancellation ends only the caller's wait, so an abort never follows a commit that was sent.
 
-A request without a response may still arrive, and would then act on the next transaction
-(KAFKA-17754). After such a request, and after a gap in sequence numbers (KIP-360), the producer
-gets a new epoch before the next transaction begins.
+A request without a response may still arrive, and must not act on the next transaction
+(KAFKA-17754). Every EndTxn therefore asks for version 2 of the protocol, in which its response has
+a new epoch. After such a response, batches and offsets need no request that adds their partition.
+A cluster without version 2 returns no epoch. There the producer requests one after an unanswered
+request, and after a gap in sequence numbers (KIP-360).
 
-Source: KIP-98, KIP-447; Kafka's `TransactionManager`.
+Source: KIP-98, KIP-447, KIP-890; Kafka's `TransactionManager`.
 """
 
 from __future__ import annotations
@@ -66,7 +68,7 @@ CONCURRENT_RETRY_MS: Final = 20
 _FENCED_CODES: Final = frozenset({Code.PRODUCER_FENCED, Code.INVALID_PRODUCER_EPOCH})
 _PASSING_CODES: Final = MEMBER_CODES | {
     *(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, Code.UNKNOWN_PRODUCER_ID),
-    *(Code.INVALID_TXN_STATE, Code.INVALID_PRODUCER_ID_MAPPING),
+    *(Code.INVALID_TXN_STATE, Code.INVALID_PRODUCER_ID_MAPPING, Code.TRANSACTION_ABORTABLE),
 }
 """Errors that end one transaction, but not the next one with the same records."""
 
@@ -260,9 +262,14 @@ class Transactions:
     # ---- partitions and offsets ----------------------------------------------------------------
 
     def add_partition(self, current: ProducerTransaction, queue: PartitionQueue) -> None:
-        """Hold the batches of a partition back until it is part of the transaction."""
-        if queue not in current.queues:
-            current.queues.add(queue)
+        """Add a partition to the transaction. Before version 2, its batches wait until then."""
+        if queue in current.queues:
+            return
+        current.queues.add(queue)
+        if self._sender.is_transaction_v2:
+            current.has_requests = True
+            queue.join_transaction(*self._producer)
+        else:
             queue.is_held = True
             current.unannounced.append(queue)
             if len(current.unannounced) == 1:
@@ -326,7 +333,8 @@ class Transactions:
                 raise CommitFailedError(
                     f"earlier offsets of group {group_id!r} may still arrive and replace these"
                 )
-            if group_id not in current.groups:
+            is_v2 = self._sender.is_transaction_v2
+            if not is_v2 and group_id not in current.groups:
                 addition = tm.AddOffsetsToTxnRequest(self._id, *self._producer, group_id)
                 await self._ask(tm.ADD_OFFSETS_TO_TXN, addition, current)
                 current.groups.add(group_id)
@@ -334,6 +342,7 @@ class Transactions:
                 *(self._id, group_id, *self._producer),
                 *(sent.generation_id, sent.member_id, sent.group_instance_id),
                 tuple(partitions),
+                is_v2,
             )
             try:
                 await self._ask(tm.TXN_OFFSET_COMMIT, request, current, group_id)
@@ -432,13 +441,25 @@ class Transactions:
         self.wake()
 
     async def _send_decision(self, *, is_committed: bool) -> None:
+        request = tm.EndTxnRequest(self._id, *self._producer, is_committed, True)
         try:
-            await self._ask(tm.END_TXN, tm.EndTxnRequest(self._id, *self._producer, is_committed))
-        except (InvalidTxnStateError, InvalidProducerIdMappingError):
+            response = await self._ask(tm.END_TXN, request)
+        except (InvalidTxnStateError, InvalidProducerIdMappingError) as error:
+            if is_committed and isinstance(error, InvalidTxnStateError):
+                # Version 2 has this answer for a commit after the timeout.
+                raise group_error(Code.PRODUCER_FENCED) from error
             if is_committed:
                 raise
             # The coordinator has refused all partitions, or the unused id has expired.
             self._needs_epoch = True
+            return
+        has_epoch = response.producer_id >= 0
+        if has_epoch:
+            self._producer = response.producer_id, response.producer_epoch
+            self._needs_epoch = False
+        elif self._sender.is_transaction_v2:  # the coordinator does not know the level yet
+            self._needs_epoch = True
+        self._sender.is_transaction_v2 = has_epoch
 
     async def _get_epoch(self) -> None:
         request = InitProducerIdRequest(self._id, self._timeout_ms, *self._producer)

@@ -119,3 +119,23 @@ async def test_a_replica_out_of_sync_is_reported_until_it_has_caught_up() -> Non
         await cluster.start_broker(cluster.brokers[1])
         values = await wait_for("underreplicatedpartitions", 0)
         assert value(values, f"{manager}_isrexpands_total") == 1
+
+
+async def test_metrics_show_an_open_transaction() -> None:
+    settings = {"metrics_port": 0, "transaction_state_log_num_partitions": 1}
+    async with asyncio.timeout(30), Cluster(topics={"t": 1}, broker_settings=settings) as cluster:
+        producer = Producer(bootstrap_servers=cluster.bootstrap_servers, transactional_id="p")
+        async with producer:
+            async with producer.transaction():
+                await producer.send("t", b"a")
+            await producer.begin_transaction()
+            await producer.send_and_wait("t", b"b", timestamp_ms=1_000)
+            values = await scrape(cluster)
+    lag = "kafka_cluster_partition_laststableoffsetlag"
+    assert value(values, lag, topic="t", partition="0") == 1
+    assert value(values, "kbroker_transactional_ids", state="Ongoing") == 1
+    assert value(values, "kafka_server_replicamanager_partitionswithlatetransactionscount") == 1
+    assert value(values, "kafka_server_replicamanager_produceridcount") == 1
+    prefix = "kafka_server_addpartitionstotxnmanager"
+    assert value(values, f"{prefix}_verificationtimems_count") == 1
+    assert value(values, f"{prefix}_verificationfailurerate_total") == 0

@@ -11,6 +11,7 @@ Each attempt copies some input records to the topics `out` and `table`; `table` 
     CommittedOffset   it is not before an acknowledged commit, and not after a requested one
     GenerationFences  a group accepts no offsets of a generation after a later one has begun
     EpochFences       no epoch is given out twice, and an older one adds nothing to a transaction
+    NoLateEntry       a delayed batch, offset, commit or abort never enters the next transaction
 """
 
 from __future__ import annotations
@@ -37,6 +38,8 @@ class Attempt:
     inputs: list[Input]
     result: str = "open"
     """Then `requested`, which stays if the result is unknown, `committed` or `aborted`."""
+    producer: tuple[int, int] | None = None
+    """Id and epoch of its batches, once a broker has stored one."""
 
     def value(self, source: Input) -> bytes:
         return b"%d %d %d" % (self.number, *source)
@@ -116,6 +119,15 @@ class Ledger:
                 if wanted.producer_epoch < self._epochs.get(wanted.producer_id, 0):
                     return lambda response: _refused("EpochFences", wanted, *response.transactions)
         return None
+
+    def check_late(self, request: Request, response: Any, following: Attempt) -> None:
+        """Check the response to a request that arrived during a later attempt of its pipeline."""
+        if request.api.name == "EndTxn":
+            is_old_result = (response.producer_id, response.producer_epoch) == following.producer
+            is_accepted = not response.error_code and not is_old_result
+        else:
+            is_accepted = not all(each.error_code for each in response.partitions)
+        require(not is_accepted, "NoLateEntry", request.api.name, "entered", following)
 
     def _on_synced(self, generation_id: int, response: Any) -> None:
         if not response.error_code:

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterable
 from typing import Final
 
+from duolog.core.partition_queue import PartitionQueue
 from duolog.group_member import GroupMember
 from duolog.transactions import Transactions
 from kbroker.groups.committed_offsets import CommittedOffsets
@@ -17,6 +18,7 @@ from kbroker.groups.coordinator import PartitionCoordinator
 from kbroker.groups.pending_values import PendingValues
 from kbroker.groups.replay import Replay
 from kbroker.partitions.producer_state import ProducerStates
+from kbroker.server.coordinators.transaction_coordinator import TransactionCoordinator
 from kbroker.server.coordinators.transaction_verifier import TransactionVerifier
 from kbroker.server.replication.replica import Replica
 from kbroker.storage import recovery
@@ -26,7 +28,7 @@ from kbroker.transactions.coordinator import PartitionTransactions
 
 from .core_mutants import CoreMutant, Edit
 from .kbroker_group_mutants import GROUP_MUTANTS
-from .transaction_world import CLUSTER_SHARE, TransactionWorld
+from .transaction_world import CLUSTER_SHARE, TransactionWorld, version_of
 
 
 def _mutant(name: str, bug: str, *edits: Edit) -> CoreMutant:
@@ -37,7 +39,60 @@ _OF_GROUPS: Final = (
     "ended_member_blocks_rebalance",
     "acknowledged_before_durable",
 )
+OF_VERSION_2: Final = (
+    _mutant(
+        "previous_epoch_stays_valid",
+        "A delayed commit or abort counts as a retry although the next transaction has begun.",
+        Edit(transitions, "add_partitions", "previous=None", "previous=current.previous"),
+    ),
+    _mutant(
+        "retry_of_end_is_fenced",
+        "A producer that has missed its new epoch cannot repeat the commit.",
+        Edit(transitions, "end_with_epoch", "previous=current.producer", "previous=None"),
+    ),
+    _mutant(
+        "commit_after_timeout_succeeds",
+        "A commit after the abort by the timeout counts as a retry.",
+        Edit(transitions, "repeat_end", "end(is_committed, current, wall_ms)", "OK"),
+    ),
+    _mutant(
+        "partition_not_added",
+        "A batch is stored although its partition was not added to the transaction.",
+        Edit(
+            TransactionVerifier,
+            "verify",
+            "if previous is None and self._is_verified(transactional_id, writers):",
+            "if adds or previous is None and self._is_verified(transactional_id, writers):",
+        ),
+    ),
+    _mutant(
+        "marker_has_old_epoch",
+        "The markers have the epoch of the transaction instead of the next one.",
+        Edit(
+            TransactionCoordinator,
+            "_complete",
+            "decided.producer_epoch,",
+            "decided.producer_epoch - bool(decided.version),",
+        ),
+    ),
+    _mutant(
+        "late_marker_accepted",
+        "A delayed marker of the same coordinator ends the next transaction.",
+        Edit(ProducerStates, "is_late_marker", "epoch < MAX_PRODUCER_EPOCH and", "False and"),
+    ),
+    _mutant(
+        "new_producer_id_forgotten",
+        "After the last epoch, the coordinator keeps the old producer id.",
+        Edit(transitions, "complete", "= current.producer", "= current[:2]"),
+    ),
+    _mutant(
+        "sequence_continues",
+        "The producer does not begin the next epoch with sequence number 0.",
+        Edit(PartitionQueue, "join_transaction", "self.next_sequence = 0", "pass"),
+    ),
+)
 MUTANTS: Final = (
+    *OF_VERSION_2,
     _mutant(
         "producers_not_restored",
         "A restarted leader does not read the producers from its log.",
@@ -81,7 +136,7 @@ MUTANTS: Final = (
     ),
     _mutant(
         "late_end_hits_next",
-        "A delayed commit or abort ends the next transaction (KAFKA-17754).",
+        "With version 1, the producer keeps its epoch as Kafka's clients do (KAFKA-17754).",
         Edit(Transactions, "_on_unanswered", "self._needs_epoch = True", "pass"),
     ),
     _mutant(
@@ -117,7 +172,7 @@ MUTANTS: Final = (
     _mutant(
         "zombie_producer_continues",
         "The coordinator accepts an older epoch.",
-        Edit(transitions, "producer_problem", "producer_epoch != current.producer_epoch", "False"),
+        Edit(transitions, "producer_problem", "producer_epoch != owner_epoch", "False"),
     ),
     _mutant(
         "decision_not_continued",
@@ -171,7 +226,8 @@ MUTANTS: Final = (
     ),
     *[each.mutant for each in GROUP_MUTANTS if each.mutant.name in _OF_GROUPS],
 )
-NEED_SEVERAL_BROKERS: Final = {"old_coordinator_writes"}
+NEED_SEVERAL_BROKERS: Final = {"old_coordinator_writes", "late_marker_accepted"}
+NEED_VERSION_1: Final = {"late_end_hits_next", "old_coordinator_writes"}
 
 
 def first_seed(mutant: CoreMutant, seeds: Iterable[int]) -> tuple[int, str] | None:
@@ -200,7 +256,11 @@ def main() -> int:
     for mutant in MUTANTS:
         if given.only is None or mutant.name in given.only:
             step = CLUSTER_SHARE if mutant.name in NEED_SEVERAL_BROKERS else 1
-            found = first_seed(mutant, range(step - 1, given.seeds * step, step))
+            seeds: Iterable[int] = range(step - 1, given.seeds * step, step)
+            if mutant in OF_VERSION_2 or mutant.name in NEED_VERSION_1:
+                version = 2 if mutant in OF_VERSION_2 else 1
+                seeds = [each for each in seeds if version_of(each) == version]
+            found = first_seed(mutant, seeds)
             survivors += found is None
             result = f"seed {found[0]}, {found[1]}" if found else "not found"
             print(f"{mutant.name}: {result}"[:160], flush=True)

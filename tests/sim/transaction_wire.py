@@ -37,6 +37,8 @@ class Request(NamedTuple):
     peer: str
     api: AnyApi
     message: Any
+    origin: Any = None
+    """The result of `Wire.origin_of` when the request left."""
 
 
 class Wire:
@@ -46,6 +48,7 @@ class Wire:
         self.decide: Callable[[Request], Fate] = lambda _request: Fate.DELIVERED
         self.observe: Callable[[Request], Answered | None] = lambda _request: None
         """Called when a request leaves. Its result is called with the response."""
+        self.origin_of: Callable[[SimMachine], Any] = lambda _machine: None
         self.delayed: list[Request] = []
 
     @contextlib.contextmanager
@@ -61,7 +64,9 @@ class Wire:
             if link.closed or reply is None or is_internal:
                 _SEND(link, api, message, reply, *rest, **named)
                 return
-            request = Request(process.machine, link.peer, api, message)
+            request = Request(
+                process.machine, link.peer, api, message, self.origin_of(process.machine)
+            )
             fate = self.decide(request)
             if fate is Fate.DELAYED:
                 self.delayed.append(request)

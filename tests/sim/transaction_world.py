@@ -7,21 +7,27 @@ pipelines, so that short histories hit transactions in each of their steps. `tra
 lists the invariants of the records. These are checked as well:
 
     ServersSurvive    no broker ends by itself, or logs an error
-    ProducersKept     no transaction fails because a broker has lost its producer id or a batch
+    ProducersKept     no transaction fails because a broker has lost its producer id or a batch,
+                      and no producer is fenced without a reason
     Progress          after the faults, all inputs are processed and no transaction blocks readers
     Coverage          each input partition has exactly one owner
+
+Two of three seeds have version 2 of transactions. The others begin with version 1, and some of them
+change to version 2. Some seeds have so few epochs that the producer ids change.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import gc
 import random
 import sys
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
 from typing import Any, Final
+from unittest import mock
 
 from duolog import (
     Consumer,
@@ -37,8 +43,14 @@ from duolog import (
 )
 from duolog_cluster.sim import SimCluster, SimMachine, SimWorld
 from duolog_cluster.sim.cluster import SimMember
+from duolog_protocol.batches.records import read_header
 from duolog_runtime.logs import RecordingLogger
+from kbroker.controller import znodes
+from kbroker.controller.features import SUPPORTED
+from kbroker.partitions import producer_state
+from kbroker.server.apis import transaction_apis
 from kbroker.server.replication.replica import Replica
+from kbroker.transactions import coordinator, transitions
 
 from .transaction_ledger import OUTPUTS, Attempt, Input, Ledger, key_of, require
 from .transaction_wire import Answered, Fate, Request, Wire
@@ -47,6 +59,7 @@ from .violation import Violation
 CLUSTER_SHARE: Final = 8
 """One of this many seeds has three brokers instead of one."""
 RECOVERY_SECONDS: Final = 60
+FEW_EPOCHS: Final = 3
 TRANSACTION_TIMEOUT_MS: Final = 1_000
 BROKER_SETTINGS: Final = {
     "broker_session_timeout_ms": 1_200,
@@ -73,7 +86,22 @@ STEPS: Final = {
     "SyncGroup": 0.5,
 }
 """The requests at which faults begin, with their weights."""
+DELAYS: Final = {"EndTxn": 0.1, "Produce": 0.02, "TxnOffsetCommit": 0.02}
+"""Shares of the requests that are delayed, in addition to the faults."""
 MARKED_EVENTS: Final = {"transaction_timed_out", "log_compacted", "replica_truncated"}
+
+
+def version_of(seed: int) -> int:
+    """Return the version of transactions with which a history begins."""
+    return 1 if seed % 3 == 1 else 2
+
+
+@contextlib.contextmanager
+def _last_epoch(epoch: int) -> Iterator[None]:
+    with contextlib.ExitStack() as stack:
+        for module in (coordinator, producer_state, transaction_apis, transitions):
+            stack.enter_context(mock.patch.object(module, "MAX_PRODUCER_EPOCH", epoch))
+        yield
 
 
 class _Refusal(Exception):
@@ -121,6 +149,8 @@ class TransactionWorld:
         self.journal: list[tuple[Any, ...]] = []
         self.ledger, self.wire = Ledger(), Wire()
         brokers = 1 if (seed + 1) % CLUSTER_SHARE else 3
+        self._version = version_of(seed)
+        self._last_epoch = rng.choice([FEW_EPOCHS, *[transitions.MAX_PRODUCER_EPOCH] * 3])
         self._factor = rng.choice([1, brokers, brokers])
         self._segment_bytes = rng.choice([400, 100_000, 100_000])
         self.cluster = SimCluster(
@@ -130,6 +160,7 @@ class TransactionWorld:
             zk_settings={"preallocate_bytes": 4096},
             broker_settings={
                 **BROKER_SETTINGS,
+                "auto_feature_upgrade_enable": self._version == 2,
                 "log_cleaner_backoff_ms": 200 if self._segment_bytes < 1_000 else 60_000,
                 "log_cleaner_delete_retention_ms": 0,
                 "log_cleaner_min_cleanable_ratio": 0.01,
@@ -145,12 +176,16 @@ class TransactionWorld:
         """The machines of all pipelines, with their transactional ids."""
         self._consumers: dict[SimMachine, Consumer] = {}
         self._attempts: dict[SimMachine, Attempt] = {}
+        self._began_ms: dict[SimMachine, int] = {}
+        """Start of each pipeline's first attempt after its last commit."""
         kinds: list[Any] = [
             *[Fate.DELAYED, Fate.RESPONSE_LOST, self._kill_broker, self._lose_power] * 2,
             *[self._kill_worker, self._pause_worker, self._add_member, self._stop_broker],
             *[self._pause_broker, self._stall] * brokers,
         ]
         self._faults = rng.choices(rng.sample(kinds, 3), k=rng.randint(2, 4))
+        if self._version == 1 and rng.random() < 0.3:
+            self._faults.append(self._upgrade)
         self._at_response: Callable[[], Coroutine[Any, Any, None]] | None = None
         """The fault that begins when the request that leaves now is answered."""
         self._is_recovering = False
@@ -173,9 +208,10 @@ class TransactionWorld:
 
         self.world.loop.set_exception_handler(on_error)
         self.wire.decide, self.wire.observe = self._decide, self._observe
+        self.wire.origin_of = self._attempts.get
         gc.disable()  # collections during a history take a tenth of its time
         try:
-            with self.wire.installed(), self.world:
+            with self.wire.installed(), _last_epoch(self._last_epoch), self.world:
                 self.world.run(story(), limit_s=600)
         finally:
             gc.enable()
@@ -216,7 +252,7 @@ class TransactionWorld:
         self._is_recovering = True
         await asyncio.gather(*self._running_faults)
         while self.wire.delayed:
-            await self.wire.deliver(self.wire.delayed.pop())
+            await self._deliver(self.wire.delayed.pop())
         await self._until("Coverage", self._unowned)
         await self._until("Progress", lambda: self._unprocessed() or self._unread(first))
         second = await self._start_reader(after)
@@ -346,11 +382,23 @@ class TransactionWorld:
                 self._consumers[machine] = consumer
                 while True:
                     await self._copy_some(machine, consumer, producer, positions)
-            except ProducerFencedError:
+            except (ProducerFencedError, InvalidProducerIdMappingError) as error:
+                require(self._may_be_fenced(machine, error), "ProducersKept", error)
                 self.note("fenced", machine.name)
             self._forget(machine)
             await consumer.stop()
             await producer.stop()
+
+    def _may_be_fenced(self, worker: SimMachine, error: BaseException) -> bool:
+        """Return whether a successor, a timeout or a late request can have ended the epoch."""
+        if isinstance(error, InvalidProducerIdMappingError) and self._last_epoch != FEW_EPOCHS:
+            return False
+        reasons = {"clock set back", "pause", "stall", "request delayed: InitProducerId"}
+        return (
+            list(self._workers.values()).count(self._workers[worker]) > 1
+            or self.world.elapsed_ms - self._began_ms.get(worker, 0) >= TRANSACTION_TIMEOUT_MS
+            or not reasons.isdisjoint(self.marks)
+        )
 
     def _forget(self, worker: SimMachine) -> None:
         self._consumers.pop(worker, None)
@@ -364,6 +412,7 @@ class TransactionWorld:
         inputs = [(each.partition, each.offset) for part in batches.values() for each in part]
         positions.on_polled(inputs)
         attempt = self._attempts[machine] = self.ledger.begin(inputs)
+        self._began_ms.setdefault(machine, self.world.elapsed_ms)
         owned = {partition: consumer._state(("in", partition)) for partition, _ in inputs}
         try:
             async with producer.transaction(consumer):
@@ -382,11 +431,14 @@ class TransactionWorld:
                 attempt.result = "requested"
         except (_Refusal, TransactionAbortedError) as error:
             attempt.result = "aborted"
-            lost = OutOfOrderSequenceNumberError | InvalidProducerIdMappingError
-            require(not isinstance(error.__cause__, lost), "ProducersKept", error)
+            cause = error.__cause__
+            require(not isinstance(cause, OutOfOrderSequenceNumberError), "ProducersKept", error)
+            if isinstance(cause, InvalidProducerIdMappingError):
+                require(self._may_be_fenced(machine, cause), "ProducersKept", error)
             self.note(f"aborted: {type(error.__cause__ or error).__name__}", attempt, error)
         else:
             attempt.result = "committed"
+            del self._began_ms[machine]
             self.note("committed", attempt)
             for partition, offset in inputs:
                 if not owned[partition].is_held:
@@ -397,23 +449,27 @@ class TransactionWorld:
     def _decide(self, request: Request) -> Fate:
         rng, weight = self.rng, STEPS.get(request.api.name)
         if request.api.name == "WriteTxnMarkers" and self._faults and rng.random() < 0.3:
-            # The marker arrives after that of the next coordinator.
             self._faults.pop()
             self.note("marker delayed")
+            # Only the epoch of version 2 tells a late marker from that of the next transaction.
+            if request.message.transaction_versions == (2,) and rng.random() < 0.5:
+                return Fate.DELAYED
+            # The marker arrives after that of the next coordinator.
             (sender,) = [each for each in self.cluster.brokers if each.machine is request.source]
             self._running_faults.append(self._spawn(self._kill_broker(request.source, sender)))
             return Fate.DELAYED
         if weight is None or request.source not in self._workers:
             return Fate.DELIVERED
         self.note("request", request.source.name, request.peer, request.message, is_marked=False)
-        is_writing = request.api.name in ("Produce", "AddOffsetsToTxn")
-        if self.wire.delayed and rng.random() < (0.4 if is_writing else 0.05):
+        is_writing = request.api.name in ("Produce", "AddOffsetsToTxn", "TxnOffsetCommit")
+        delayed = self.wire.delayed
+        if delayed and rng.random() < (0.5 if self._following(delayed[0]) else 0.2 * is_writing):
             self._begin(partial(self._deliver, self.wire.delayed.pop(0)))
         if request.api.name == "Produce" and rng.random() < 0.1:
             self.note(Fate.REFUSED.value)
             return Fate.REFUSED
-        if request.api.name == "EndTxn" and not self._is_recovering and rng.random() < 0.1:
-            self.note("request delayed: EndTxn")
+        if not self._is_recovering and rng.random() < DELAYS.get(request.api.name, 0):
+            self.note(f"request delayed: {request.api.name}")
             return Fate.DELAYED
         if not self._faults or rng.random() > 0.15 * weight:
             return Fate.DELIVERED
@@ -437,6 +493,10 @@ class TransactionWorld:
         def on_response(response: Any) -> None:
             if check is not None:
                 check(response)
+            is_batch = request.api.name == "Produce" and request.origin is not None
+            if is_batch and not response.partitions[0].error_code:
+                header = read_header(request.message.partitions[0].records)
+                request.origin.producer = (header.producer_id, header.producer_epoch)
             if fault is not None and not self._is_recovering:
                 self._running_faults.append(self._spawn(fault()))
 
@@ -453,7 +513,30 @@ class TransactionWorld:
         return self.rng.choice([0.02, 0.1, 0.8, 1.8]) * self.rng.uniform(0.7, 1.0)
 
     async def _deliver(self, request: Request) -> None:
-        self.note("late arrival", request.message, await self.wire.deliver(request))
+        following = self._following(request)
+        response = await self.wire.deliver(request)
+        self.note("late arrival", request.message, response)
+        if following and response is not None and self._can_enter(request):
+            self.note(f"in the next transaction: {request.api.name}")
+            self.ledger.check_late(request, response, following)
+
+    def _following(self, request: Request) -> Attempt | None:
+        """Return a later attempt of the request's pipeline, if it has stored a batch."""
+        found = self._attempts.get(request.source)
+        return found if found and found is not request.origin and found.producer else None
+
+    def _can_enter(self, request: Request) -> bool:
+        if request.api.name != "EndTxn":
+            return request.api.name in ("Produce", "TxnOffsetCommit")
+        # A replaced coordinator can repeat an old result, but it cannot store a new one.
+        (asked,) = [each.server for each in self.cluster.brokers if each.address == request.peer]
+        key = TopicPartition("__transaction_state", 0)
+        return asked is not None and asked.replicas.get(key) is self._leader(key)
+
+    async def _upgrade(self, _worker: SimMachine, _broker: SimMember) -> None:
+        self.note("upgrade")
+        async with self.cluster.zk_client() as zk:
+            await zk.create(znodes.FEATURES, znodes.encode_features(SUPPORTED))
 
     def _start_broker(self, broker: SimMember) -> None:
         if not broker.is_running:

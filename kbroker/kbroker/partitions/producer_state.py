@@ -9,7 +9,7 @@ It also has the open transactions, which determine the last stable offset.
 No check depends on a clock (KAFKA-8803). `expire` removes idle producers. Their idle time depends
 on the appends that this broker saw, not on the timestamps in the records.
 
-Source: KIP-98, Kafka `ProducerAppendInfo`, `ProducerStateManager`.
+Source: KIP-98, KIP-890, Kafka `ProducerAppendInfo`, `ProducerStateManager`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from duolog_protocol.batches.markers import Marker
+from duolog_protocol.batches.markers import MAX_PRODUCER_EPOCH, Marker
 from duolog_protocol.batches.records import CONTROL_BIT, TRANSACTIONAL_BIT, BatchHeader
 from duolog_protocol.error_codes import KafkaErrorCode
 
@@ -63,6 +63,7 @@ class _Producer:
         "idle_since_ms",
         "last_marker_ms",
         "last_marker_offset",
+        "opened_ms",
         "was_active",
     )
 
@@ -74,6 +75,8 @@ class _Producer:
         """That of the last marker."""
         self.last_marker_offset = NO_OFFSET
         self.last_marker_ms = -1
+        self.opened_ms = -1
+        """Time of the batch that opened the last transaction, for batches without a sequence."""
         self.current_txn_first_offset = NO_OFFSET
         self.idle_since_ms = 0
         """Time of the first `expire` after the last append; valid if `was_active` is false."""
@@ -151,19 +154,32 @@ class ProducerStates:
             return KafkaErrorCode.TRANSACTION_COORDINATOR_FENCED
         return None
 
-    def expect(self, header: BatchHeader) -> None:
+    def is_late_marker(self, marker: Marker) -> bool:
+        """Return whether a marker of version 2 would end the transaction after its own.
+
+        Such a marker has the epoch of the next transaction. No transaction follows the last epoch.
+        """
+        epoch = marker.producer_epoch
+        return epoch < MAX_PRODUCER_EPOCH and self.is_in_transaction(marker.producer_id, epoch)
+
+    def is_fenced(self, producer_id: int, epoch: int) -> bool:
+        """Return whether the partition knows a newer epoch of the producer."""
+        producer = self._producers.get(producer_id)
+        return producer is not None and epoch < producer.epoch
+
+    def expect(self, header: BatchHeader, *, starts_at_zero: bool = False) -> None:
         """Note a batch of an unknown producer, so that later ones cannot overtake its retry.
 
         The verification of a first batch can fail while that of the second succeeds (KAFKA-14920).
+        `starts_at_zero` holds for transactions of version 2, each of which has a new epoch.
         """
         producer_id, expected = header.producer_id, self._expected
         if producer_id in self._producers:
             return
         epoch, lowest = expected.get(producer_id, (-1, 0))
-        if header.producer_epoch > epoch or (
-            header.producer_epoch == epoch and header.base_sequence < lowest
-        ):
-            expected[producer_id] = (header.producer_epoch, header.base_sequence)
+        sequence = 0 if starts_at_zero else header.base_sequence
+        if header.producer_epoch > epoch or (header.producer_epoch == epoch and sequence < lowest):
+            expected[producer_id] = (header.producer_epoch, sequence)
         if len(expected) > self.max_producer_ids:
             del expected[next(iter(expected))]
 
@@ -211,6 +227,7 @@ class ProducerStates:
         elif first_offset == NO_OFFSET and header.records_count:
             # Compaction keeps an empty batch for its sequence, but may remove its marker.
             producer.current_txn_first_offset = header.base_offset
+            producer.opened_ms = header.max_timestamp
             self._open[header.base_offset] = None
 
     def replay_marker(self, header: BatchHeader, coordinator_epoch: int) -> int:
@@ -262,6 +279,14 @@ class ProducerStates:
         """Forget the transactions whose marker is below the high watermark."""
         if self._ended:
             del self._ended[: bisect_left(self._ended, (high_watermark, NO_OFFSET))]
+
+    def has_transaction_idle_since(self, wall_ms: int) -> bool:
+        """Return whether the last batch of an open transaction has an earlier timestamp."""
+        return bool(self._open) and any(
+            each.current_txn_first_offset != NO_OFFSET
+            and 0 <= (each.batches[-1].timestamp_ms if each.batches else each.opened_ms) < wall_ms
+            for each in self._producers.values()
+        )
 
     def is_in_transaction(self, producer_id: int, epoch: int) -> bool:
         """Return whether the producer has an open transaction in this epoch."""

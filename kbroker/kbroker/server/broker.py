@@ -486,6 +486,7 @@ class Broker:
             states,
             groups,
             config,
+            allocate_producer_ids=control.allocate_producer_ids,
             clock=self._clock,
             log=self._log,
             dialer=self._dialer,

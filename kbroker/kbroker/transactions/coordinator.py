@@ -28,13 +28,14 @@ from ..coordination.record_writer import RecordWriter
 from ..coordination.timers import Clock, Timer, Timers
 from . import transitions
 from .state_records import Record, State, Transaction, encode_record
-from .transitions import OK, OPEN, PREPARED, Producer
+from .transitions import OK, OPEN, PREPARED, VERSION_2, Producer
 
 MAX_WAIT_MS: Final = 1_000
 """Maximum time that a request waits for an earlier change of its transactional id."""
 MAX_WAITING: Final = 16
 """Maximum number of such requests for one transactional id."""
 ABORT_RETRY_MS: Final = 1_000
+NO_PRODUCER: Final = (-1, -1)
 _NO_CHANGE: Final[Record] = ("", None)
 """Deletes the empty transactional id, which never exists."""
 
@@ -63,10 +64,12 @@ class PartitionTransactions:
         log: EventLog,
         on_decided: Callable[[], None],
         on_prepared: Callable[[str, Transaction], None],
+        level: Callable[[], int],
     ) -> None:
         """`on_decided` is called when `writer` has records to append.
 
-        `on_prepared` is called with a transaction whose markers must be written.
+        `on_prepared` is called with a transaction whose markers must be written. `level` returns
+        the cluster's `transaction.version`.
         """
         self.transactions: dict[str, Transaction] = {}
         self.writer = RecordWriter(self.apply, on_decided, encode_record)
@@ -74,6 +77,7 @@ class PartitionTransactions:
         self._clock = clock
         self._log = log
         self._on_prepared = on_prepared
+        self._level = level
         self._changing: set[str] = set()
         """Ids whose record or markers are being written."""
         self._waiting: dict[str, _Waiting] = {}
@@ -212,9 +216,9 @@ class PartitionTransactions:
             if is_retry and current.producer_epoch < MAX_PRODUCER_EPOCH:
                 if current.state is State.EMPTY:
                     reply(current)
-                else:  # the abort of the open transaction has begun the new epoch
+                else:  # the end of the last transaction has begun the new epoch
                     timeout_ms = request.transaction_timeout_ms
-                    empty = current._replace(state=State.EMPTY, timeout_ms=timeout_ms)
+                    empty = current._replace(state=State.EMPTY, timeout_ms=timeout_ms, version=0)
                     self._write(transactional_id, empty, lambda code: reply(code or empty))
                 return
             if not is_retry and transitions.producer_problem(current, producer):
@@ -222,7 +226,7 @@ class PartitionTransactions:
                 return
         wall_ms = self._clock.wall_ms()
         if current is not None and current.state is State.ONGOING:
-            value = transitions.fence(current, wall_ms)
+            value = transitions.fence(current, self._level(), wall_ms)
         else:
             value = transitions.next_producer(
                 current, unused_id, request.transaction_timeout_ms, wall_ms
@@ -258,6 +262,38 @@ class PartitionTransactions:
         """Commit or abort. The reply follows when the decision is stored, before the markers."""
         self._change(transactional_id, producer, partial(transitions.end, is_committed), reply)
 
+    def end_with_epoch(
+        self,
+        transactional_id: str,
+        producer: Producer,
+        is_committed: bool,
+        unused_id: int,
+        reply: Callable[[KafkaErrorCode, Producer], None],
+    ) -> None:
+        """End a transaction with version 2, and reply with the producer of the next one.
+
+        `unused_id` becomes the producer id if no epochs are left. Below the feature level the epoch
+        stays, and the reply has NO_PRODUCER.
+        """
+
+        def finish(error_code: KafkaErrorCode) -> None:
+            stored = None if error_code else self.transactions[transactional_id].producer
+            reply(error_code, NO_PRODUCER if stored is None or stored == producer else stored)
+
+        if transactional_id in self._changing:
+            arguments = (transactional_id, producer, is_committed, unused_id, reply)
+            self._wait(transactional_id, partial(self.end_with_epoch, *arguments), finish)
+            return
+        current = self.transactions.get(transactional_id)
+        if current is None or max(self._level(), current.version) < VERSION_2:
+            self.end(transactional_id, producer, is_committed, finish)
+        elif transitions.is_repeated_end(current, producer):
+            decide = partial(transitions.repeat_end, is_committed, unused_id)
+            self._change(transactional_id, current.producer, decide, finish)
+        else:
+            decide = partial(transitions.end_with_epoch, is_committed, unused_id)
+            self._change(transactional_id, producer, decide, finish)
+
     def _change(
         self,
         transactional_id: str,
@@ -267,16 +303,28 @@ class PartitionTransactions:
     ) -> None:
         current = self.transactions.get(transactional_id)
         if current is None:
-            reply(KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING)
+            self._refuse(KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING, reply)
         elif problem := transitions.producer_problem(current, producer):
-            reply(problem)
+            self._refuse(problem, reply)
         elif transactional_id in self._changing:
             repeat = partial(self._change, transactional_id, producer, decide, reply)
             self._wait(transactional_id, repeat, reply)
-        elif isinstance(decided := decide(current, self._clock.wall_ms()), KafkaErrorCode):
-            reply(decided)
-        else:
+        elif isinstance(decided := decide(current, self._clock.wall_ms()), Transaction):
             self._write(transactional_id, decided, reply)
+        elif decided:
+            self._refuse(decided, reply)
+        else:
+            reply(OK)
+
+    def _refuse(self, error_code: KafkaErrorCode, reply: Reply) -> None:
+        """Reply with an error once the log has accepted a record, else with NOT_COORDINATOR.
+
+        A coordinator that was replaced without noticing it would otherwise refuse the transactions
+        and epochs of its successor, which is fatal for their producers.
+        """
+        self.writer.write(
+            [_NO_CHANGE], lambda lost: reply(KafkaErrorCode.NOT_COORDINATOR if lost else error_code)
+        )
 
     def verify(
         self, transactional_id: str, producer: Producer, partition: tuple[str, int]
@@ -298,18 +346,10 @@ class PartitionTransactions:
         partitions: Sequence[tuple[str, int]],
         reply: Callable[[Sequence[KafkaErrorCode]], None],
     ) -> None:
-        """Reply with the results of `verify`. A refusal waits until the log accepts a record.
-
-        A coordinator that was replaced without noticing it would otherwise refuse the transactions
-        of its successor, which is fatal for their producers.
-        """
+        """Reply with the results of `verify`. A refusal waits until the log accepts a record."""
         codes = [self.verify(transactional_id, producer, each) for each in partitions]
-
-        def on_written(error_code: KafkaErrorCode) -> None:
-            reply([KafkaErrorCode.NOT_COORDINATOR] * len(codes) if error_code else codes)
-
         if any(codes):
-            self.writer.write([_NO_CHANGE], on_written)
+            self._refuse(OK, lambda lost: reply([lost] * len(codes) if lost else codes))
         else:
             reply(codes)
 
@@ -339,7 +379,7 @@ class PartitionTransactions:
         if transactional_id not in self._changing:
             # No other producer has taken over, so this one may ask for the new epoch (KIP-588).
             previous = (current.producer_id, current.producer_epoch)
-            fenced = transitions.fence(current, self._clock.wall_ms())
+            fenced = transitions.fence(current, self._level(), self._clock.wall_ms())
             self._write(transactional_id, fenced._replace(previous=previous), on_written)
 
     def clean_up(self, transactional_id: str, expiration_ms: int) -> None:

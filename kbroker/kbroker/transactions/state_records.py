@@ -6,8 +6,11 @@
     topic = name string | partitions array of i32
 
 A record has the whole state of its transactional id; a record without a value deletes the id.
-Version 1 of the value has compact lengths and tagged fields. It is written only with the tag 100,
-which Kafka does not define: `producer_id i64 | producer_epoch i16` of `Transaction.previous`.
+Version 1 of the value has compact lengths, and is written only if it has one of these tags:
+
+    1    next_producer_id i64
+    2    transaction_version i16
+    100  producer_id i64 | producer_epoch i16 of `Transaction.previous`; Kafka does not define it
 
 Source: Kafka `TransactionLogKey.json`, `TransactionLogValue.json`.
 """
@@ -26,8 +29,14 @@ from ..coordination.record_fields import FieldReader, UnreadableRecordError, enc
 _START: Final = Struct(">hqhib")
 _END: Final = Struct(">qq")
 _FLEXIBLE_VERSION: Final = 1
+_NEXT_ID_TAG: Final = 1
+_VERSION_TAG: Final = 2
 _PREVIOUS_TAG: Final = 100
-_PREVIOUS: Final = Struct(">qh")
+_TAGS: Final = {
+    _NEXT_ID_TAG: Struct(">q"),
+    _VERSION_TAG: Struct(">h"),
+    _PREVIOUS_TAG: Struct(">qh"),
+}
 
 
 class State(IntEnum):
@@ -59,7 +68,19 @@ class Transaction(NamedTuple):
     """-1 if the producer has not begun a transaction."""
     previous: tuple[int, int] | None = None
     """Producer id and epoch with which the producer has requested this epoch (KIP-360), or whose
-    transaction has timed out. They can get this epoch, until the next transaction begins."""
+    transaction has timed out or has ended with version 2. They can get this epoch, until the next
+    transaction begins."""
+    version: int = 0
+    """2 if the decision has raised the epoch under `transaction.version` 2, else 0."""
+    next_producer_id: int = -1
+    """The producer id after the markers, if they use the last epoch; else -1."""
+
+    @property
+    def producer(self) -> tuple[int, int]:
+        """The producer id and the epoch that may write next."""
+        if self.next_producer_id >= 0:
+            return self.next_producer_id, 0
+        return self.producer_id, self.producer_epoch
 
 
 Record = tuple[str, Transaction | None]
@@ -77,7 +98,14 @@ def encode_record(record: Record) -> tuple[bytes, bytes | None]:
         topics.setdefault(topic, []).append(number)
     count = -1 if value.state is State.EMPTY else len(topics)
     times = _END.pack(value.update_timestamp_ms, value.start_timestamp_ms)
-    if value.previous is None:
+    tags: dict[int, tuple[int, ...]] = {}
+    if value.next_producer_id >= 0:
+        tags[_NEXT_ID_TAG] = (value.next_producer_id,)
+    if value.version:
+        tags[_VERSION_TAG] = (value.version,)
+    if value.previous is not None:
+        tags[_PREVIOUS_TAG] = value.previous
+    if not tags:
         pieces = [_START.pack(0, *value[:4]), pack(">i", count)]
         for topic, numbers in topics.items():
             pieces += (encode_string(topic), pack_integers("i", [len(numbers), *numbers]))
@@ -88,7 +116,7 @@ def encode_record(record: Record) -> tuple[bytes, bytes | None]:
             name = topic.encode()
             pieces += (LENGTHS[len(name) + 1], name, LENGTHS[len(numbers) + 1])
             pieces += (pack_integers("i", numbers), tagged())
-        pieces += (times, tagged((_PREVIOUS_TAG, _PREVIOUS.pack(*value.previous))))
+        pieces += (times, tagged(*[(tag, _TAGS[tag].pack(*each)) for tag, each in tags.items()]))
     return key, b"".join(pieces)
 
 
@@ -111,8 +139,14 @@ def decode_record(key: bytes, value: bytes) -> Record | None:
         ]
         reader.tagged_fields()
     times = (reader.i64(), reader.i64())
-    tag = reader.tagged_fields().get(_PREVIOUS_TAG, b"")
-    previous = _PREVIOUS.unpack(tag) if len(tag) == _PREVIOUS.size else None
+    tags = {
+        tag: _TAGS[tag].unpack(data)
+        for tag, data in reader.tagged_fields().items()
+        if tag in _TAGS and len(data) == _TAGS[tag].size
+    }
     return transactional_id, Transaction(
-        producer_id, epoch, timeout_ms, State(state), frozenset(partitions), *times, previous
+        *(producer_id, epoch, timeout_ms, State(state), frozenset(partitions), *times),
+        previous=tags.get(_PREVIOUS_TAG),
+        version=tags.get(_VERSION_TAG, (0,))[0],
+        next_producer_id=tags.get(_NEXT_ID_TAG, (-1,))[0],
     )

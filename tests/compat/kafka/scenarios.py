@@ -45,6 +45,8 @@ SECTIONS: Final = {
         Scenario("transaction-fencing", "A producer with the same id fences the previous one"),
         Scenario("transaction-timeout", "The broker aborts a transaction after its timeout"),
         Scenario("transaction-admin", "List and describe transactions and producers"),
+        Scenario("transaction-epochs", "Version 2 (KIP-890): each transaction has its own epoch"),
+        Scenario("transaction-recovery", "Version 2: a producer continues after a timeout"),
     ),
     "Administer": (
         Scenario("create-topic", "Create a topic with partitions and settings"),

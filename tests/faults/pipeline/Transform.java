@@ -6,6 +6,7 @@ import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.errors.InvalidProducerEpochException;
+import org.apache.kafka.common.errors.InvalidTxnStateException;
 import org.apache.kafka.common.errors.ProducerFencedException;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
@@ -19,7 +20,7 @@ public final class Transform {
   public static void main(String[] arguments) throws InterruptedException {
     try {
       run(arguments[0], arguments[1]);
-    } catch (ProducerFencedException | InvalidProducerEpochException error) {
+    } catch (ProducerFencedException | InvalidProducerEpochException | InvalidTxnStateException error) {
       System.exit(FENCED_STATUS);
     }
   }
@@ -59,6 +60,8 @@ public final class Transform {
           producer.commitTransaction();
           continue;
         }
+      } catch (InvalidTxnStateException error) {
+        throw error; // a commit after the timeout, with version 2
       } catch (KafkaException error) {
         System.err.println(error); // if the error is fatal, the abort fails too
       }

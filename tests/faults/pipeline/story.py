@@ -78,6 +78,7 @@ class Story:
                 endless = [tasks.create_task(each.run(self._servers)) for each in self._programs]
                 endless.append(tasks.create_task(self._read()))
                 await self._until_progress()
+                await self._check_versions()
                 await self._inject_faults(time.monotonic() + seconds)
                 stop.set()
                 await feeding
@@ -140,6 +141,18 @@ class Story:
                 self._checker.add(output)
                 self._outputs.append(output)
                 self._by_client[output.transactional_id.partition("-")[0]] += 1
+
+    async def _check_versions(self) -> None:
+        """Check that the epochs grow without a restart, except that of librdkafka (KIP-890)."""
+        ids = [f"{each.client}-0" for each in self._programs if each.client != "confluent"]
+        async with Admin(bootstrap_servers=self._servers) as admin:
+            before = await admin.describe_transactions(ids)
+            for _ in range(2):
+                await self._until_progress()
+            after = await admin.describe_transactions(ids)
+        for old, new in zip(before, after, strict=True):
+            if new.producer_epoch <= old.producer_epoch:
+                raise Violation(f"version: {new} has not used version 2 of transactions")
 
     async def _inject_faults(self, end: float) -> None:
         """Kill everything once, then inject random faults until the monotonic time `end`."""

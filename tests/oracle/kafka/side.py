@@ -277,7 +277,9 @@ class _Run:
                     if not topic.error_code:
                         name = ids[topic.topic_id] = self._normal.text(topic.name)
                         memory["topic_id", name] = topic.topic_id
-            case "InitProducerId" if not response.error_code:
+            case "InitProducerId" | "EndTxn" if (
+                getattr(response, "producer_id", -1) >= 0 and not response.error_code
+            ):
                 count = sum(type(each) is int for each in ids)
                 ids.setdefault(response.producer_id, f"producer {count}")
                 memory["producer_id", actor] = response.producer_id

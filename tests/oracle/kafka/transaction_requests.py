@@ -60,6 +60,8 @@ def add_offsets_to_txn(d: Draft, step: Step) -> dict:
 
 @request("TxnOffsetCommit", transactions=7)
 def txn_offset_commit(d: Draft, step: Step) -> dict:
+    if d.chance(d.style / 2):
+        step.version = 5
     group = member(d, d.choice(MEMBERS)) if d.chance(0.4) else {"group_id": d.choice(GROUPS)}
     if "generation_id" in group:
         group["generation_id_or_member_epoch"] = group.pop("generation_id")
@@ -68,6 +70,13 @@ def txn_offset_commit(d: Draft, step: Step) -> dict:
 
 @request("EndTxn", transactions=7)
 def end_txn(d: Draft, step: Step) -> dict:
+    if d.chance(d.style):  # some programs are mostly of version 2
+        step.version = 5
+        if d.chance(0.2):  # a retry, or a late request
+            step.actor = d.choice(PRODUCERS)
+            fields = producer(step.actor)
+            epoch = fields["producer_epoch"]._replace(delta=d.pick(-1, -1, -2))
+            return fields | {"producer_epoch": epoch, "committed": d.chance()}
     return _sender(d, step) | {"committed": d.chance()}
 
 
@@ -78,6 +87,7 @@ def write_txn_markers(d: Draft, step: Step) -> dict:
     del marker["transactional_id"]
     marker["producer_epoch"] = marker["producer_epoch"]._replace(delta=d.pick(0, 0, -1))
     marker |= {"transaction_result": d.chance(), "coordinator_epoch": d.mostly(0, -1)}
+    marker["transaction_version"] = d.pick(0, 1, 2, 2)
     return {"markers": [marker | {"topics": d.partitions("name", "partition_indexes")}]}
 
 

@@ -15,7 +15,7 @@ from duolog import (
     RequestTimeoutError,
     TransactionAbortedError,
 )
-from tests.sim.transaction_wire import Fate
+from tests.sim.transaction_wire import Fate, Request
 
 from .sim_support import T0, Scene, drain, simulated
 
@@ -143,8 +143,7 @@ async def test_records_that_expire_in_an_outage_can_be_repeated(scene: Scene) ->
     assert await scene.read() == "c"
 
 
-@simulated()
-async def test_a_late_commit_does_not_end_the_next_transaction(scene: Scene) -> None:
+async def late_commit(scene: Scene) -> None:
     producer = await scene.producer("p")
     await leave_open(producer, b"a")
     scene.hit_next("EndTxn", Fate.DELAYED)
@@ -160,6 +159,34 @@ async def test_a_late_commit_does_not_end_the_next_transaction(scene: Scene) -> 
     assert await scene.read() == "a"
 
 
+test_a_late_commit_does_not_end_the_next_transaction = simulated()(late_commit)
+test_a_late_commit_without_version_2 = simulated(auto_feature_upgrade_enable=False)(late_commit)
+
+
+@simulated()
+async def test_version_2_needs_no_request_for_partitions_or_epochs(scene: Scene) -> None:
+    producer = await scene.producer("p", transaction_timeout_ms=500)
+    await commit(producer, b"a")
+    names: set[str] = set()
+
+    def note(request: Request) -> None:
+        names.add(request.api.name)
+
+    scene.wire.observe = note
+    await leave_open(producer, b"b")
+    await scene.world.sleep(1)
+    await producer.abort_transaction()
+    async with producer.transaction():
+        await producer.send("t", b"c")
+        await producer.send_offsets_to_transaction({T0: 1}, "g")
+    assert names - {"FindCoordinator", "Metadata", "ApiVersions"} == {
+        "Produce",
+        "TxnOffsetCommit",
+        "EndTxn",
+    }
+    assert await scene.read() == "ac"
+
+
 @simulated()
 async def test_a_pipeline_can_be_cancelled_at_any_moment(scene: Scene) -> None:
     await scene.write("abcdef")
@@ -167,7 +194,7 @@ async def test_a_pipeline_can_be_cancelled_at_any_moment(scene: Scene) -> None:
     cancelled_count = 0
     while batches := await consumer.getmany(timeout_ms=600, max_records=1):
         try:
-            async with asyncio.timeout(cancelled_count / 1000), producer.transaction(consumer):
+            async with asyncio.timeout(cancelled_count / 2000), producer.transaction(consumer):
                 await producer.send("u", batches[T0][0].value)
         except TimeoutError:
             cancelled_count += 1

@@ -1,6 +1,6 @@
 """Handlers of transactions: the requests of producers, of other brokers and of administrators.
 
-Source: Kafka `KafkaApis`, KIP-98, KIP-447, KIP-664.
+Source: Kafka `KafkaApis`, KIP-98, KIP-447, KIP-664, KIP-890.
 """
 
 from __future__ import annotations
@@ -27,8 +27,9 @@ from duolog_runtime.logs import Logger
 from ...config import BrokerConfig
 from ...controller.topic_names import CONSUMER_OFFSETS, name_problem
 from ...groups.coordinator import MAX_NAME_BYTES
+from ...transactions.coordinator import NO_PRODUCER
 from ...transactions.state_records import State, Transaction
-from ...transactions.transitions import OPEN
+from ...transactions.transitions import OPEN, Producer
 from ..coordinators.group_coordinator import GroupCoordinator
 from ..coordinators.internal_topic import InternalTopic
 from ..coordinators.transaction_coordinator import TransactionCoordinator
@@ -56,25 +57,29 @@ class TransactionApis:
         groups: GroupCoordinator,
         config: BrokerConfig,
         *,
+        allocate_producer_ids: Callable[[], Awaitable[range]],
         clock: Clock,
         log: Logger,
         dialer: Dialer = PLAIN_DIALER,
     ) -> None:
         self._replicas = replicas
         self._groups = groups
+        self._allocate_producer_ids = allocate_producer_ids
+        self._producer_ids = iter(range(0))
         self._clock = clock
         self._max_timeout_ms = config.transaction_max_timeout_ms
         self._calls = BrokerCalls(config.offsets_commit_timeout_ms + NETWORK_MS, dialer)
-        self._markers = MarkerWriter(replicas, topic, groups, self._calls, clock=clock, log=log)
+        self.markers = MarkerWriter(replicas, topic, groups, self._calls, clock=clock, log=log)
         self.coordinator = TransactionCoordinator(
             topic,
-            self._markers,
+            self.markers,
             clock=clock,
             log=log,
             expiration_ms=config.transactional_id_expiration_ms,
             check_interval_ms=config.transaction_remove_expired_transaction_cleanup_interval_ms,
+            level=lambda: replicas.image.features.transaction_version,
         )
-        self.verifier = TransactionVerifier(replicas, self.coordinator, self._calls)
+        self.verifier = TransactionVerifier(replicas, self.coordinator, self._calls, clock)
         replicas.listen(topic.name, self.coordinator)
         self.handlers: dict[int, Handler] = {
             txn.ADD_PARTITIONS_TO_TXN.key: self.on_add_partitions,
@@ -93,6 +98,12 @@ class TransactionApis:
         self._calls.close()
 
     # ---- producers -----------------------------------------------------------------------------
+
+    async def _unused_id(self) -> int:
+        """Return a producer id for a transactional id that has no epochs left."""
+        while (producer_id := next(self._producer_ids, None)) is None:
+            self._producer_ids = iter(await self._allocate_producer_ids())
+        return producer_id
 
     async def init_producer(
         self, request: InitProducerIdRequest, unused_id: int
@@ -187,18 +198,29 @@ class TransactionApis:
     def _partition_of_group(self, group_id: str) -> TopicPartitionName:
         return TopicPartitionName(CONSUMER_OFFSETS, self._groups.partition_of(group_id))
 
-    def on_end(self, context: RequestContext, request: txn.EndTxnRequest) -> None:
+    def on_end(self, context: RequestContext, request: txn.EndTxnRequest) -> Awaitable[None] | None:
         """Commit or abort a transaction."""
 
-        def reply(error_code: KafkaErrorCode) -> None:
-            context.answer(txn.EndTxnResponse(int(error_code)))
+        async def with_new_id() -> None:
+            self._end(context, request, await self._unused_id())
 
-        coordinator = self.coordinator.find(request.transactional_id)
+        if request.is_transaction_v2 and request.producer_epoch + 1 >= MAX_PRODUCER_EPOCH:
+            return with_new_id()
+        self._end(context, request, -1)
+        return None
+
+    def _end(self, context: RequestContext, request: txn.EndTxnRequest, unused_id: int) -> None:
+        def reply(error_code: KafkaErrorCode, following: Producer = NO_PRODUCER) -> None:
+            context.answer(txn.EndTxnResponse(int(error_code), *following))
+
+        name, producer = request.transactional_id, (request.producer_id, request.producer_epoch)
+        coordinator = self.coordinator.find(name)
         if isinstance(coordinator, KafkaErrorCode):
             reply(coordinator)
+        elif request.is_transaction_v2:
+            coordinator.end_with_epoch(name, producer, request.is_committed, unused_id, reply)
         else:
-            producer = (request.producer_id, request.producer_epoch)
-            coordinator.end(request.transactional_id, producer, request.is_committed, reply)
+            coordinator.end(name, producer, request.is_committed, reply)
 
     def on_offset_commit(
         self, context: RequestContext, request: txn.TxnOffsetCommitRequest
@@ -228,7 +250,9 @@ class TransactionApis:
             found.commit_offsets(commit, reply, producer)
             self._groups.append_now(key.partition)  # while the verification is valid
 
-        return self.verifier.verify(request.transactional_id, {key: producer}, write)
+        return self.verifier.verify(
+            request.transactional_id, {key: producer}, write, adds=request.is_transaction_v2
+        )
 
     # ---- markers -------------------------------------------------------------------------------
 
@@ -236,8 +260,17 @@ class TransactionApis:
         self, context: RequestContext, request: txn.WriteTxnMarkersRequest
     ) -> None:
         """Append markers to partitions that this broker leads."""
-        markers = [(_marker_of(each), each.partitions) for each in request.markers]
-        appends = [(marker, self._markers.append(marker, keys)) for marker, keys in markers]
+        markers = [_marker_of(each) for each in request.markers]
+        versions = request.transaction_versions or (0,) * len(markers)
+        if len(versions) != len(markers):
+            raise InvalidRequestError(
+                f"request has {len(markers)} markers and {len(versions)} transaction versions: "
+                "send one version for each marker, or none"
+            )
+        appends = [
+            (marker, self.markers.append(marker, version, each.partitions))
+            for marker, version, each in zip(markers, versions, request.markers, strict=True)
+        ]
         results = [txn.TxnMarkerResult(marker.producer_id, await done) for marker, done in appends]
         context.answer(txn.WriteTxnMarkersResponse(tuple(results)))
 

@@ -10,7 +10,7 @@ Source: Kafka `TransactionCoordinator`, `TransactionStateManager`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
@@ -45,10 +45,16 @@ class TransactionCoordinator(CoordinatorHost[PartitionTransactions]):
         log: Logger,
         expiration_ms: int,
         check_interval_ms: int,
+        level: Callable[[], int],
     ) -> None:
-        """`expiration_ms` is `transactional.id.expiration.ms`."""
+        """`expiration_ms` is `transactional.id.expiration.ms`, `level` `transaction.version`."""
         super().__init__(topic, clock=clock, log=log, check_interval_ms=check_interval_ms)
         self._markers = markers
+        self._level = level
+        self.loads_count = 0
+        self.loads_ms = 0
+        """Total time in which partitions were loaded."""
+        self.longest_load_ms = 0
         self._expiration_ms = expiration_ms
 
     def find(self, transactional_id: str) -> PartitionTransactions | KafkaErrorCode:
@@ -70,13 +76,19 @@ class TransactionCoordinator(CoordinatorHost[PartitionTransactions]):
             log=self._log,
             on_decided=partial(self._append_soon, led),
             on_prepared=on_prepared,
+            level=self._level,
         )
 
     async def _restore(self, led: LedPartition[PartitionTransactions]) -> int:
+        began_ms = self._clock.now_ms()
         # A decision above the high watermark can still be lost, so it must not cause markers.
         while not led.is_lost and not self.topic.knows_high_watermark(led.number):  # noqa: ASYNC110
             await asyncio.sleep(REPLICATION_CHECK_SECONDS)
         await self._load(led, Replay(led.coordinator.apply, decode_record))
+        duration_ms = self._clock.now_ms() - began_ms
+        self.loads_count += 1
+        self.loads_ms += duration_ms
+        self.longest_load_ms = max(self.longest_load_ms, duration_ms)
         return len(led.coordinator.transactions)
 
     async def _complete(
@@ -84,7 +96,9 @@ class TransactionCoordinator(CoordinatorHost[PartitionTransactions]):
     ) -> None:
         is_committed = decided.state is State.PREPARE_COMMIT
         marker = Marker(decided.producer_id, decided.producer_epoch, is_committed, led.leader_epoch)
-        await self._markers.deliver(marker, decided.partitions, lambda: led.is_lost)
+        await self._markers.deliver(
+            marker, decided.version, decided.partitions, lambda: led.is_lost
+        )
         led.coordinator.on_markers_written(transactional_id)
 
     def on_topics_deleted(self, topics: frozenset[str]) -> None:

@@ -24,6 +24,7 @@ from duolog_runtime.logs import Logger
 
 from ...controller.metadata_image import NO_LEADER
 from ...controller.topic_names import CONSUMER_OFFSETS
+from ...transactions.transitions import VERSION_2
 from ..network.broker_calls import BrokerCalls
 from ..replication.replica_manager import ReplicaManager
 from .group_coordinator import GroupCoordinator
@@ -59,11 +60,16 @@ class MarkerWriter:
         self._calls = calls
         self._clock = clock
         self._log = log
+        self.leaderless_count = 0
+        """Number of markers that wait until their partition has a leader."""
 
     def append(
-        self, marker: Marker, partitions: Sequence[TopicPartitionName]
+        self, marker: Marker, version: int, partitions: Sequence[TopicPartitionName]
     ) -> asyncio.Future[tuple[PartitionResult, ...]]:
-        """Append a marker to partitions that this broker leads, now. The results follow."""
+        """Append a marker to partitions that this broker leads, now. The results follow.
+
+        `version` is that of the transaction.
+        """
         done: asyncio.Future[tuple[PartitionResult, ...]] = asyncio.Future()
         distinct = dict.fromkeys(partitions)
         codes: dict[TopicPartitionName, int] = {}
@@ -77,15 +83,26 @@ class MarkerWriter:
             done.set_result(())
         batch = encode_marker(marker, self._clock.wall_ms())
         for each in distinct:
-            if each.topic == CONSUMER_OFFSETS:
+            if version >= VERSION_2 and self._is_late(marker, each):
+                on_written(each, KafkaErrorCode.INVALID_PRODUCER_EPOCH)
+            elif each.topic == CONSUMER_OFFSETS:
                 self._groups.end_transaction(each.partition, marker, partial(on_written, each))
             else:
                 self._topic.append_to(each, batch, partial(on_written, each))
         return done
 
+    def _is_late(self, marker: Marker, partition: TopicPartitionName) -> bool:
+        replica = self._replicas.get(partition)
+        return (
+            replica is not None
+            and replica.state.is_leader
+            and replica.producers.is_late_marker(marker)
+        )
+
     async def deliver(
         self,
         marker: Marker,
+        version: int,
         partitions: Collection[TopicPartitionName],
         is_lost: Callable[[], bool],
     ) -> None:
@@ -101,13 +118,16 @@ class MarkerWriter:
                     by_leader.setdefault(state.leader_id, []).append(each)
                 elif attempts < DELETED_ATTEMPTS or each.topic in image.unreadable:
                     by_leader.setdefault(NO_LEADER, []).append(each)
-            sends = [self._send(marker, *each) for each in by_leader.items()]
+            sends = [self._send(marker, version, *each) for each in by_leader.items()]
             results = [await sends[0]] if len(sends) == 1 else await asyncio.gather(*sends)
             failed = [each for found in results for each in found if each.error_code not in _FINAL]
             if not failed:
                 return
             remaining = [TopicPartitionName(each.topic, each.partition) for each in failed]
+            leaderless_count = len(by_leader.get(NO_LEADER, ()))
+            self.leaderless_count += leaderless_count
             await asyncio.sleep(min(RETRY_MS << min(attempts, 10), RETRY_MAX_MS) / 1000)
+            self.leaderless_count -= leaderless_count
             attempts += 1
             if attempts % WARNING_ATTEMPTS == 0:
                 self._log.warning(
@@ -117,10 +137,10 @@ class MarkerWriter:
                 )
 
     async def _send(
-        self, marker: Marker, leader_id: int, partitions: list[TopicPartitionName]
+        self, marker: Marker, version: int, leader_id: int, partitions: list[TopicPartitionName]
     ) -> Sequence[PartitionResult]:
         if leader_id == self._replicas.broker_id:
-            return await self.append(marker, partitions)
+            return await self.append(marker, version, partitions)
         code = KafkaErrorCode.LEADER_NOT_AVAILABLE
         leader = self._replicas.image.brokers.get(leader_id)
         if leader is not None:
@@ -128,10 +148,10 @@ class MarkerWriter:
             entry = TxnMarker(
                 producer_id, epoch, is_committed, tuple(partitions), coordinator_epoch
             )
+            request = WriteTxnMarkersRequest((entry,), (version,))
+            api_version = 1 if version >= VERSION_2 else 0
             try:
-                response = await self._calls.call(
-                    leader, WRITE_TXN_MARKERS, WriteTxnMarkersRequest((entry,))
-                )
+                response = await self._calls.call(leader, WRITE_TXN_MARKERS, request, api_version)
             except Error:
                 code = KafkaErrorCode.NETWORK_EXCEPTION
             else:

@@ -4,6 +4,9 @@ A late batch of a transaction that has ended would otherwise open a transaction 
 knows, and block `read_committed` consumers forever. The leader therefore asks the coordinator. The
 answer is valid only if the partition has got no marker of the producer since the question.
 
+With version 2 of transactions, the question also adds the partition. The epoch then protects the
+next transaction: the coordinator and the partition refuse a batch of an earlier one.
+
 Source: KIP-890, Kafka `AddPartitionsToTxnManager`, `VerificationGuard`.
 """
 
@@ -23,6 +26,7 @@ from duolog_protocol.broker.transaction_messages import (
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import Error
+from duolog_runtime.clocks import Clock
 
 from ...transactions.transitions import Producer
 from ..network.broker_calls import BrokerCalls
@@ -32,19 +36,23 @@ from .transaction_coordinator import TransactionCoordinator
 
 UNVERIFIED: Final = KafkaErrorCode.COORDINATOR_NOT_AVAILABLE
 """The coordinator gave no valid answer; the client should retry."""
+ADD_ATTEMPTS: Final = 2
+"""The marker of the previous transaction often arrives during the first question."""
 _RESULTS: Final[dict[int, KafkaErrorCode]] = {
     KafkaErrorCode.NONE: KafkaErrorCode.NONE,
     KafkaErrorCode.PRODUCER_FENCED: KafkaErrorCode.INVALID_PRODUCER_EPOCH,
     KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING: KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING,
     KafkaErrorCode.INVALID_TXN_STATE: KafkaErrorCode.INVALID_TXN_STATE,
     KafkaErrorCode.INVALID_REQUEST: KafkaErrorCode.INVALID_REQUEST,
+    KafkaErrorCode.CONCURRENT_TRANSACTIONS: KafkaErrorCode.CONCURRENT_TRANSACTIONS,
 }
-"""The final answers of a coordinator, and the errors that the producer gets for them."""
+"""The answers of a coordinator, and the errors that the producer gets for them."""
 _REASONS: Final = {
     KafkaErrorCode.INVALID_PRODUCER_EPOCH: "a newer producer or a timeout has ended the epoch",
     KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING: "the id has expired or has another producer id",
     KafkaErrorCode.INVALID_TXN_STATE: "the partition was not added to an ongoing transaction",
     KafkaErrorCode.INVALID_REQUEST: "the id is empty or too long",
+    KafkaErrorCode.CONCURRENT_TRANSACTIONS: "the previous transaction is still ending; retry",
     UNVERIFIED: "its coordinator is not available; retry",
 }
 
@@ -58,8 +66,18 @@ class TransactionVerifier:
     """Asks the coordinator before the first batch of a transaction in a partition."""
 
     def __init__(
-        self, replicas: ReplicaManager, coordinator: TransactionCoordinator, calls: BrokerCalls
+        self,
+        replicas: ReplicaManager,
+        coordinator: TransactionCoordinator,
+        calls: BrokerCalls,
+        clock: Clock,
     ) -> None:
+        self.failures_count = 0
+        """Number of partitions for which a question had an error."""
+        self.questions_count = 0
+        self.questions_ms = 0
+        """Total time of the questions."""
+        self._clock = clock
         self._replicas = replicas
         self._coordinator = coordinator
         self._calls = calls
@@ -81,7 +99,7 @@ class TransactionVerifier:
             if header.is_transactional:
                 writers[topic, number] = (header.producer_id, header.producer_epoch)
                 if (replica := self._replicas.get((topic, number))) is not None:
-                    replica.producers.expect(header)
+                    replica.producers.expect(header, starts_at_zero=request.is_transaction_v2)
 
         def append(partition: ProducePartition, results: Results) -> Appended:
             code = results.get((partition.topic, partition.partition))
@@ -94,15 +112,20 @@ class TransactionVerifier:
         def write(results: Results) -> None:
             on_appended([append(each, results) for each in partitions])
 
-        return self.verify(transactional_id, writers, write)
+        return self.verify(transactional_id, writers, write, adds=request.is_transaction_v2)
 
     def verify(
-        self, transactional_id: str, writers: Writers, write: Callable[[Results], None]
+        self,
+        transactional_id: str,
+        writers: Writers,
+        write: Callable[[Results], None],
+        *,
+        adds: bool,
     ) -> Awaitable[None] | None:
         """Call `write` with the results, which are valid until it returns.
 
         If that is not possible at once, the caller must await the result. The requests of one
-        transactional id keep their order.
+        transactional id keep their order. `adds`: add the partitions to the transaction.
         """
         previous = self._last.get(transactional_id)
         if previous is None and self._is_verified(transactional_id, writers):
@@ -114,7 +137,7 @@ class TransactionVerifier:
             try:
                 if previous is not None:
                     await previous.wait()
-                write(await self._ask(transactional_id, writers))
+                write(await self._results(transactional_id, writers, adds))
             finally:
                 done.set()
                 if self._last.get(transactional_id) is done:
@@ -142,12 +165,33 @@ class TransactionVerifier:
             return False
         return not any(found.verify(transactional_id, writers[key], key) for key in keys)
 
-    async def _ask(self, transactional_id: str, writers: Writers) -> Results:
+    async def _results(self, transactional_id: str, writers: Writers, adds: bool) -> Results:
+        began_ms = self._clock.now_ms()
+        for _ in range(ADD_ATTEMPTS if adds else 1):
+            results = await self._ask(transactional_id, writers, adds)
+            if UNVERIFIED not in results.values():
+                break
+        if results:
+            self.failures_count += sum(map(bool, results.values()))
+            self.questions_count += 1
+            self.questions_ms += self._clock.now_ms() - began_ms
+        return results
+
+    async def _ask(self, transactional_id: str, writers: Writers, adds: bool) -> Results:
         def guard(replica: Replica) -> tuple[int, int]:
             producer_id, _ = writers[replica.key]
             return replica.state.leader_epoch, replica.producers.last_marker_offset(producer_id)
 
-        guards = {replica: guard(replica) for replica in self._unverified(writers)}
+        def is_fenced(replica: Replica) -> bool:
+            return replica.producers.is_fenced(*writers[replica.key])
+
+        def result(replica: Replica) -> KafkaErrorCode:
+            if is_fenced(replica):
+                return KafkaErrorCode.INVALID_PRODUCER_EPOCH
+            is_valid = guards.get(replica) == guard(replica)
+            return answers.get(replica.key, UNVERIFIED) if is_valid else UNVERIFIED
+
+        guards = {each: guard(each) for each in self._unverified(writers) if not is_fenced(each)}
         by_producer: dict[Producer, list[TopicPartitionName]] = {}
         for replica in guards:
             by_producer.setdefault(writers[replica.key], []).append(
@@ -155,26 +199,33 @@ class TransactionVerifier:
             )
         answers: dict[tuple[str, int], KafkaErrorCode] = {}
         for producer, keys in by_producer.items():
-            codes = await self._request(transactional_id, producer, tuple(keys))
+            codes = await self._request(transactional_id, producer, tuple(keys), adds)
             answers.update(
                 zip(keys, [_RESULTS.get(each, UNVERIFIED) for each in codes], strict=False)
             )
-        return {
-            each.key: answers.get(each.key, UNVERIFIED)
-            if guards.get(each) == guard(each)
-            else UNVERIFIED
-            for each in self._unverified(writers)
-        }
+        return {each.key: result(each) for each in self._unverified(writers)}
 
     async def _request(
-        self, transactional_id: str, producer: Producer, keys: tuple[TopicPartitionName, ...]
+        self,
+        transactional_id: str,
+        producer: Producer,
+        keys: tuple[TopicPartitionName, ...],
+        adds: bool,
     ) -> Sequence[int]:
         """Return the error codes of the coordinator; there are none if it is unreachable."""
         host = self._coordinator
         local = host.find(transactional_id)
         if not isinstance(local, KafkaErrorCode):
             done: asyncio.Future[Sequence[int]] = asyncio.Future()
-            local.verify_all(transactional_id, producer, keys, done.set_result)
+            if adds:
+                local.add_partitions(
+                    transactional_id,
+                    producer,
+                    keys,
+                    lambda code: done.set_result([code] * len(keys)),
+                )
+            else:
+                local.verify_all(transactional_id, producer, keys, done.set_result)
             return await asyncio.shield(done)
         if local is not KafkaErrorCode.NOT_COORDINATOR:
             return [local] * len(keys)
@@ -183,7 +234,7 @@ class TransactionVerifier:
         if broker is None or broker.broker_id == self._replicas.broker_id:
             return ()
         request = AddPartitionsToTxnRequest(
-            (TransactionPartitions(transactional_id, *producer, True, keys),)
+            (TransactionPartitions(transactional_id, *producer, not adds, keys),)
         )
         try:
             response = await self._calls.call(broker, ADD_PARTITIONS_TO_TXN, request)

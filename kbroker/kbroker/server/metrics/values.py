@@ -20,6 +20,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.heap import resident_bytes
 
 from ...groups.membership import GroupState
+from ...transactions.state_records import State
 from ..counters import quantile_us
 from .endpoint import MetricsEndpoint, Row, histogram, labels
 
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
     from .view import BrokerView
 
 QUANTILES: Final = {"0.50": 0.5, "0.75": 0.75, "0.95": 0.95, "0.99": 0.99, "0.999": 0.999}
+LATE_TRANSACTION_MS: Final = 300_000
+"""A transaction is late if it exceeds `transaction.max.timeout.ms` by this time (KIP-664)."""
 _STARTED_S: Final = time.time()
 
 
@@ -67,6 +70,7 @@ def collect(broker: BrokerView) -> Iterator[Row]:
     yield from _replicas(broker)
     yield from _topics(broker)
     yield from _partitions(broker)
+    yield from _transactions(broker)
     yield from _groups(broker)
 
 
@@ -316,6 +320,11 @@ def _partitions(broker: BrokerView) -> Iterator[Row]:
     yield row(f"{prefix}_logendoffset", text, lambda each, _: each.log.log_end_offset, found)
     text = "Segments of the log"
     yield row(f"{prefix}_numlogsegments", text, lambda each, _: each.log.segment_count, found)
+    yield row(
+        "kafka_cluster_partition_laststableoffsetlag",
+        "Offsets that open transactions hide from read_committed consumers",
+        lambda each, _: each.state.high_watermark - each.last_stable_offset,
+    )
     prefix = "kafka_topic_partition"
     text = "End offset of the records that consumers can read"
     yield row(f"{prefix}_current_offset", text, lambda each, _: each.state.high_watermark)
@@ -335,6 +344,42 @@ def _partitions(broker: BrokerView) -> Iterator[Row]:
         text,
         lambda each, image: len(each.state.isr) < len(image.replicas),
     )
+
+
+def _transactions(broker: BrokerView) -> Iterator[Row]:
+    apis, replicas = broker.transactions, broker.replicas.replicas
+    if apis is None:
+        return
+    host, verifier = apis.coordinator, apis.verifier
+    since_ms = (
+        int(time.time() * 1000) - broker.config.transaction_max_timeout_ms - LATE_TRANSACTION_MS
+    )
+    led = [each.producers for each in replicas if each.state.is_leader]
+    late = sum([each.has_transaction_idle_since(since_ms) for each in led])
+    known = sum([len(each.producers) for each in replicas])
+    prefix = "kafka_server_replicamanager"
+    text = "Led partitions with a transaction that should have timed out"
+    yield gauge(f"{prefix}_partitionswithlatetransactionscount", text, late)
+    yield gauge(f"{prefix}_produceridcount", "Producer ids, counted in each replica", known)
+    prefix = "kafka_server_addpartitionstotxnmanager"
+    text = "Partitions that a coordinator did not confirm for a transaction"
+    yield counter(f"{prefix}_verificationfailurerate_total", text, verifier.failures_count)
+    text = "Time for which requests waited for such a confirmation"
+    times = [("_count", verifier.questions_count), ("_sum", verifier.questions_ms)]
+    yield f"{prefix}_verificationtimems", text, "summary", times
+    name = (
+        "kafka_coordinator_transaction_transactionmarkerchannelmanager_unknowndestinationqueuesize"
+    )
+    yield gauge(name, "Markers for partitions without a leader", apis.markers.leaderless_count)
+    prefix = "kafka_server_transaction_coordinator_metrics_partition_load_time"
+    text = "time to load a partition of __transaction_state, in ms"
+    yield gauge(f"{prefix}_max", f"Maximum {text}", host.longest_load_ms)
+    yield gauge(f"{prefix}_avg", f"Average {text}", host.loads_ms / max(host.loads_count, 1))
+    states: Counter[State] = Counter()
+    for coordinator in host.coordinators:
+        states.update([each.state for each in coordinator.transactions.values()])
+    samples = [(labels(state=each.label), states[each]) for each in State]
+    yield "kbroker_transactional_ids", "Transactional ids by state", "gauge", samples
 
 
 def _groups(broker: BrokerView) -> Iterator[Row]:

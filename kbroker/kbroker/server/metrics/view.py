@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from ...config import BrokerConfig
+from ..apis.transaction_apis import TransactionApis
 from ..control.cluster_control import ClusterControl
 from ..coordinators.group_coordinator import GroupCoordinator
 from ..logs.log_cleaner import LogCleaner
@@ -22,6 +23,7 @@ class BrokerView(Protocol):
     replicas: ReplicaManager
     connections: Connections | None
     control: ClusterControl | None
+    transactions: TransactionApis | None
 
     @property
     def groups(self) -> GroupCoordinator | None:

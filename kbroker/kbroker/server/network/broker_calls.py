@@ -24,9 +24,10 @@ class BrokerCalls:
         """Broker epoch and connection, by broker id."""
         self._connecting: defaultdict[int, asyncio.Lock] = defaultdict(asyncio.Lock)
 
-    async def call(self, broker: BrokerInfo, api: AnyApi, request: Any) -> Any:
+    async def call(self, broker: BrokerInfo, api: AnyApi, request: Any, version: int = 0) -> Any:
         """Send a request and return its response. Raises an `Error`.
 
+        Brokers of all releases know version 0; a later one needs a feature level.
         A timeout closes the connection, which discards the requests that are not sent yet.
         """
         link = None
@@ -34,7 +35,7 @@ class BrokerCalls:
             async with asyncio.timeout(self._timeout_ms / 1000):
                 async with self._connecting[broker.broker_id]:
                     link = await self._link(broker)
-                return (await link.call(api, request, broker_error, 0)).message
+                return (await link.call(api, request, broker_error, version)).message
         except TimeoutError:
             if link is not None:
                 link.abort()

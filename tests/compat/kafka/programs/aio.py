@@ -582,6 +582,7 @@ scenario.absent(
     *("alter-group-offsets", "delete-group-offsets", "delete-group"),
     *("elect-leaders", "describe-log-dirs", "transaction-admin"),
 )
+scenario.absent("only version 1 of transactions", "transaction-epochs", "transaction-recovery")
 
 if __name__ == "__main__":
     scenario.main(aiokafka.__version__, asyncio.run)

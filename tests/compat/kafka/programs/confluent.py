@@ -625,6 +625,7 @@ def secured(login: Login) -> None:
 
 
 scenario.absent("no such call", "delete-group-offsets", "describe-log-dirs", "transaction-admin")
+scenario.absent("only version 1 of transactions", "transaction-epochs", "transaction-recovery")
 
 if __name__ == "__main__":
     library = confluent_kafka.libversion()[0]

@@ -627,5 +627,7 @@ def secured(login: Login) -> None:
         same(values(receive(reader, 3)), [0, 1, 2], "records")
 
 
+scenario.absent("only version 1 of transactions", "transaction-epochs", "transaction-recovery")
+
 if __name__ == "__main__":
     scenario.main(kafka.__version__)

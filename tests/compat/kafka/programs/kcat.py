@@ -338,6 +338,7 @@ scenario.absent(
     *("alter-group-offsets", "delete-group-offsets", "delete-group", "elect-leaders"),
     *("describe-log-dirs", "unknown-topic", "topic-exists", "invalid-config", "transaction-admin"),
 )
+scenario.absent("only version 1 of transactions", "transaction-epochs", "transaction-recovery")
 
 if __name__ == "__main__":
     words = subprocess.run(["kcat", "-V"], capture_output=True, text=True, check=True).stdout

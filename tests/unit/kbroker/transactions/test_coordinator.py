@@ -29,7 +29,8 @@ TIMEOUT_MS = 60_000
 class World:
     """The id `t`, whose producer 7 has an ongoing transaction with partition A in epoch 0."""
 
-    def __init__(self) -> None:
+    def __init__(self, level: int = 0) -> None:
+        self.level = level
         self.clock = ManualClock()
         self.log = b""
         self.refusal = Code.NONE
@@ -46,6 +47,7 @@ class World:
             log=RecordingLogger(),
             on_decided=lambda: None,
             on_prepared=lambda _id, each: self.prepared.append((each.state, each.producer_epoch)),
+            level=lambda: self.level,
         )
         replay = Replay(self.coordinator.apply, decode_record)
         replay.add(self.log)
@@ -74,8 +76,21 @@ class World:
             unused_id,
         )
 
-    def add(self, partition: TopicPartitionName) -> list[Any]:
-        return self.ask(self.coordinator.add_partitions, "t", (7, 0), [partition])
+    def add(self, partition: TopicPartitionName, producer: tuple[int, int] = (7, 0)) -> list[Any]:
+        return self.ask(self.coordinator.add_partitions, "t", producer, [partition])
+
+    def end_v2(self, is_committed: bool, epoch: int = 0) -> list[Any]:
+        """Return the error, or the producer of the next transaction."""
+        replies: list[Any] = []
+        self.coordinator.end_with_epoch(
+            "t", (7, epoch), is_committed, 9, lambda code, found: replies.append(code or found)
+        )
+        self.store()
+        return replies
+
+    def skip_to_epoch(self, epoch: int) -> None:
+        current = self.coordinator.transactions["t"]
+        self.coordinator.apply(("t", current._replace(producer_epoch=epoch)))
 
     def end(self, is_committed: bool) -> list[Any]:
         return self.ask(self.coordinator.end, "t", (7, 0), is_committed)
@@ -141,9 +156,7 @@ def test_a_producer_can_retry_the_request_for_its_next_epoch() -> None:
 
 def test_the_last_epoch_is_followed_by_a_new_producer_id() -> None:
     world = World()
-    world.coordinator.apply(
-        ("t", world.coordinator.transactions["t"]._replace(producer_epoch=32766))
-    )
+    world.skip_to_epoch(32766)
     replies = world.init((7, 32766))
     world.write_markers()
     assert world.prepared == [(State.PREPARE_ABORT, 32767)]
@@ -207,6 +220,10 @@ def test_the_bytes_of_a_record() -> None:
     with_tag = flexible[:-1] + bytes.fromhex(f"01 64 0a {7:016x} 0001")
     assert encode_record(requested) == (key, with_tag)
     assert decode_record(key, with_tag) == requested
+    last = ("t", record[1]._replace(version=2, next_producer_id=9))
+    with_tags = flexible[:-1] + bytes.fromhex(f"02 01 08 {9:016x} 02 02 0002")
+    assert encode_record(last) == (key, with_tags)
+    assert decode_record(key, with_tags) == last
     for size in range(len(value)):
         with pytest.raises(UnreadableRecordError):
             decode_record(key, value[:size])
@@ -218,3 +235,71 @@ def test_the_number_of_waiting_requests_is_limited() -> None:
     replies = [world.add(B) for _ in range(MAX_WAITING + 1)]
     world.write_markers()
     assert replies == [[Code.NONE]] * MAX_WAITING + [[Code.CONCURRENT_TRANSACTIONS]]
+
+
+@pytest.mark.parametrize("is_committed", [True, False])
+def test_version_2_repeats_the_new_epoch_until_the_next_transaction(is_committed: bool) -> None:
+    world = World(level=2)
+    assert world.end_v2(is_committed) == [(7, 1)]
+    world.restart()
+    retry, opposite = world.end_v2(is_committed), world.end_v2(not is_committed)
+    world.write_markers()
+    assert retry + opposite == [(7, 1), Code.INVALID_TXN_STATE]
+    assert [epoch for _, epoch in world.prepared] == [1]
+    assert world.add(A) + world.add(B, (7, 1)) == [Code.PRODUCER_FENCED, Code.NONE]
+    assert world.end_v2(is_committed) == [Code.PRODUCER_FENCED]
+    assert world.coordinator.transactions["t"].state is State.ONGOING
+
+
+def test_version_2_aborts_an_empty_transaction_but_does_not_commit_it() -> None:
+    world = World(level=2)
+    world.end_v2(True)
+    world.write_markers()
+    assert world.end_v2(True, 1) + world.end_v2(False, 1) == [Code.INVALID_TXN_STATE, (7, 2)]
+    world.write_markers()
+    assert world.add(A, (7, 1)) == [Code.PRODUCER_FENCED]
+
+
+def test_version_2_has_a_new_producer_id_after_the_last_epoch() -> None:
+    world = World(level=2)
+    world.skip_to_epoch(32766)
+    assert world.end_v2(True, 32766) == [(9, 0)]
+    world.restart()
+    replies = [world.end_v2(True, 32766), world.add(B, (9, 0))]
+    world.write_markers()
+    assert (replies, world.prepared) == ([[(9, 0)], [Code.NONE]], [(State.PREPARE_COMMIT, 32767)])
+    assert world.end_v2(True, 32766) == [Code.INVALID_PRODUCER_ID_MAPPING]
+
+
+@pytest.mark.parametrize(("epoch", "following"), [(0, (7, 1)), (32766, (9, 0))])
+def test_version_2_continues_after_a_timeout(epoch: int, following: tuple[int, int]) -> None:
+    world = World(level=2)
+    world.skip_to_epoch(epoch)
+    world.advance(TIMEOUT_MS)
+    world.write_markers()
+    assert world.end_v2(True, epoch) == [Code.INVALID_TXN_STATE]
+    assert world.end_v2(False, epoch) == world.end_v2(False, epoch) == [following]
+    assert world.add(A, following) == [Code.NONE]
+
+
+def test_a_replaced_producer_cannot_get_the_epoch_of_its_successor() -> None:
+    world = World(level=2)
+    world.init()
+    world.restart()
+    world.write_markers()
+    assert world.end_v2(False) == [Code.PRODUCER_FENCED]
+
+
+def test_below_the_feature_level_the_epoch_and_the_records_stay() -> None:
+    world = World()
+    assert world.end_v2(True) == [(-1, -1)]
+    assert encode_record(("t", world.coordinator.transactions["t"]))[1][:2] == b"\0\0"
+    world.write_markers()
+    world.level = 2
+    assert world.end_v2(True) == [(-1, -1)]
+
+
+def test_a_replaced_coordinator_does_not_refuse_the_epochs_of_its_successor() -> None:
+    world = World(level=2)
+    world.refusal = Code.REQUEST_TIMED_OUT
+    assert world.add(A, (7, 1)) + world.end_v2(True, 1) == [Code.NOT_COORDINATOR] * 2

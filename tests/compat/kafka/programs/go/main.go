@@ -67,6 +67,8 @@ var scenarios = []scenario{
 	{"transaction-fencing", transactionFencing},
 	{"transaction-timeout", transactionTimeout},
 	{"transaction-admin", transactionAdmin},
+	{"transaction-epochs", transactionEpochs},
+	{"transaction-recovery", transactionRecovery},
 	{"create-topic", createTopic},
 	{"describe-topic", describeTopic},
 	{"create-partitions", createPartitions},

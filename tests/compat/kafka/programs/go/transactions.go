@@ -115,3 +115,31 @@ func transactionAdmin(ctx context.Context) {
 	same(producers[0].CurrentTxnStartOffset, int64(0), "start of the transaction")
 	check(sender.EndTransaction(ctx, kgo.TryCommit))
 }
+
+func transactionEpochs(ctx context.Context) {
+	topic := newTopic(ctx, 2, nil)
+	sender := client(kgo.TransactionalID(topic))
+	defer sender.Close()
+	for value, end := range []kgo.TransactionEndTry{kgo.TryCommit, kgo.TryAbort, kgo.TryCommit} {
+		begin(ctx, sender, topic, value)
+		found := must(admin.DescribeTransactions(ctx, topic))[topic]
+		same(int(found.ProducerEpoch), value, "epoch")
+		check(sender.EndTransaction(ctx, end))
+	}
+	expect(ctx, topic, kgo.ReadCommitted(), 0, 2)
+}
+
+func transactionRecovery(ctx context.Context) {
+	topic := newTopic(ctx, 2, nil)
+	slow := client(kgo.TransactionalID(topic), kgo.TransactionTimeout(3*time.Second))
+	defer slow.Close()
+	begin(ctx, slow, topic, 0)
+	for must(admin.DescribeTransactions(ctx, topic))[topic].State != "CompleteAbort" {
+		time.Sleep(100 * time.Millisecond)
+	}
+	check(slow.EndTransaction(ctx, kgo.TryAbort))
+	begin(ctx, slow, topic, 1)
+	check(slow.EndTransaction(ctx, kgo.TryCommit))
+	same(int(must(admin.DescribeTransactions(ctx, topic))[topic].ProducerEpoch), 2, "epoch")
+	expect(ctx, topic, kgo.ReadCommitted(), 1)
+}

@@ -63,6 +63,15 @@ public final class Scenarios {
   private static String bootstrapServers;
   static Admin admin;
 
+  /** This version of the client does not have the feature. */
+  static final class Absent extends RuntimeException {
+    private static final long serialVersionUID = 1;
+
+    Absent(String reason) {
+      super(reason);
+    }
+  }
+
   interface Scenario {
     void run() throws Exception;
   }
@@ -156,6 +165,9 @@ public final class Scenarios {
       work.cancel(true);
       return "failed not done within " + SECONDS + " s";
     } catch (ExecutionException error) {
+      if (error.getCause() instanceof Absent absent) {
+        return "absent " + absent.getMessage();
+      }
       error.printStackTrace();
       return "failed " + error.getCause().toString().replaceAll("\\s+", " ");
     }

@@ -4,6 +4,7 @@ import java.util.OptionalLong;
 import java.util.Set;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.ListTransactionsOptions;
+import org.apache.kafka.clients.admin.TransactionDescription;
 import org.apache.kafka.clients.admin.TransactionState;
 import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.producer.KafkaProducer;
@@ -20,7 +21,9 @@ final class Transactions {
           "transaction-offsets", Transactions::offsets,
           "transaction-fencing", Transactions::fencing,
           "transaction-timeout", Transactions::timeout,
-          "transaction-admin", Transactions::administer);
+          "transaction-admin", Transactions::administer,
+          "transaction-epochs", Transactions::epochs,
+          "transaction-recovery", Transactions::recover);
 
   private static KafkaProducer<String, String> transactional(String id, int timeoutMs) {
     var sender =
@@ -158,6 +161,49 @@ final class Transactions {
       admin.fenceProducers(List.of(topic)).all().get();
       expectFenced(sender);
     }
+  }
+
+  private static TransactionDescription describe(String id) throws Exception {
+    return Scenarios.admin.describeTransactions(List.of(id)).description(id).get();
+  }
+
+  private static void requireVersion2() {
+    if (System.getProperty("client.version").startsWith("3.")) {
+      throw new Scenarios.Absent("only version 1 of transactions");
+    }
+  }
+
+  private static void epochs() throws Exception {
+    requireVersion2();
+    String topic = Scenarios.newTopic(2);
+    try (var sender = transactional(topic)) {
+      for (int value : List.of(0, 1, 2)) {
+        begin(sender, topic, value);
+        Scenarios.same(describe(topic).producerEpoch(), value, "epoch");
+        if (value == 1) {
+          sender.abortTransaction();
+        } else {
+          sender.commitTransaction();
+        }
+      }
+    }
+    expect(topic, "read_committed", 0, 2);
+  }
+
+  private static void recover() throws Exception {
+    requireVersion2();
+    String topic = Scenarios.newTopic(2);
+    try (var slow = transactional(topic, 3000)) {
+      begin(slow, topic, 0);
+      while (describe(topic).state() != TransactionState.COMPLETE_ABORT) {
+        Thread.sleep(100);
+      }
+      slow.abortTransaction();
+      begin(slow, topic, 1);
+      slow.commitTransaction();
+      Scenarios.same(describe(topic).producerEpoch(), 2, "epoch");
+    }
+    expect(topic, "read_committed", 1);
   }
 
   private Transactions() {}

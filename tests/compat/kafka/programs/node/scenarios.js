@@ -387,6 +387,8 @@ const absent = {
   'static-membership': 'no static members',
   'delete-group-offsets': 'no such call',
   'transaction-admin': 'no such call',
+  'transaction-epochs': 'only version 1 of transactions',
+  'transaction-recovery': 'only version 1 of transactions',
   'elect-leaders': 'no such call',
   'describe-log-dirs': 'no such call',
   'unknown-member': 'commits only as a member, and refuses itself to alter offsets of an active group',

@@ -35,6 +35,7 @@ class Session:
         self.cluster = cluster
         self.calls = BrokerCalls(20_000)
         self.producer = (-1, -1)
+        self.is_v2 = False
         self.sequences: Counter[Any] = Counter()
 
     def _leaders(self, key: tuple[str, int]) -> list[Any]:
@@ -61,7 +62,8 @@ class Session:
 
     async def ask(self, key: tuple[str, int], api: AnyApi, request: Any) -> Any:
         replicas = (await self.leader(key)).server.replicas
-        return await self.calls.call(replicas.image.brokers[replicas.broker_id], api, request)
+        broker = replicas.image.brokers[replicas.broker_id]
+        return await self.calls.call(broker, api, request, api.max_version)
 
     async def init(self, name: str = "t", timeout_ms: int = 60_000) -> Any:
         return await self.ask(
@@ -85,7 +87,9 @@ class Session:
             attributes=TRANSACTIONAL_BIT,
         )
         self.sequences[key] += 1
-        request = kb.ProduceRequest(name, -1, 10_000, (kb.ProducePartition(*key, batch),))
+        request = kb.ProduceRequest(
+            name, -1, 10_000, (kb.ProducePartition(*key, batch),), self.is_v2
+        )
         code = (await self.ask(key, kb.PRODUCE, request)).partitions[0].error_code
         self.sequences[key] -= bool(code)
         return code
@@ -93,10 +97,18 @@ class Session:
     async def end(self, is_committed: bool) -> None:
         """End the transaction. The retries wait for its markers."""
         request = txn.EndTxnRequest("t", *self.producer, is_committed)
-        assert await self.ask(STATES, txn.END_TXN, request) == (0,)
+        assert await self.ask(STATES, txn.END_TXN, request) == (0, -1, -1)
         async with asyncio.timeout(20):
             while code := (await self.ask(STATES, txn.END_TXN, request)).error_code:
                 assert code == Code.CONCURRENT_TRANSACTIONS
+
+    async def end_v2(self, is_committed: bool) -> None:
+        """End the transaction, and continue in the next epoch without waiting for the markers."""
+        request = txn.EndTxnRequest("t", *self.producer, is_committed, True)
+        response = await self.ask(STATES, txn.END_TXN, request)
+        assert response.error_code == 0
+        self.producer = response[1:]
+        self.sequences.clear()
 
     async def read(self, key: tuple[str, int]) -> tuple[int, list[int]]:
         """Return the last stable offset and the first offsets of the aborted transactions."""
@@ -116,7 +128,7 @@ class Session:
     async def send_offset(self, offset: int, generation_id: int = -1, member_id: str = "") -> Any:
         offsets = (gm.OffsetCommitPartition(*A, offset, -1, None),)
         request = txn.TxnOffsetCommitRequest(
-            "t", "g", *self.producer, generation_id, member_id, None, offsets
+            "t", "g", *self.producer, generation_id, member_id, None, offsets, self.is_v2
         )
         return (await self.ask(OFFSETS, txn.TXN_OFFSET_COMMIT, request)).partitions[0].error_code
 
@@ -168,6 +180,29 @@ async def test_transactions_and_their_offsets_survive_the_coordinator(brokers: i
         assert [await session.read(each) for each in KEYS] == [(9, [3])] * 3
         assert await session.committed() == (2, 0)
         assert [await session.produce(each) for each in KEYS] == [Code.INVALID_TXN_STATE] * 3
+
+
+@pytest.mark.parametrize("brokers", [1, 3])
+async def test_version_2_adds_partitions_and_refuses_late_requests(brokers: int) -> None:
+    async with started(brokers) as session:
+        session.is_v2, first = True, session.producer
+        session.sequences[A] = 1
+        assert await session.produce(A) == Code.OUT_OF_ORDER_SEQUENCE_NUMBER
+        session.sequences[A] = 0
+        for offset, is_committed in enumerate([True, False]):
+            assert await asyncio.gather(*[session.produce(each) for each in KEYS]) == [0] * 3
+            assert await session.send_offset(offset) == 0
+            await session.end_v2(is_committed)
+        assert await session.produce(A) == 0
+        assert session.producer == (first[0], 2)
+        late = txn.WriteTxnMarkersRequest((txn.TxnMarker(*session.producer, True, (A,), 9),), (2,))
+        (result,) = (await session.ask(A, txn.WRITE_TXN_MARKERS, late)).markers
+        assert result.partitions[0].error_code == Code.INVALID_PRODUCER_EPOCH
+        session.producer = first
+        codes = {await session.send_offset(7), *[await session.produce(each) for each in KEYS]}
+        assert codes == {Code.INVALID_PRODUCER_EPOCH}
+        assert [await session.read(each) for each in KEYS] == [(4, [2])] * 3
+        assert await session.committed() == (0, 0)
 
 
 async def test_a_marker_during_the_verification_invalidates_it(
