@@ -39,7 +39,7 @@ IMPURE_STORAGE = {"asyncio", "selectors", "select", "socket", "subprocess", "tim
 # Pure folders receive everything that they need from outside as an argument.
 PURE = {
     *("core", "zab", "tree", "access"),  # `core` exists in client too
-    *("partitions", "groups", "transactions", "controller", "coordination"),
+    *("partitions", "groups", "transactions", "controller", "coordination", "shares"),
 }
 ZKSERVER_MODULES = {"config", "metrics", "security"}
 """Modules of zkserver outside its folders that `server` may import."""
@@ -58,12 +58,13 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
         "partitions": set(),
         "coordination": set(),
         "groups": {"partitions", "coordination", "controller"},
+        "shares": set(),
         "transactions": {"coordination"},
         "controller": {"partitions"},
         "storage": set(),
         "server": {
             *("partitions", "groups", "transactions", "controller", "coordination"),
-            "storage",
+            *("shares", "storage"),
             *("access", "config", "security_config", "security_files", "oauth", "kafka_settings"),
         },
     },

@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from .recipes.semaphore import Semaphore
     from .recipes.watchers import watch_children, watch_data
     from .retry import Retry
+    from .share_consumer import ShareConsumer, ShareRecord
     from .values import (
         ConsumerRebalanceListener,
         ConsumerRecord,
@@ -100,6 +101,8 @@ _HOMES = {
     "SessionState": "duolog.core.zk_session",
     "SetPartitioner": "duolog.recipes.partitioner",
     "ShallowParty": "duolog.recipes.party",
+    "ShareConsumer": "duolog.share_consumer",
+    "ShareRecord": "duolog.share_consumer",
     "Stat": "duolog_protocol.types",
     "TopicPartition": "duolog_protocol.types",
     "Transaction": "duolog.zk",
@@ -159,6 +162,8 @@ __all__ = [
     "SessionState",
     "SetPartitioner",
     "ShallowParty",
+    "ShareConsumer",
+    "ShareRecord",
     "Stat",
     "TopicPartition",
     "Transaction",

@@ -20,9 +20,9 @@ from duolog_protocol.errors import (
 from duolog_protocol.types import TopicPartition
 
 from .admin_configs import ConfigOperations, setting_text
-from .admin_groups import GroupOperations
 from .admin_partitions import PartitionOperations
 from .admin_security import SecurityOperations
+from .admin_shares import ShareOperations
 from .admin_transactions import TransactionOperations
 from .arguments import Names, entries, names, several
 from .offset_lookup import list_offsets
@@ -43,7 +43,7 @@ TOPICS_PER_REQUEST: Final = 100
 class Admin(
     PartitionOperations,
     ConfigOperations,
-    GroupOperations,
+    ShareOperations,
     TransactionOperations,
     SecurityOperations,
 ):

@@ -13,6 +13,7 @@ from duolog_protocol.errors import ConfigError
 
 from .controller.listeners import ALL_INTERFACES, PLAINTEXT, Listener, parse_listeners
 from .groups.settings import GroupSettings
+from .groups.share_settings import ShareSettings
 from .partitions.setting_types import INT64_MAX, InvalidSettingError, text_of
 from .partitions.topic_config import TopicConfig
 from .security_config import check_security
@@ -204,6 +205,41 @@ class BrokerConfig:
     """Maximum number of members of a group (Kafka: `group.max.size`)."""
     group_min_session_timeout_ms: int = 6_000
     """Minimum session timeout of a group member (Kafka: `group.min.session.timeout.ms`)."""
+    group_share_delivery_count_limit: int = 5
+    """Maximum number of deliveries of a record to a share group (Kafka: same name)."""
+    group_share_heartbeat_interval_ms: int = 5_000
+    """Interval of the heartbeats of a share group's members (Kafka: same name)."""
+    group_share_max_share_sessions: int = 2_000
+    """Maximum number of share consumers that fetch from this broker (Kafka: same name)."""
+    group_share_max_size: int = 200
+    """Maximum number of members of a share group (Kafka: same name)."""
+    group_share_partition_max_record_locks: int = 2_000
+    """Maximum number of offsets of a partition from the oldest unfinished record of a share group
+    to the newest delivered one (Kafka: same name)."""
+    group_share_record_lock_duration_ms: int = 30_000
+    """Time in which a share consumer must acknowledge or renew a record (Kafka: same name)."""
+    group_share_session_timeout_ms: int = 45_000
+    """Time without a heartbeat after which a member leaves its share group (Kafka: same name)."""
+    group_share_min_delivery_count_limit: int = 2
+    """Minimum `share.delivery.count.limit` of a group (Kafka: same name)."""
+    group_share_max_delivery_count_limit: int = 10
+    """Maximum `share.delivery.count.limit` of a group (Kafka: same name)."""
+    group_share_min_heartbeat_interval_ms: int = 5_000
+    """Minimum `share.heartbeat.interval.ms` of a group (Kafka: same name)."""
+    group_share_max_heartbeat_interval_ms: int = 15_000
+    """Maximum `share.heartbeat.interval.ms` of a group (Kafka: same name)."""
+    group_share_min_partition_max_record_locks: int = 100
+    """Minimum `share.partition.max.record.locks` of a group (Kafka: same name)."""
+    group_share_max_partition_max_record_locks: int = 4_000
+    """Maximum `share.partition.max.record.locks` of a group (Kafka: same name)."""
+    group_share_min_record_lock_duration_ms: int = 15_000
+    """Minimum `share.record.lock.duration.ms` of a group (Kafka: same name)."""
+    group_share_max_record_lock_duration_ms: int = 60_000
+    """Maximum `share.record.lock.duration.ms` of a group (Kafka: same name)."""
+    group_share_min_session_timeout_ms: int = 45_000
+    """Minimum `share.session.timeout.ms` of a group (Kafka: same name)."""
+    group_share_max_session_timeout_ms: int = 60_000
+    """Maximum `share.session.timeout.ms` of a group (Kafka: same name)."""
     offset_metadata_max_bytes: int = 4096
     """Maximum length of the text committed with an offset (Kafka: `offset.metadata.max.bytes`)."""
     offsets_commit_timeout_ms: int = 5_000
@@ -445,6 +481,9 @@ class BrokerConfig:
             offset_metadata_max_bytes=self.offset_metadata_max_bytes,
             offsets_retention_ms=self.offsets_retention_minutes * 60_000,
             group_max_pending_members=self.group_max_pending_members,
+            shares=ShareSettings(
+                *[getattr(self, f"group_share_{name}") for name in ShareSettings._fields]
+            ),
         )
 
 

@@ -141,7 +141,13 @@ TABLE: Final = (
     ),
     Row(
         "no effect",
-        "group.consumer.* group.coordinator.* group.share.* group.streams.* share.* "
+        "group.share.assign* group.share.*.assignment.interval.ms group.share.*.class.name "
+        "group.share.enable group.share.initialize.* group.share.max.groups",
+        "share groups have one assignor, and store their state in `__consumer_offsets`",
+    ),
+    Row(
+        "no effect",
+        "group.consumer.* group.coordinator.* group.streams.* share.* "
         "errors.deadletterqueue.* remote.* log.local.* log.remote.* "
         "follower.fetch.last.tiered.offset.enable delegation.token.* password.encoder.* "
         "sasl.kerberos.* sasl.login.* sasl.oauthbearer.assertion.* sasl.oauthbearer.client.* "

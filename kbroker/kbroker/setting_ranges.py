@@ -12,6 +12,7 @@ from typing import Any, Final
 from duolog_protocol.errors import ConfigError
 
 from .controller.topic_names import MAX_NEW_PARTITIONS
+from .groups import share_settings
 from .partitions.setting_types import INT32_MAX, INT64_MAX
 
 _POSITIVE: Final = (
@@ -44,6 +45,7 @@ _POSITIVE: Final = (
 )
 RANGES: Final[dict[str, tuple[float, float]]] = {
     **dict.fromkeys(_POSITIVE, (1, INT64_MAX)),
+    **{f"group_share_{name}": each for name, each in share_settings.RANGES.items()},
     "broker_id": (-1, INT32_MAX),
     "default_replication_factor": (1, 32_767),
     "fetch_max_bytes": (0, INT64_MAX),

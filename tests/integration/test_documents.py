@@ -60,6 +60,13 @@ def test_the_guide_of_admin_names_all_its_methods() -> None:
     assert {each for each in dir(Admin) if each[0] != "_"} - named == {"start", "stop"}
 
 
+async def test_the_example_of_share_groups_runs(capsys: pytest.CaptureFixture[str]) -> None:
+    (work,) = programs_of("docs/use/share-groups.md")
+    async with Cluster() as cluster:
+        await work(cluster.bootstrap_servers)
+    assert capsys.readouterr().out.splitlines() == [f"b'resize photo 7' delivery {n}" for n in "12"]
+
+
 async def test_the_examples_of_transactions_run() -> None:
     transfer, notify = programs_of("docs/use/transactions.md")
     async with asyncio.timeout(60), Cluster() as cluster, asyncio.TaskGroup() as tasks:

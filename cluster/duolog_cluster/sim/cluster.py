@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable
 from typing import Any, Final, Self
 
-from duolog import Admin, Consumer, Producer, ZkClient
+from duolog import Admin, Consumer, Producer, ShareConsumer, ZkClient
 from duolog_cluster.inprocess_zk import ZkMember, new_zk_node
 from duolog_protocol.errors import Error
 from duolog_runtime.logs import RecordingLogger
@@ -130,6 +130,10 @@ class SimCluster:
     def producer(self, **settings: Any) -> Producer:
         """Create a `Producer` that uses the clock and the random numbers of the world."""
         return Producer(**{**self._kafka_client_settings(), **settings})
+
+    def share_consumer(self, *topics: str, **settings: Any) -> ShareConsumer:
+        """Create a `ShareConsumer` that uses the clock and the random numbers of the world."""
+        return ShareConsumer(*topics, **{**self._kafka_client_settings(), **settings})
 
     def consumer(self, **settings: Any) -> Consumer:
         """Create a `Consumer` that uses the clock and the random numbers of the world."""

@@ -16,10 +16,12 @@ from duolog_protocol.broker.broker_messages import (
     FetchResponse,
     MetadataResponse,
 )
+from duolog_protocol.broker.share_messages import SHARE_FETCH, ShareFetchResponse
 from duolog_protocol.error_codes import KafkaErrorCode
 
 from .check import NATIVE, Check, Problem, name_of
 from .quotas import FETCH_RATE, MUTATION_RATE, PRODUCE_RATE, Bucket, Quotas
+from .share_permissions import Restricted, unrestricted
 
 Now = Callable[[], int]
 _FIRST_STRICT_VERSION: Final = {
@@ -61,6 +63,18 @@ def _fetch(check: Check, bucket: Bucket, now_ms: Now) -> None:
         if request.max_bytes > limit:  # a larger response would cause a long pause
             min_bytes = min(request.min_bytes, limit)
             check.request = request._replace(max_bytes=limit, min_bytes=min_bytes)
+
+
+def _share_fetch(check: Check, bucket: Bucket, now_ms: Now) -> None:
+    def charged(response: ShareFetchResponse) -> ShareFetchResponse:
+        size_bytes = sum([len(x.records) for each in response.topics for x in each.partitions])
+        check.throttle_ms = bucket.take(size_bytes, now_ms())
+        return response
+
+    request, may_read = unrestricted(check.request)
+    check.edits.append(charged)
+    max_bytes = min(request.max_bytes, int(bucket.burst))
+    check.request = Restricted(request._replace(max_bytes=max_bytes), may_read)
 
 
 def _first_use(check: Check, bucket: Bucket, now_ms: Now) -> None:
@@ -114,6 +128,7 @@ def _partitions_changed(check: Check, topic: Any) -> int:
 _CHARGES: Final[dict[int, tuple[str, Callable[[Check, Bucket, Now], None]]]] = {
     PRODUCE.key: (PRODUCE_RATE, _produce),
     FETCH.key: (FETCH_RATE, _fetch),
+    SHARE_FETCH.key: (FETCH_RATE, _share_fetch),
     METADATA.key: (MUTATION_RATE, _first_use),
     **dict.fromkeys(_FIRST_STRICT_VERSION, (MUTATION_RATE, _mutations)),
 }

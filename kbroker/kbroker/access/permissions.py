@@ -23,12 +23,14 @@ from duolog_protocol.broker.acl_types import CLUSTER_NAME, AclResourceType, Need
 from duolog_protocol.broker.acl_types import AclOperation as Op
 from duolog_protocol.broker.catalog import DECLARED_APIS
 from duolog_protocol.broker.sasl_messages import SASL_APIS
+from duolog_protocol.broker.share_messages import STORE_SHARE_STATE
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
 from duolog_protocol.kafka.conversions import NO_OPERATIONS
 from duolog_protocol.kafka.wire import UNKNOWN_ID_MARK, RequestTopics, topic_id_text
 
 from .check import DENIED, NATIVE, Check, Problem, merged, name_of
+from .share_permissions import SHARE_PERMISSIONS
 
 TOPIC: Final = AclResourceType.TOPIC
 GROUP: Final = AclResourceType.GROUP
@@ -366,7 +368,8 @@ def _list_transactions(check: Check) -> None:
 
 
 _APIS_OF_BROKERS: Final = {
-    each.key for each in (broker.FETCH, txn.ADD_PARTITIONS_TO_TXN, txn.WRITE_TXN_MARKERS)
+    each.key
+    for each in (broker.FETCH, txn.ADD_PARTITIONS_TO_TXN, txn.WRITE_TXN_MARKERS, STORE_SHARE_STATE)
 }
 """APIs with forms that need a broker's identity even without an authorizer."""
 LOGIN_APIS: Final = frozenset([API_VERSIONS.key, *SASL_APIS])
@@ -374,6 +377,7 @@ LOGIN_APIS: Final = frozenset([API_VERSIONS.key, *SASL_APIS])
 
 PERMISSIONS: Final[dict[int, tuple[Step, ...]]] = {
     **{key: api.needs for key, api in DECLARED_APIS.items()},
+    **SHARE_PERMISSIONS,
     broker.PRODUCE.key: (_transactional_batches, Needs(Op.WRITE, TOPIC, each="partitions")),
     broker.FETCH.key: (_fetch,),
     broker.LIST_OFFSETS.key: (_DESCRIBE_TOPICS,),

@@ -63,6 +63,7 @@ from .offsets_topic_records import (
 )
 from .pending_values import PendingValues
 from .settings import MAX_TIMEOUT_MS, GroupSettings
+from .share_group import ShareGroup
 from .subscriptions import CONSUMER_PROTOCOL_TYPE
 from .surroundings import Surroundings
 
@@ -463,6 +464,8 @@ class PartitionCoordinator:
             return is_orphan(value.topic_id, self._id_of(topic))
 
         group = self.groups.get(group_id)
+        if group is not None and isinstance(group.kind, ShareGroup) and not deleted_topics:
+            group.kind.progress.clean_up(self._around.image())
         if group is None or group.kind is not None or self._is_abandoned:
             return
         retention_ms = self._around.settings.offsets_retention_ms

@@ -11,6 +11,8 @@ from typing import Final, NamedTuple, Protocol
 
 from .group_store import GroupStore
 from .offsets_topic_records import KindKey
+from .share_group import ShareGroup
+from .share_records import KEY_VERSIONS as SHARE_KEYS
 from .surroundings import Surroundings
 
 
@@ -58,5 +60,7 @@ class KindOfGroup(NamedTuple):
     """Creates an empty group with this id."""
 
 
-KINDS: Final[dict[str, KindOfGroup]] = {}
+KINDS: Final[dict[str, KindOfGroup]] = {
+    "share": KindOfGroup(frozenset(SHARE_KEYS), ShareGroup),
+}
 """The kinds by their `group_type`."""

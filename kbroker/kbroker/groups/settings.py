@@ -8,6 +8,7 @@ from typing import Final
 from duolog_protocol.errors import ConfigError
 
 from ..coordination.record_fields import MAX_STRING_BYTES
+from .share_settings import ShareSettings
 
 MAX_METADATA_LIMIT: Final = MAX_STRING_BYTES // 3
 """A UTF-16 unit takes up to three bytes of UTF-8."""
@@ -34,6 +35,7 @@ class GroupSettings:
     """Time for which offsets are kept after the last member left (`offsets.retention.minutes`)."""
     group_max_pending_members: int = 10_000
     """Maximum number of unused member ids of a group."""
+    shares: ShareSettings = ShareSettings()  # noqa: RUF009 - a tuple
 
     def __post_init__(self) -> None:
         for name, lowest, highest in (

@@ -52,6 +52,7 @@ from .apis.data_apis import MAX_WAIT_MS, DataApis
 from .apis.group_apis import GroupApis
 from .apis.partition_logs import PartitionLogs
 from .apis.security_apis import SecurityApis
+from .apis.share_apis import ShareApis
 from .apis.topic_apis import TopicApis
 from .apis.transaction_apis import TransactionApis
 from .control.access_store import AccessStore
@@ -194,6 +195,7 @@ class Broker:
         self.control: ClusterControl | None = None
         self._groups: GroupCoordinator | None = None
         self.transactions: TransactionApis | None = None
+        self.shares: ShareApis | None = None
         self._access: AccessStore | None = None
         self._metrics: HttpServer | None = None
 
@@ -295,7 +297,7 @@ class Broker:
     async def _run(self, tasks: asyncio.TaskGroup, zk: ZkClient, stop: asyncio.Event) -> None:
         """Connect to zkserver and serve until `stop` is set or the log directory fails."""
         assert self.control is not None and self._groups is not None
-        assert self.transactions is not None
+        assert self.transactions is not None and self.shares is not None
         assert self._access is not None
         await self._start_metrics()
         stopping = tasks.create_task(stop.wait(), name="stop")
@@ -315,6 +317,7 @@ class Broker:
             tasks.create_task(run_periodically(jobs, self._clock), name="upkeep"),
             tasks.create_task(self._groups.run(), name="groups"),
             tasks.create_task(self.transactions.coordinator.run(), name="transactions"),
+            tasks.create_task(self.shares.run(), name="shares"),
             tasks.create_task(
                 self._replication.run(self.replicas.isrs, self.control.alter_isr),
                 name="replication",
@@ -503,6 +506,16 @@ class Broker:
             response_memory=connections.response_memory,
         )
         group_apis = GroupApis(groups, control, self._addresses, transactions.coordinator)
+        shares = self.shares = ShareApis(
+            *(self.replicas, groups, control, self._purgatory, config),
+            addresses=self._addresses,
+            cold_reads=data_apis.cold_reads,
+            arm_timer=self._timer.arm,
+            clock=self._clock,
+            rng=self._rng,
+            log=self._log,
+            dialer=self._dialer,
+        )
         assert connections.gate is not None
         rules = connections.gate.rules
         self._access = AccessStore(zk, rules, self._log, connections.apply_rules)
@@ -510,7 +523,7 @@ class Broker:
         families = (data_apis, topic_apis, config_apis, admin_apis, group_apis, transactions)
         connections.serve(
             Apis(
-                [each.handlers for each in (*families, security_apis)],
+                [each.handlers for each in (*families, shares, security_apis)],
                 version=self._version,
                 max_frame_bytes=min(config.socket_request_max_bytes, MAX_RESPONSE_BYTES),
                 image=lambda: control.image,

@@ -10,6 +10,7 @@ from .declaration import DeclaredApi
 from .group_messages import GROUP_APIS
 from .sasl_messages import SASL_APIS
 from .security_messages import SECURITY_APIS
+from .share_messages import SHARE_APIS
 from .transaction_messages import TRANSACTION_APIS
 
 ALL_APIS: Final[dict[int, AnyApi]] = (
@@ -20,5 +21,6 @@ ALL_APIS: Final[dict[int, AnyApi]] = (
     | TRANSACTION_APIS
     | SASL_APIS
     | SECURITY_APIS
+    | SHARE_APIS
 )
 DECLARED_APIS: Final = {key: api for key, api in ALL_APIS.items() if isinstance(api, DeclaredApi)}

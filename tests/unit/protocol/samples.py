@@ -21,6 +21,7 @@ from tests.unit.protocol.broker.admin_samples import ADMIN_REQUESTS, ADMIN_RESPO
 from tests.unit.protocol.broker.cluster_samples import CLUSTER_REQUESTS, CLUSTER_RESPONSES
 from tests.unit.protocol.broker.group_samples import GROUP_REQUESTS, GROUP_RESPONSES
 from tests.unit.protocol.broker.security_samples import SECURITY_REQUESTS, SECURITY_RESPONSES
+from tests.unit.protocol.broker.share_samples import SHARE_REQUESTS, SHARE_RESPONSES
 from tests.unit.protocol.broker.transaction_samples import (
     TRANSACTION_REQUESTS,
     TRANSACTION_RESPONSES,
@@ -240,6 +241,8 @@ REQUESTS |= CLUSTER_REQUESTS
 RESPONSES |= CLUSTER_RESPONSES
 REQUESTS |= SECURITY_REQUESTS
 RESPONSES |= SECURITY_RESPONSES
+REQUESTS |= SHARE_REQUESTS
+RESPONSES |= SHARE_RESPONSES
 NATIVE_APIS: dict[int, AnyApi] = zk.ZK_APIS | catalog.ALL_APIS
 ALL_APIS = list(NATIVE_APIS.values())
 

@@ -75,7 +75,7 @@ class DataApis:
         self._replicas = replicas
         self._control = control
         self._purgatory = purgatory
-        self._cold_reads = ColdReads(disk, memory=response_memory)
+        self.cold_reads = ColdReads(disk, memory=response_memory)
         self._arm_timer = arm_timer
         self._clock = clock
         self._max_fetch_bytes = max_fetch_bytes
@@ -86,9 +86,9 @@ class DataApis:
         self._run_bytes = 0
         self._lone_count = 0
         """Number of consecutive runs with one request."""
-        self._consumer_fetches = ConsumerFetches(replicas, self._cold_reads, purgatory)
+        self._consumer_fetches = ConsumerFetches(replicas, self.cold_reads, purgatory)
         self._follower_fetches = FollowerFetches(
-            replicas, self._cold_reads, purgatory, lambda: control.image.brokers, clock
+            replicas, self.cold_reads, purgatory, lambda: control.image.brokers, clock
         )
         self.handlers: dict[int, Handler] = {
             PRODUCE.key: ProduceGate(self.on_produce, self._max_batch_bytes).on_produce,

@@ -23,6 +23,7 @@ from ...groups.membership import GroupState
 from ...transactions.state_records import State
 from ..counters import quantile_us
 from .endpoint import MetricsEndpoint, Row, histogram, labels
+from .shares import share_rows
 
 if TYPE_CHECKING:
     from duolog_runtime.logs import Logger
@@ -72,6 +73,7 @@ def collect(broker: BrokerView) -> Iterator[Row]:
     yield from _partitions(broker)
     yield from _transactions(broker)
     yield from _groups(broker)
+    yield from share_rows(broker)
 
 
 def _broker(broker: BrokerView) -> Iterator[Row]:

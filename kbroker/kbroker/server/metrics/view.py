@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from ...config import BrokerConfig
+from ..apis.share_apis import ShareApis
 from ..apis.transaction_apis import TransactionApis
 from ..control.cluster_control import ClusterControl
 from ..coordinators.group_coordinator import GroupCoordinator
@@ -24,6 +25,7 @@ class BrokerView(Protocol):
     connections: Connections | None
     control: ClusterControl | None
     transactions: TransactionApis | None
+    shares: ShareApis | None
 
     @property
     def groups(self) -> GroupCoordinator | None:

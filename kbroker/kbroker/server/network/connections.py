@@ -144,10 +144,11 @@ class Client:
         self.waiting: dict[Request, Callable[[], None]] = {}
         """Delayed requests, with the function that removes each one when the connection ends."""
 
-    def detach(self) -> None:
-        """Close the state that handlers keep for the connection."""
-        while self.attachments:
-            self.attachments.popitem()[1].close()
+    def detach(self, *, for_rules: bool = False) -> None:
+        """Close the state that handlers keep for the connection, or that new rules outdate."""
+        for owner, each in list(self.attachments.items()):
+            if not (for_rules and each.outlives_rules):
+                self.attachments.pop(owner).close()
 
 
 class Connections:
@@ -238,7 +239,7 @@ class Connections:
             else:
                 client.guard.on_rules_changed()
                 if client.guard.rights is not None and client.guard.rights.acls is not None:
-                    client.detach()  # a fetch session may have lost its permission
+                    client.detach(for_rules=True)  # a fetch session may have lost its permission
             if client.backlog:
                 self._resume(link)
 

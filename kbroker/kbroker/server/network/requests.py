@@ -16,6 +16,9 @@ class Address(NamedTuple):
 class Attachment(Protocol):
     """State that a handler keeps between the requests of one connection."""
 
+    outlives_rules: bool
+    """Whether each request checks the permissions of the state, so that new ACLs keep it."""
+
     def close(self) -> None:
         """Release the state: the connection has ended, or its permissions may have changed."""
         ...

@@ -40,6 +40,8 @@ _new: Final = tuple.__new__
 class _Subscription:
     """The partitions that one connection fetches. Each of them is due, held or idle."""
 
+    outlives_rules = False
+
     def __init__(self, owner: ConsumerFetches, isolation_level: int) -> None:
         self._owner = owner
         self.isolation_level = isolation_level

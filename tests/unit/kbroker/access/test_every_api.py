@@ -7,6 +7,7 @@ import pytest
 
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker import group_messages as group
+from duolog_protocol.broker import share_messages as share
 from duolog_protocol.broker.catalog import ALL_APIS, DECLARED_APIS
 from duolog_protocol.errors import BrokerError
 from duolog_protocol.kafka.codec import KafkaCodec
@@ -35,15 +36,16 @@ KAFKAS_TABLE = {
     "READ GROUP x": "JoinGroup SyncGroup Heartbeat LeaveGroup",
     "DESCRIBE GROUP x": "FindCoordinator DescribeGroups DescribeRebalance ListGroups",
     "DELETE GROUP x": "DeleteGroups",
-    "READ GROUP x, READ TOPIC x": "OffsetCommit",
-    "DESCRIBE GROUP x, DESCRIBE TOPIC x": "OffsetFetch",
-    "DELETE GROUP x, READ TOPIC x": "OffsetDelete",
+    "READ GROUP x, DESCRIBE TOPIC x": "ShareGroupHeartbeat",
+    "READ GROUP x, READ TOPIC x": "ShareFetch OffsetCommit",
+    "DESCRIBE GROUP x, DESCRIBE TOPIC x": "DescribeShareGroupOffsets OffsetFetch",
+    "DELETE GROUP x, READ TOPIC x": "OffsetDelete DeleteShareGroupOffsets",
     WRITE_ID: "InitProducerId EndTxn",
     f"{WRITE_ID}, WRITE TOPIC x": "AddPartitionsToTxn",
     f"{WRITE_ID}, READ GROUP x": "AddOffsetsToTxn",
     f"{WRITE_ID}, READ GROUP x, READ TOPIC x": "TxnOffsetCommit",
     "DESCRIBE TRANSACTIONAL_ID x": "DescribeTransactions ListTransactions",
-    "CLUSTER_ACTION CLUSTER": "WriteTxnMarkers",
+    "CLUSTER_ACTION CLUSTER": "WriteTxnMarkers StoreShareState",
     "DESCRIBE CLUSTER": "DescribeLogDirs ListPartitionReassignments DescribeCluster DescribeAcls "
     "DescribeUserScramCredentials",
     "ALTER CLUSTER": "ElectLeaders AlterPartitionReassignments CreateAcls DeleteAcls "
@@ -71,6 +73,7 @@ VALUES = {
     "TransactionalIdPattern": None,
     "IncludeClusterAuthorizedOperations": True,
     "ForgottenTopicsData": [],
+    "AcknowledgementBatches": [],
     **{name: [] for name in ("StatesFilter", "TypesFilter", "StateFilters", "ProducerIdFilters")},
 }
 DENIALS = {29, 30, 31, 53}
@@ -98,6 +101,8 @@ def forms(api, topic_id="", **changed):
     native = kb.DescribeConfigsRequest(("x",))
     if api is group.DESCRIBE_REBALANCE:
         native = group.DescribeRebalanceRequest("x")
+    if api is share.STORE_SHARE_STATE:
+        native = share.StoreShareStateRequest("x", "x", 0, 0, 1, 0, share.ShareProgress(0))
     for layout in [each for each in KAFKA_APIS.values() if each.native_key == api.key]:
         last = 3 if api.name == "AddPartitionsToTxn" and not changed else layout.max_version
         has_names = api in (kb.METADATA, kb.DELETE_TOPICS)
@@ -183,7 +188,7 @@ async def test_only_brokers_fetch_as_followers_verify_and_write_markers(tmp_path
             await world.set_acls(acl("ALLOW ALL TOPIC *"), acl("ALLOW ALL TRANSACTIONAL_ID *"))
         for user in ("alice", "broker"):
             links = await world.kafka(user), await world.native(user)
-            for api in (ALL_APIS[key] for key in (1, 24, 27)):
+            for api in (ALL_APIS[key] for key in (1, 24, 27, share.STORE_SHARE_STATE.key)):
                 for form in forms(api, topic_id, ReplicaId=2, VerifyOnly=True):
                     assert await is_refused(api, form, *links) == (user == "alice"), api
 

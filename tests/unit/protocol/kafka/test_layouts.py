@@ -34,6 +34,18 @@ EVERY = [
     for version in range(layout.min_version, layout.max_version + 1)
 ]
 ACL_NAMES = {f"{name}_filter": name for name in NATIVE[29].request.cls._fields}
+SHARE_NAMES = {
+    "acknowledge_types": "types",
+    "acquisition_lock_timeout_ms": "lock_duration_ms",
+    "assignor_name": "assignor",
+    "group_ids": "groups",
+    "group_state": "state",
+    "partition_index": "partition",
+    "share_acquire_mode": "acquire_mode",
+    "share_session_epoch": "session_epoch",
+    "subscribed_topic_names": "subscribed_topics",
+    "topic_name": "topic",
+}
 NATIVE_NAMES = {
     0: {"name": "topic", "topic_id": "topic", "index": "partition"},
     1: {"partition_index": "partition", "epoch": "leader_epoch", "topic_id": "topic"},
@@ -145,6 +157,7 @@ NATIVE_NAMES = {
         "unknown_state_filters": "unknown_states",
     },
     47: {"name": "topic", "partition_index": "partition"},
+    **dict.fromkeys((76, 77, 78, 79, 90, 91, 92), SHARE_NAMES),
 }
 """By API: native names of fields that Kafka names otherwise, not only in another spelling."""
 REQUEST_NAMES = {
@@ -270,6 +283,8 @@ def test_a_request_arrives_with_every_value_in_its_field(key: int, version: int)
             continue
         is_id = path.endswith("TopicId") and type(sent) is bytes
         value = f"name of {topic_id_text(sent)}" if is_id else sent
+        if is_id and topic_id_text(sent) in received:
+            value = topic_id_text(sent)
         if value in received and value is not True:
             assert received[value] == native_name(key, path, REQUEST_NAMES.get(key))
         else:

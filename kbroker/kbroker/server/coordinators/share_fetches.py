@@ -1,0 +1,234 @@
+"""A share fetch that waits for records, and acquires them for its member.
+
+Source: Kafka `DelayedShareFetch`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Hashable, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from duolog_protocol.batches.records import CorruptBatchError
+from duolog_protocol.broker.broker_messages import AbortedTransaction
+from duolog_protocol.broker.share_messages import RECORD_LIMIT, ShareFetchRequest
+from duolog_protocol.codec import Piece
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import BrokerError, StorageError
+
+from ...shares.delivery import Delivery
+from ...shares.sessions import PartitionId, Session
+from ...shares.window import WHOLE_BATCHES, Window
+from ...storage.log import LogSlice
+from ..replication.delayed import ColdReads
+from ..replication.replica import Replica
+from .share_partitions import MOVED, SharePartition, SharePartitions
+
+MAX_READS: Final = 64
+"""Maximum number of reads in one attempt. A long run of aborted batches takes several attempts."""
+MAX_RESPONSE_BYTES: Final = 8 * 1024 * 1024
+
+Problem = tuple[int, str | None]
+"""Error code and message."""
+Resolve = Callable[[PartitionId], Replica | Problem]
+"""Returns the replica of a partition if this broker leads it and the client may read it."""
+
+
+class Sources(NamedTuple):
+    """The parts of the broker that a fetch uses."""
+
+    partitions: SharePartitions
+    cold_reads: ColdReads
+
+
+class _Read(NamedTuple):
+    key: PartitionId
+    shared: SharePartition
+    found: LogSlice
+    aborted: Sequence[AbortedTransaction]
+
+
+class DelayedShareFetch:
+    """Completes when it has acquired records, or when a partition has an error."""
+
+    def __init__(
+        self,
+        request: ShareFetchRequest,
+        session: Session,
+        resolve: Resolve,
+        sources: Sources,
+        on_done: Callable[[dict[PartitionId, Delivery], dict[PartitionId, Problem]], None],
+    ) -> None:
+        self._request = request
+        self._session = session
+        self._resolve = resolve
+        self._sources = sources
+        self._on_done = on_done
+        self._keys = session.in_turn()
+        self._limits = sources.partitions.limits_of(session.group_id)
+        level = sources.partitions.text_of(session.group_id, "share.isolation.level")
+        self._only_stable = level == "read_committed"
+        self._deliveries: dict[PartitionId, Delivery] = {}
+        self._problems: dict[PartitionId, Problem] = {}
+        self._wanted_count = request.max_records
+        self._room_bytes = min(
+            sources.cold_reads.memory.room_bytes(request.min_bytes, request.max_bytes),
+            MAX_RESPONSE_BYTES,
+        )
+        self._reads_left = 0
+        self._is_expired = self._is_reading = self._is_done = False
+
+    def keys(self) -> list[Hashable]:
+        """Return the keys whose changes can complete the request."""
+        keys: list[Hashable] = [self._session]
+        for key in self._keys:
+            if isinstance(replica := self._resolve(key), Replica):
+                keys += [replica.key, (self._session.group_id, *key)]
+        return keys
+
+    def cancel(self) -> None:
+        """Acquire nothing more: the connection has ended."""
+        self._is_done = True
+        self._sources.partitions.purgatory.forget(self)
+
+    def try_complete(self) -> bool:
+        """Acquire records, and report them if there are any."""
+        if self._is_done or self._is_reading:
+            return self._is_done
+        if not self._session.is_closed:
+            self._acquire()
+            if self._is_reading or self._is_done:
+                return self._is_done
+            if not (self._deliveries or self._problems or self._is_expired):
+                return False
+        self._is_done = True
+        self._on_done(self._deliveries, self._problems)
+        return True
+
+    def on_expired(self) -> None:
+        """Report the available records. A read from the disk is completed first."""
+        self._is_expired = True
+        self.try_complete()
+
+    def _acquire(self) -> None:
+        ready: list[tuple[PartitionId, SharePartition, Window]] = []
+        for key in self._keys:
+            if isinstance(replica := self._resolve(key), Replica):
+                shared = self._sources.partitions.open(self._session.group_id, replica)
+                if shared.refusal:
+                    self._problems[key] = _refusal(shared)
+                    shared.close(MOVED)  # the next fetch claims again
+                elif (window := shared.window_for(self._session.member_id)) is not None:
+                    window.limits = self._limits
+                    ready.append((key, shared, window))
+            else:
+                self._problems[key] = replica
+        self._reads_left = MAX_READS
+        missing_bytes = min(self._request.min_bytes, self._room_bytes)
+        counts = missing_bytes > 1 and not (self._is_expired or self._deliveries)
+        for key, shared, window in ready if counts else ():
+            try:
+                missing_bytes -= self._available_bytes(shared, window, missing_bytes)
+            except (BrokerError, StorageError, OSError) as error:
+                self._problems[key] = self._failure(shared, error)
+        for key, shared, window in () if counts and missing_bytes > 0 else ready:
+            try:
+                self._take(key, shared, window)
+            except (BrokerError, StorageError, OSError) as error:
+                self._problems[key] = self._failure(shared, error)
+            if self._is_reading or self._is_done:
+                return
+        if not self._reads_left and not self._deliveries:
+            wake = partial(self._sources.partitions.purgatory.on_changed, self._session)
+            asyncio.get_running_loop().call_soon(wake)
+
+    def _end_of(self, shared: SharePartition, window: Window) -> int:
+        """Return the end of the readable records, after skipping those that the log has deleted."""
+        replica = shared.replica
+        if replica.log.log_start_offset > window.start_offset:
+            window.skip(window.start_offset, replica.log.log_start_offset)
+            shared.on_changed(wakes=False)
+        return replica.last_stable_offset if self._only_stable else replica.state.high_watermark
+
+    def _available_bytes(self, shared: SharePartition, window: Window, wanted_bytes: int) -> int:
+        end, available = self._end_of(shared, window), window.next_available()
+        if wanted_bytes <= 0 or available is None or available[0] >= end:
+            return 0
+        found = shared.replica.log.read(available[0], max_bytes=wanted_bytes, end_offset=end)
+        return wanted_bytes if found.end_offset < end else found.size_bytes
+
+    def _take(self, key: PartitionId, shared: SharePartition, window: Window) -> None:
+        log, end = shared.replica.log, self._end_of(shared, window)
+        while self._wanted_count > 0 and self._reads_left:
+            delivery = self._deliveries.get(key)
+            available = window.next_available(0 if delivery is None else delivery.next_offset)
+            if available is None or available[0] >= end or (delivery and delivery.is_closed):
+                return
+            start, room_bytes = available[0], max(self._room_bytes, 0)
+            stop = min(available[1], start + self._wanted_count, end)
+            found = log.read(start, max_bytes=room_bytes, end_offset=stop, min_one_batch=False)
+            if not found.size_bytes:  # the next batch exceeds one of the limits
+                found = log.read(start, max_bytes=0, end_offset=end)
+            if not found.size_bytes or (self._deliveries and found.size_bytes > room_bytes):
+                return
+            self._reads_left -= 1
+            aborted = log.aborted.overlapping(start, found.end_offset) if self._only_stable else ()
+            read, pieces = _Read(key, shared, found, aborted), found.read_cached()
+            if pieces is None and not self._deliveries:
+                self._is_reading = True
+                self._sources.cold_reads.submit(
+                    lambda found=found: [found.read()],  # type: ignore[misc]
+                    partial(self._on_read, read),
+                    found.size_bytes,
+                )
+            if not pieces or not self._deliver(read, pieces):
+                return
+
+    def _on_read(self, read: _Read, pieces: list[Sequence[Piece]] | None) -> None:
+        self._is_reading = False
+        if pieces is None:
+            self._problems[read.key] = KafkaErrorCode.KAFKA_STORAGE_ERROR, "the read has failed"
+        elif not (self._is_done or self._session.is_closed or read.shared.is_closed):
+            self._deliver(read, pieces[0])
+        if self.try_complete():
+            self.cancel()
+
+    def _deliver(self, read: _Read, pieces: Sequence[Piece]) -> bool:
+        """Acquire the records of a read. Returns false if its batches are invalid."""
+        key, shared, found, aborted = read
+        assert shared.window is not None
+        delivery = self._deliveries.get(key) or Delivery()
+        count, size_bytes = delivery.count, delivery.size_bytes
+        room = self._wanted_count if self._request.acquire_mode == RECORD_LIMIT else WHOLE_BATCHES
+        try:
+            delivery.add(
+                *(shared.window, self._session.member_id, (found.start_offset, pieces, aborted)),
+                *(room, self._sources.partitions.clock.now_ms()),
+            )
+        except CorruptBatchError as error:
+            self._problems[key] = KafkaErrorCode.CORRUPT_MESSAGE, str(error)
+            return False
+        shared.on_changed(wakes=False)
+        if delivery.count:
+            self._deliveries[key] = delivery
+        self._wanted_count -= delivery.count - count
+        self._room_bytes -= delivery.size_bytes - size_bytes
+        shared.replica.sent_count += delivery.count - count
+        shared.replica.sent_bytes += delivery.size_bytes - size_bytes
+        return True
+
+    def _failure(self, shared: SharePartition, error: Exception) -> Problem:
+        log = self._sources.partitions.log
+        log.error("read_failed", partition=shared.replica.key, error=str(error))
+        return KafkaErrorCode.KAFKA_STORAGE_ERROR, str(error)
+
+
+def _refusal(shared: SharePartition) -> Problem:
+    if shared.refusal == KafkaErrorCode.FENCED_LEADER_EPOCH:
+        return MOVED, "a newer leader has the partition"
+    # Kafka's clients end on any other code that they do not know.
+    return KafkaErrorCode.UNKNOWN_SERVER_ERROR, (
+        f"share group {shared.group_id[:100]!r} was not assigned {shared.replica.key.topic} "
+        f"(error {shared.refusal}): send a heartbeat that subscribes to the topic"
+    )

@@ -1,0 +1,1 @@
+"""Pure parts of share groups (KIP-932): members, acquired records, sessions, stored state."""
