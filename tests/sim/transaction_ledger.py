@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from duolog import ConsumerRecord
+from duolog_protocol.batches.records import read_header
 
 from .transaction_wire import Answered, Request
 from .violation import Violation
@@ -60,6 +61,8 @@ class Ledger:
 
     def __init__(self) -> None:
         self.attempts: list[Attempt] = []
+        self.stored: set[tuple[str, int]] = set()
+        """Topics and offsets of the acknowledged batches."""
         self._generation_id = -1
         self._epochs: dict[int, int] = {}
         self._started: set[tuple[int, int]] = set()
@@ -109,6 +112,8 @@ class Ledger:
                 return lambda response: self._on_synced(message.generation_id, response)
             case "InitProducerId" if message.transactional_id is not None:
                 return lambda response: self._on_epoch(message, response)
+            case "Produce" if request.origin is not None:
+                return lambda response: self._on_produced(request, response)
             case "OffsetFetch":
                 lowest = self._ends("committed")
                 return lambda response: self._on_offsets(lowest, response)
@@ -120,14 +125,27 @@ class Ledger:
                     return lambda response: _refused("EpochFences", wanted, *response.transactions)
         return None
 
-    def check_late(self, request: Request, response: Any, following: Attempt) -> None:
-        """Check the response to a request that arrived during a later attempt of its pipeline."""
+    def check_late(
+        self, request: Request, response: Any, following: Attempt, stored: set[tuple[str, int]]
+    ) -> None:
+        """Check the response to a request that arrived during a later attempt of its pipeline.
+
+        A batch may be recognized as a duplicate of one in `stored`.
+        """
         if request.api.name == "EndTxn":
             is_old_result = (response.producer_id, response.producer_epoch) == following.producer
             is_accepted = not response.error_code and not is_old_result
+        elif request.api.name == "Produce":
+            is_accepted = not _stored(response) <= stored
         else:
             is_accepted = not all(each.error_code for each in response.partitions)
         require(not is_accepted, "NoLateEntry", request.api.name, "entered", following)
+
+    def _on_produced(self, request: Request, response: Any) -> None:
+        if stored := _stored(response):
+            self.stored |= stored
+            header = read_header(request.message.partitions[0].records)
+            request.origin.producer = (header.producer_id, header.producer_epoch)
 
     def _on_synced(self, generation_id: int, response: Any) -> None:
         if not response.error_code:
@@ -151,6 +169,10 @@ class Ledger:
                 if not group.error_code and not each.error_code:
                     low, high = lowest.get(each.partition, -1), highest.get(each.partition, 0)
                     require(low <= each.offset <= high, "CommittedOffset", each, low, high)
+
+
+def _stored(response: Any) -> set[tuple[str, int]]:
+    return {(each.topic, each.base_offset) for each in response.partitions if not each.error_code}
 
 
 def _refused(invariant: str, request: Any, *responses: Any) -> None:

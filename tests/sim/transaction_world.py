@@ -43,7 +43,6 @@ from duolog import (
 )
 from duolog_cluster.sim import SimCluster, SimMachine, SimWorld
 from duolog_cluster.sim.cluster import SimMember
-from duolog_protocol.batches.records import read_header
 from duolog_runtime.logs import RecordingLogger
 from kbroker.controller import znodes
 from kbroker.controller.features import SUPPORTED
@@ -493,10 +492,6 @@ class TransactionWorld:
         def on_response(response: Any) -> None:
             if check is not None:
                 check(response)
-            is_batch = request.api.name == "Produce" and request.origin is not None
-            if is_batch and not response.partitions[0].error_code:
-                header = read_header(request.message.partitions[0].records)
-                request.origin.producer = (header.producer_id, header.producer_epoch)
             if fault is not None and not self._is_recovering:
                 self._running_faults.append(self._spawn(fault()))
 
@@ -514,11 +509,12 @@ class TransactionWorld:
 
     async def _deliver(self, request: Request) -> None:
         following = self._following(request)
+        stored = self.ledger.stored.copy()
         response = await self.wire.deliver(request)
         self.note("late arrival", request.message, response)
         if following and response is not None and self._can_enter(request):
             self.note(f"in the next transaction: {request.api.name}")
-            self.ledger.check_late(request, response, following)
+            self.ledger.check_late(request, response, following, stored)
 
     def _following(self, request: Request) -> Attempt | None:
         """Return a later attempt of the request's pipeline, if it has stored a batch."""
