@@ -133,6 +133,10 @@ class TxnOffsetCommitResponse(NamedTuple):
     partitions: tuple[PartitionResult, ...]
 
 
+class UnknownGroupTxnCommit(TxnOffsetCommitResponse):
+    """Refuses a member of an unknown group. Kafka's protocol has its own error code for that."""
+
+
 class DescribeProducersRequest(NamedTuple):
     """Describe the producers that write to partitions (KIP-664)."""
 

@@ -236,10 +236,19 @@ def write_txn_offset_commit(
     version: int,
     topics: RequestTopics | None,
 ) -> Any:
-    """Let the producer abort after a failed verification, from version 4 on (KIP-890)."""
+    """Let the producer abort after a failed verification, from version 4 on (KIP-890).
+
+    Version 6 has its own codes for an unknown group and an old member epoch (KIP-1319).
+    """
+    results: Any = response.partitions
+    illegal = KafkaErrorCode.ILLEGAL_GENERATION
     if topics is not None and topics.has_unknown:
-        response = txn.TxnOffsetCommitResponse(tuple(with_unknown_ids(response.partitions)))
-    return response if version < 4 else (_replaced(response.partitions, *_ABORTABLE),)
+        results = with_unknown_ids(results)
+    if version < 6:
+        results = _replaced(results, KafkaErrorCode.STALE_MEMBER_EPOCH, illegal)
+    elif isinstance(response, txn.UnknownGroupTxnCommit):
+        results = _replaced(results, illegal, KafkaErrorCode.GROUP_ID_NOT_FOUND)
+    return (results if version < 4 else _replaced(results, *_ABORTABLE),)
 
 
 # ---- Administration ----------------------------------------------------------------------------

@@ -31,7 +31,7 @@ def produce(d: Draft, step: Step) -> dict:
     if is_transactional and step.version < 3:
         step.version = 7
     if is_transactional and 12 in d.versions["Produce"] and d.chance(d.style / 2):
-        step.version = 12
+        step.version = d.pick(12, 13)
     if is_transactional or (d.subject != "transactions" and step.version >= 3 and d.chance(0.4)):
         step.actor = d.choice(PRODUCERS)
     acks = d.mostly(d.pick(1, -1), 0, 0, 0, 2, -2)

@@ -217,6 +217,17 @@ def _(d: Difference) -> bool:
     return _codes(d, "Produce", "TxnOffsetCommit") == ((old, new) if is_new else (new, old))
 
 
+@row("Retry of EndTxn 5")
+def _(d: Difference) -> bool:
+    if (d.step.api, d.step.version) != ("EndTxn", 5):
+        return False
+    codes = d.their_entry.get("error_code"), d.our_entry.get("error_code")
+    if codes == (Code.INVALID_TXN_STATE, 0):
+        return d.step.fields["committed"] and d.our_entry["producer_epoch"] == -1
+    is_previous = getattr(d.step.fields["producer_epoch"], "delta", 0) < 0
+    return is_previous and codes in product([0, Code.INVALID_TXN_STATE], [Code.PRODUCER_FENCED])
+
+
 @row("Limits of topic settings", ends_program=True)
 def _(d: Difference) -> bool:
     is_accepted = _codes(d, "IncrementalAlterConfigs") == (Code.INVALID_CONFIG, 0)

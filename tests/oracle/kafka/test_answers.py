@@ -87,6 +87,8 @@ async def test_error_codes(side: Side) -> None:
         (produce(11, -1), Code.TRANSACTION_ABORTABLE),
         (add(0, True), Code.TRANSACTION_ABORTABLE),
         (add(9, True), Code.UNKNOWN_TOPIC_OR_PARTITION),
+        (Step("TxnOffsetCommit", 5, in_transaction | commit), Code.ILLEGAL_GENERATION),
+        (Step("TxnOffsetCommit", 6, in_transaction | commit), Code.GROUP_ID_NOT_FOUND),
         (describe_producers("a b"), Code.INVALID_TOPIC_EXCEPTION),
     ]
     results = await side.run(START + [step for step, _ in cases])

@@ -61,7 +61,7 @@ def add_offsets_to_txn(d: Draft, step: Step) -> dict:
 @request("TxnOffsetCommit", transactions=7)
 def txn_offset_commit(d: Draft, step: Step) -> dict:
     if d.chance(d.style / 2):
-        step.version = 5
+        step.version = d.pick(5, 6)
     group = member(d, d.choice(MEMBERS)) if d.chance(0.4) else {"group_id": d.choice(GROUPS)}
     if "generation_id" in group:
         group["generation_id_or_member_epoch"] = group.pop("generation_id")

@@ -18,6 +18,7 @@ from duolog_protocol.broker.group_messages import (
     OffsetCommitResponse,
     PartitionResult,
     TopicPartitionName,
+    UnknownGroupCommit,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import InvalidRequestError, broker_error
@@ -235,7 +236,9 @@ class TransactionApis:
 
         def reply(response: OffsetCommitResponse) -> None:
             results = with_unknown(request.partitions, response.partitions)
-            context.answer(txn.TxnOffsetCommitResponse(results))
+            is_unknown = isinstance(response, UnknownGroupCommit)
+            kind = txn.UnknownGroupTxnCommit if is_unknown else txn.TxnOffsetCommitResponse
+            context.answer(kind(results))
 
         def write(results: Results) -> None:
             found = results.get(key) or self._groups.find(request.group_id, may_be_unnamed=True)
