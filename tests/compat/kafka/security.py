@@ -25,7 +25,7 @@ _BOB: Final = f"{_ADMIN} --entity-type users --entity-name bob"
 _TOOLS: Final = (
     Tool(
         "kafka-acls",
-        "kafka.admin.AclCommand",
+        "org.apache.kafka.tools.AclCommand",
         (
             Step(f"{_ADMIN} --add {_ACL}", "Adding ACLs"),
             Step(

@@ -20,7 +20,7 @@ from duolog_cluster.processes import Pair, kbroker
 from .clients import JVM, prepared, run
 from .runs import Outcome
 
-VERSION: Final = "3.9.1"
+VERSION: Final = "4.4.0"
 RUN_SECONDS: Final = 120
 POM: Final = """\
 <project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
@@ -50,6 +50,8 @@ class Step(NamedTuple):
     """Input of the tool."""
     attempts: int = 1
     """Maximum number of calls until the output is as expected."""
+    status: int = 0
+    """Expected exit status."""
 
 
 class Tool(NamedTuple):
@@ -87,14 +89,45 @@ ONLINE: Final = (
                 f"{_BROKER} --entity-type topics --entity-name {TOPIC} --describe",
                 "retention.ms=123456 sensitive=false synonyms=",
             ),
+            Step(
+                f"{_BROKER} --entity-type groups --entity-name {GROUP}-settings --alter "
+                "--add-config share.auto.offset.reset=earliest",
+                "Completed updating config",
+            ),
+            Step(f"{_BROKER} --entity-type groups --describe", "share.auto.offset.reset=earliest"),
         ),
     ),
     Tool(
+        "kafka-features",
+        f"{_TOOLS}.FeatureCommand",
+        (
+            Step(f"{_BROKER} describe", r"transaction.version\s.*FinalizedVersionLevel: 2"),
+            Step(f"{_BROKER} upgrade --feature group.version=1", "was upgraded to 1"),
+            Step(f"{_BROKER} disable --feature group.version", "never decreases", status=1),
+        ),
+    ),
+    Tool(
+        "kafka-metadata-quorum (refused)",
+        f"{_TOOLS}.MetadataQuorumCommand",
+        (Step(f"{_BROKER} describe --status", "does not support DESCRIBE_QUORUM", status=1),),
+    ),
+    Tool(
+        "kafka-cluster",
+        f"{_TOOLS}.ClusterTool",
+        (Step(f"list-endpoints {_BROKER} --include-fenced-brokers", "unfenced +broker"),),
+    ),
+    Tool(
+        "kafka-log-dirs",
+        f"{_TOOLS}.LogDirsCommand",
+        (Step(f"{_BROKER} --describe --topic-list {TOPIC}", f'"partition":"{TOPIC}-2"'),),
+    ),
+    Tool(
         "kafka-console-producer",
-        "kafka.tools.ConsoleProducer",
+        f"{_TOOLS}.ConsoleProducer",
         (
             Step(
-                f"{_BROKER} --topic {TOPIC} --property parse.key=true --property key.separator=:",
+                f"{_BROKER} --topic {TOPIC} --reader-property parse.key=true "
+                "--reader-property key.separator=:",
                 "",
                 "".join(f"key:{number}\n" for number in range(20)),
             ),
@@ -132,7 +165,7 @@ ONLINE: Final = (
         (
             Step(
                 f"--topic {PERFORMANCE_TOPIC} --num-records {RECORDS} --record-size 100 "
-                "--throughput -1 --producer-props bootstrap.servers=SERVER",
+                "--throughput -1 --bootstrap-server SERVER",
                 f"{RECORDS} records sent.*99.9th",
             ),
         ),
@@ -142,7 +175,7 @@ ONLINE: Final = (
         f"{_TOOLS}.ConsumerPerformance",
         (
             Step(
-                f"{_BROKER} --topic {PERFORMANCE_TOPIC} --messages {RECORDS} --timeout 60000",
+                f"{_BROKER} --topic {PERFORMANCE_TOPIC} --num-records {RECORDS} --timeout 60000",
                 rf", {RECORDS}, ",
             ),
         ),
@@ -186,7 +219,7 @@ _SEGMENT: Final = f"DATA/{PERFORMANCE_TOPIC}-0/00000000000000000000"
 OFFLINE: Final = (
     Tool(
         "kafka-dump-log",
-        "kafka.tools.DumpLogSegments",
+        f"{_TOOLS}.DumpLogSegments",
         (
             Step(
                 f"--deep-iteration --print-data-log --files {_SEGMENT}.log",
@@ -269,7 +302,7 @@ async def outcome_of(tool: Tool, path: str, values: dict[str, str]) -> Outcome:
                 status, output = await _run(command, step.text)
             except TimeoutError:
                 return Outcome("failed", f"`{arguments}` took more than {RUN_SECONDS} s")
-            if not status and re.search(step.expected, output):
+            if status == step.status and re.search(step.expected, output):
                 break
         else:
             lines = output.strip().splitlines() or ["no output"]

@@ -122,3 +122,36 @@ async def test_authorized_operations(side: Side) -> None:
     ]
     found = [values(each, "authorized_operations") for each in await side.run(steps)]
     assert found == [[[3, 6, 8, 10, 11]], [], []]
+
+
+async def test_topics_by_id(side: Side) -> None:
+    def both(entries: str, entry: object) -> list[dict]:
+        return [{"name": each, entries: [entry]} for each in ("@a", "@unknown")]
+
+    batch = {"index": 0, "records": Batch(("@a", 0), [(PAST_MS, b"k", b"v", [])], 0)}
+    offsets = both("partitions", {"partition_index": 0, "committed_offset": 7})
+    named = {"group_id": "@g", "topics": both("partition_indexes", 0)}
+    steps = [
+        Step(
+            "Produce",
+            13,
+            {"acks": 1, "timeout_ms": 60_000, "topic_data": both("partition_data", batch)},
+        ),
+        Step("OffsetCommit", 10, {"group_id": "@g", "topics": offsets}),
+        Step("OffsetFetch", 10, {"groups": [named]}),
+        Step("OffsetFetch", 10, {"groups": [named | {"topics": None}]}),
+    ]
+    *found, everything = (await side.run(START + steps))[len(START) :]
+    assert [values(each, "error_code") for each in found] == [[Code.UNKNOWN_TOPIC_ID]] * 3
+    assert values(everything["groups"]["@g"]["topics"]["@a"], "committed_offset") == [7]
+
+
+async def test_api_versions_has_the_feature_levels_and_checks_the_identity(side: Side) -> None:
+    software = {"client_software_name": "test", "client_software_version": "1"}
+    identities = [{}, {"node_id": 1}, {"node_id": 1, "cluster_id": "other"}]
+    steps = [Step("ApiVersions", 5, software | each) for each in identities]
+    old, new, *refused = await side.run([Step("ApiVersions", 3, software), *steps])
+    assert values(new["finalized_features"], "max_version_level") == [1, 2, 1]
+    assert values(new["supported_features"], "max_version") == [1, 2, 1]
+    assert old["finalized_features"] == new["finalized_features"] and not old["supported_features"]
+    assert [x["error_code"] for x in refused] == [Code.INVALID_REQUEST, Code.REBOOTSTRAP_REQUIRED]

@@ -27,6 +27,10 @@ from duolog_protocol.broker.admin_messages import (
     DescribeResourcesRequest,
     ResourceType,
 )
+from duolog_protocol.broker.cluster_messages import (
+    LIST_CONFIG_RESOURCES,
+    ListConfigResourcesRequest,
+)
 from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.controller import znodes
 from kbroker.partitions.topic_config import RULES
@@ -260,3 +264,37 @@ async def test_order_and_spelling_of_answers_are_those_of_kafka(client: AdminCli
         await alter(client, TOPIC, "t", ConfigChange(key, SET, given))
         found = await value(client, TOPIC, "t", key)
         assert (found.value, found.synonyms[0].value) == (shown, shown)
+
+
+@pytest.mark.one_loop
+async def test_settings_of_a_group_reach_every_broker(
+    cluster: Cluster, client: AdminClient
+) -> None:
+    group, kind, name = "a/b ü", ResourceType.GROUP, "consumer.session.timeout.ms"
+    other = cluster.brokers[1].server.control
+    assert not (await alter(client, kind, group, ConfigChange(name, SET, " 50000"))).error_code
+    found = await value(client, kind, group, name)
+    assert (found.value, found.source) == ("50000", ConfigSource.DYNAMIC_GROUP_CONFIG)
+    await until(lambda: other.image.group_configs == {group: {name: "50000"}})
+    listed = await client.ask(LIST_CONFIG_RESOURCES, ListConfigResourcesRequest((kind,)))
+    assert listed.config_resources == ((group, kind),)
+    for key, text, problem in (
+        (name, "60001", "group.consumer.max.session.timeout.ms"),
+        ("share.auto.offset.reset", "by_duration:P", "by_duration:PnDTnHnMn.nS"),
+        ("share.isolation", "x", "the nearest one is share.isolation.level"),
+    ):
+        result = await alter(client, kind, group, ConfigChange(key, SET, text))
+        assert result.error_code == KafkaErrorCode.INVALID_CONFIG
+        assert problem in result.error_message
+    assert not (await alter(client, kind, group, ConfigChange(name, DELETE, None))).error_code
+    await until(lambda: not other.image.group_configs)
+    zk = other.link.zk
+    assert await zk.get_children(znodes.GROUP_CONFIGS) == []
+    edited = znodes.encode_config({name: "soon", "share.renew.acknowledge.enable": "FALSE"})
+    await zk.create(znodes.group_config_path("."), edited)
+    valid = {".": {"share.renew.acknowledge.enable": "false"}}
+    await until(lambda: other.image.group_configs == valid)
+    other.link.image = other.image._replace(group_configs={"deleted": {name: "1"}})
+    other.link.changes.mark_all()  # as after a lost session
+    await other.refresh()
+    assert other.image.group_configs == valid
