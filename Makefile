@@ -11,6 +11,7 @@
 # make chaos         kill real servers under load (KILLS=200), then inject faults into ensembles (MINUTES=20)
 # make cluster-chaos inject faults into three brokers and three zkservers (MINUTES=20)
 # make pipeline      kill brokers and transactional programs, and check their output (MINUTES=20)
+# make upgrade       upgrade a cluster of an older release under load (ARGS=CHECKOUT, which has a .venv)
 # make compose-check check the cluster of docker-compose.yml; needs a Docker engine
 # make first-use     check the installation, and the speed and the cleanup of the pytest fixtures
 # make kazoo         run kazoo's test suite with zkserver (ARGS=--quick for a part, ARGS='--servers 3' for an ensemble)
@@ -41,7 +42,7 @@ PREFIX ?= $(HOME)/.local
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: install run test test-long check sim chaos kazoo compat kafka-clients differential history bench lock clean
-.PHONY: differential-zk differential-kafka cluster-chaos pipeline compose-check first-use test-browser console-scale registry-check
+.PHONY: differential-zk differential-kafka cluster-chaos pipeline upgrade compose-check first-use test-browser console-scale registry-check
 
 # The installation compiles the record walk if there is a C compiler.
 $(VENV)/ready: pyproject.toml requirements.lock protocol/duolog_protocol/batches/record_walk.py
@@ -99,6 +100,9 @@ cluster-chaos: $(VENV)/ready
 
 pipeline: $(VENV)/ready
 	$(PY) -m tests.faults.pipeline --minutes $(MINUTES) $(ARGS)
+
+upgrade: $(VENV)/ready
+	$(PY) -m tests.faults.rolling_upgrade $(ARGS)
 
 compose-check: $(VENV)/ready
 	$(PY) deploy/check_compose.py $(ARGS)

@@ -38,7 +38,7 @@ _TOOLS: Final = (
     ),
     Tool(
         "kafka-configs --entity-type users",
-        "kafka.admin.ConfigCommand",
+        "org.apache.kafka.tools.ConfigCommand",
         (
             Step(f"{_BOB} --alter --add-config SCRAM-SHA-512=[password=new]", "Completed"),
             Step(f"{_BOB} --alter --add-config producer_byte_rate=1024", "Completed"),

@@ -78,7 +78,7 @@ ONLINE: Final = (
     ),
     Tool(
         "kafka-configs",
-        "kafka.admin.ConfigCommand",
+        f"{_TOOLS}.ConfigCommand",
         (
             Step(
                 f"{_BROKER} --entity-type topics --entity-name {TOPIC} --alter "

@@ -141,7 +141,9 @@ def _group(d: Draft) -> dict:
 
 def _group_changes(d: Draft, **more: int) -> list[dict]:
     values = {name: d.choice(GROUP_VALUES[name]) for name in d.some(list(GROUP_VALUES))[:2]}
-    return [_group(d) | {"configs": [each | more for each in settings(values)]}] * d.chance(0.4)
+    return [_group(d) | {"configs": [each | more for each in settings(values)]}] * (
+        d.chance(0.4) and not d.is_old
+    )
 
 
 @request("DescribeConfigs", settings=10)
@@ -151,7 +153,7 @@ def describe_configs(d: Draft, step: Step) -> dict:
     if d.chance(0.1):
         broker = {"resource_type": BROKER, "resource_name": d.pick(str(BROKER_ID), "7", "x")}
         resources.insert(0, broker | {"configuration_keys": ["message.max.bytes"]})
-    if d.chance(0.3):
+    if d.chance(0.3) and not d.is_old:
         resources.append(_group(d) | {"configuration_keys": d.sample(list(GROUP_VALUES), 6)})
     return {"resources": resources, "include_synonyms": d.chance(0.3)}
 

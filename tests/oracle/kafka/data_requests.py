@@ -40,7 +40,7 @@ def produce(d: Draft, step: Step) -> dict:
     def entry(topic: str, number: int) -> dict:
         records = [_record(d, step.version >= 3) for _ in range(d.randint(1, 3))]
         batch = Batch((topic, number), records, d.pick(0, 0, 0, 1, 2, 3))
-        if 0 in d.versions["Produce"]:  # aiokafka cannot read LZ4 in the oldest format
+        if d.is_old:  # aiokafka cannot read LZ4 in the oldest format
             batch.magic, batch.codec = min(step.version // 2, 2), d.pick(0, 0, 1, 2)
         elif d.chance(0.1) and d.style < 0.5 and (acks or step.version >= 7):
             batch.codec = 4

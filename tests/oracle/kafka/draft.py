@@ -49,6 +49,8 @@ class Draft(random.Random):
     def __init__(self, seed: str, versions: dict[str, Sequence[int]], is_secure: bool) -> None:
         super().__init__(seed)
         self.versions, self.is_secure = versions, is_secure
+        self.is_old = 0 in versions["Produce"]
+        """Whether the program runs on Kafka 3.9."""
         self.steps: list[Step] = []
         self.subject = ""
         self.topics = {"@a": 2, "@b": 1}

@@ -32,6 +32,13 @@ DROPPED = {
     **dict.fromkeys(("DescribeAcls", "CreateAcls", "DeleteAcls"), 1),
 }
 """Kafka 4 has dropped the versions below these (KIP-896)."""
+OLD_ENDS = {
+    "Metadata": 13, "DescribeGroups": 6, "ApiVersions": 5, "EndTxn": 5, "TxnOffsetCommit": 5,
+    "DeleteGroups": 3, "AlterPartitionReassignments": 1, "DescribeCluster": 2,
+    "ListTransactions": 2,
+}
+"""Kafka 3.9 has only the versions below these."""
+OLD_APIS = {each.name for key, each in KAFKA_APIS.items() if key <= 66} - {"UpdateFeatures"}
 LENGTHS = {"records": 600, "groups": 500, "transactions": 500, "topics": 200}
 """Number of steps by subject; 100 for other subjects."""
 SUBJECTS = [
@@ -62,7 +69,8 @@ def program(seed: int, number: int, is_secure: bool = False, subject: str = "") 
     is_old = subject != "story" and number % OLD_INTERVAL == 1
     versions = {api: each[DROPPED.get(api, 0) :] for api, each in VERSIONS.items()}
     if is_old:
-        versions |= {api: range(end) for api, end in DROPPED.items() if api in versions}
+        versions = {api: each for api, each in versions.items() if api in OLD_APIS}
+        versions |= {api: range(end) for api, end in (DROPPED | OLD_ENDS).items()}
         versions["OffsetFetch"] = range(8)
         versions["Produce"] = [0, 1, 2, 7]
         versions["OffsetCommit"] = [0, *[1] * 50]  # the first version ends a comparison

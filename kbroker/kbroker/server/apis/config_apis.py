@@ -206,7 +206,12 @@ class ConfigApis:
         def synonyms(name: str) -> list[ConfigSynonym]:
             source = int(ConfigSource.DYNAMIC_GROUP_CONFIG)
             own = [ConfigSynonym(name, overrides[name], source)] if name in overrides else []
-            return own + self._settings.synonyms(f"group.{name}")
+            built_in = ConfigSynonym(
+                f"group.{name}" if settings[name].bounds else name,
+                settings[name].default,
+                int(ConfigSource.DEFAULT_CONFIG),
+            )
+            return own + (self._settings.synonyms(f"group.{name}") or [built_in])
 
         return _described(
             _wanted(settings, resource),

@@ -170,13 +170,15 @@ class PartitionControl:
 
         def begin(image: MetadataImage, at: ElectionPartition) -> StateChange | Refusal | None:
             writer, state, target = self._writer, image.partition(*at), targets[at]
-            count = len(state.assignment.target) if state is not None else 0
-            if not may_resize and target is not None and count not in {0, len(target)}:
+            change = requested_reassignment(
+                image, *at, target, writer.controller_epoch, writer.defaults
+            )
+            if may_resize or isinstance(change, Refusal) or state is None or target is None:
+                return change
+            if (count := len(state.assignment.target)) != len(target):
                 text = f"the replication factor would change from {count} to {len(target)}"
                 return Refusal(KafkaErrorCode.INVALID_REPLICATION_FACTOR, text)
-            return requested_reassignment(
-                image, *at, targets[at], writer.controller_epoch, writer.defaults
-            )
+            return change
 
         return tuple(await self._change_states(tuple(targets), begin, timeout_ms))
 
