@@ -33,8 +33,14 @@ DROPPED = {
 }
 """Kafka 4 has dropped the versions below these (KIP-896)."""
 OLD_ENDS = {
-    "Metadata": 13, "DescribeGroups": 6, "ApiVersions": 5, "EndTxn": 5, "TxnOffsetCommit": 5,
-    "DeleteGroups": 3, "AlterPartitionReassignments": 1, "DescribeCluster": 2,
+    "Metadata": 13,
+    "DescribeGroups": 6,
+    "ApiVersions": 5,
+    "EndTxn": 5,
+    "TxnOffsetCommit": 5,
+    "DeleteGroups": 3,
+    "AlterPartitionReassignments": 1,
+    "DescribeCluster": 2,
     "ListTransactions": 2,
 }
 """Kafka 3.9 has only the versions below these."""

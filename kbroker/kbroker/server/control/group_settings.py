@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from urllib.parse import unquote
 
 from duolog_protocol.errors import ConfigError, NoNodeError
@@ -27,7 +28,9 @@ class GroupSettings:
         names: Iterable[str] | None = link.changes.take_groups()
         try:
             if names is None:
-                children = await link.zk.get_children(znodes.GROUP_CONFIGS)
+                children: list[str] = []
+                with suppress(NoNodeError):
+                    children = await link.zk.get_children(znodes.GROUP_CONFIGS)
                 await self.read({*map(unquote, children), *link.image.group_configs})
             elif names:
                 await self.read(map(unquote, names))
