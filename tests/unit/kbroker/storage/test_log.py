@@ -474,8 +474,8 @@ def test_offsets_are_listed_with_the_epoch_of_their_record() -> None:
     for timestamp, answer in expected.items():
         assert run_now(log.list_offset(timestamp, 8)) == answer, timestamp
     assert run_now(log.list_offset(-3, 10)) == (1009, 9, 2)
-    with pytest.raises(ValueError, match="-6 is neither"):
-        run_now(log.list_offset(-6, 8))
+    with pytest.raises(ValueError, match="-7 is neither"):
+        run_now(log.list_offset(-7, 8))
 
 
 def test_deleted_records_return_whole_or_not_at_all_after_a_crash() -> None:
