@@ -269,5 +269,6 @@ def write_reassignments(
     _version: int,
     _topics: RequestTopics | None,
 ) -> KafkaReassignmentsResponse:
-    """Repeat the flag of the request."""
-    return KafkaReassignmentsResponse(*response, request.allow_replication_factor_change)
+    """Repeat the flag of the request; a refusal has the default."""
+    allows = request.allow_replication_factor_change or bool(response.error_code)
+    return KafkaReassignmentsResponse(*response, allows)

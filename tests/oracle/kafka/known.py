@@ -182,6 +182,14 @@ def _(d: Difference) -> bool:
     return is_zstd and d.step.version < 7 and d.step.note == "batch cut short"
 
 
+@row("Empty topic name")
+def _(d: Difference) -> bool:
+    if d.step.api != "DescribeTopicPartitions" or {"name": ""} not in d.step.fields["topics"]:
+        return False
+    topics = d.parents[0][0]["topics"].values()
+    return {each["error_code"] for each in topics} == {Code.UNKNOWN_SERVER_ERROR}
+
+
 @row("Order of entries")
 def _(d: Difference) -> bool:
     if (d.step.api, d.field) != ("DescribeConfigs", "order of results"):
