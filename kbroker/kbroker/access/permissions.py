@@ -323,6 +323,8 @@ def _list_groups(check: Check) -> None:
 def _add_partitions(check: Check) -> None:
     """A producer adds all partitions of one transaction, or none. Other forms are for brokers."""
     transactions = check.request.transactions
+    if check.version == NATIVE and check.rights.has(Op.CLUSTER_ACTION):
+        return  # a leader adds partitions for a producer in the form of a producer
     if (
         check.version >= _FIRST_ADD_PARTITIONS_OF_BROKERS
         or len(transactions) != 1
