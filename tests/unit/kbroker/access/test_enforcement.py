@@ -6,9 +6,11 @@ import json
 import pytest
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
+from duolog import Consumer, Producer, ShareConsumer, TopicPartition
 from duolog.zk import ZkClient
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker import security_messages as m
+from duolog_protocol.broker import transaction_messages as txn
 from duolog_protocol.errors import BrokerError, ConnectionLostError, broker_error
 from duolog_protocol.kafka.wire import topic_id_bytes
 from kbroker.server.control.access_store import AccessStore
@@ -151,6 +153,54 @@ async def test_concurrent_changes_reach_all_brokers_and_survive_failures(tmp_pat
         await cluster.expire_session(other.server._zk.client_id)
         await world.set_acls(acl("DENY ALL TOPIC t"))
         await until(lambda: other.server.connections.gate.rules.acls.count == 1)
+
+
+async def test_a_leader_adds_partitions_to_a_transaction_with_cluster_action_alone(tmp_path):
+    async with secured(tmp_path) as world:
+        await ask(world.admin, kb.CREATE_TOPICS, new_topics("t"))
+        await world.set_acls(acl("ALLOW CLUSTER_ACTION CLUSTER"))
+        wanted = txn.TransactionPartitions("id", 7, 0, False, (("t", 0),))
+        found = await ask(await world.native("alice"), txn.ADD_PARTITIONS_TO_TXN, ((wanted,),))
+        assert found.transactions[0].partitions[0].error_code == 16  # there is no coordinator yet
+        with pytest.raises(BrokerError, match="User:bob needs WRITE on 'id'"):
+            await ask(await world.native("bob"), txn.ADD_PARTITIONS_TO_TXN, ((wanted,),))
+
+
+async def test_transactions_and_share_groups_cross_secured_brokers(tmp_path):
+    async with secured(tmp_path, brokers=2) as world:
+        await ask(world.admin, kb.CREATE_TOPICS, new_topics("t", partitions=2))
+        allowed = ("WRITE TOPIC t", "READ TOPIC t", "WRITE TRANSACTIONAL_ID id", "READ GROUP *")
+        await world.set_acls(*[acl(f"ALLOW {each}") for each in allowed])
+        servers = [each.server for each in world.cluster.brokers]
+        await until(lambda: all(x.connections.gate.rules.acls.count == 4 for x in servers))
+        await until(lambda: all(x.replicas.replicas for x in servers))
+        alice = {
+            "bootstrap_servers": f"127.0.0.1:{world.broker.port}",
+            "security_protocol": "SASL_PLAINTEXT",
+            "sasl_plain_username": "alice",
+            "sasl_plain_password": "alice-secret",
+        }
+        async with (
+            ShareConsumer("t", group_id="q", **alice) as worker,
+            Producer(transactional_id="id", **alice) as producer,
+        ):
+            await until(lambda: all(x.shares.partitions.by_group for x in servers))
+            opened = [x for each in servers for x in each.shares.partitions.by_group["q"].values()]
+            await until(lambda: all(each.window for each in opened))
+            for offset in (1, 2):  # the second transaction has version 2
+                async with producer.transaction():
+                    for partition in (0, 1):
+                        await producer.send("t", b"x", partition=partition)
+                    await producer.send_offsets_to_transaction(
+                        {TopicPartition("t", 0): offset}, "g"
+                    )
+            records = []
+            while len(records) < 4:
+                records += await worker.poll()
+            assert await worker.commit() == {}
+        assert sorted(each[1:3] for each in records) == [(0, 0), (0, 2), (1, 0), (1, 2)]
+        async with Consumer(group_id="g", isolation_level="read_committed", **alice) as consumer:
+            assert await consumer.committed(TopicPartition("t", 0)) == 2
 
 
 async def test_znodes_have_kafkas_layout_and_invalid_ones_grant_nothing(tmp_path):
