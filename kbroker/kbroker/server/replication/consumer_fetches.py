@@ -209,7 +209,8 @@ class _ConsumerFetch(DelayedFetch):
         changed = []
         for position, answer in answers.items():
             key, offsets = position[:2], (answer.high_watermark, answer.log_start_offset)
-            if is_answer(answer) or reported.get(key) != offsets:
+            is_redirected = answer.preferred_read_replica >= 0
+            if is_answer(answer) or is_redirected or reported.get(key) != offsets:
                 changed.append(answer)
                 reported[key] = (-1, -1) if answer.error_code else offsets
             if answer.records:

@@ -12,7 +12,7 @@ from kbroker.server.network.response_memory import ResponseMemory
 from kbroker.server.replication.delayed import ColdReads, DelayedFetch
 from kbroker.storage.log_types import LogSlice
 
-from .replication_support import Context
+from .replication_support import Cluster, Context
 from .test_replica_manager import TOPIC_ID, World, encode, image
 
 pytestmark = pytest.mark.one_loop
@@ -144,6 +144,19 @@ async def test_a_session_does_not_continue_in_a_new_topic_of_the_same_name(broke
     assert found.session_id == 0
     assert found.partitions[0].error_code == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
     assert not broker.purgatory._listeners
+
+
+async def test_a_session_names_a_follower_that_has_returned_to_the_rack(tmp_path, monkeypatch):
+    cluster, client = Cluster(tmp_path, 2), Context()
+    leader = await cluster.elect(1)
+    leader.produce(b"a")
+    leader.produce(b"b")
+    cluster.nodes[2].fetch(3)
+    leader.apis.on_fetch(client, request({0: 0}, room=1, rack_id="b", session_epoch=0))
+    session = {"session_id": client.answers.pop().session_id, "session_epoch": 1}
+    monkeypatch.setattr(leader.replicas, "brokers_in", lambda _rack: {2})
+    leader.apis.on_fetch(client, request({0: 1}, rack_id="b", **session))
+    assert [each.preferred_read_replica for each in client.answers.pop().partitions] == [2]
 
 
 async def test_unknown_partitions_and_closed_connections_leave_no_state(broker):
