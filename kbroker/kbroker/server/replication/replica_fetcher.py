@@ -95,7 +95,7 @@ class ReplicaFetcher:
         limits: FetchLimits = DEFAULT_LIMITS,
         throttle: Throttle | None = None,
     ) -> None:
-        """`on_ready` is called after a sync or truncation, when `next_request` may have one."""
+        """`on_ready` is called when a reason has ended for which `next_request` returned None."""
         self._logs = logs
         self._clock = clock
         self._log = log
@@ -123,7 +123,9 @@ class ReplicaFetcher:
     def remove(self, key: TopicPartition) -> None:
         """Stop copying a partition. Does nothing if it is not copied."""
         self._copies.pop(key, None)
-        self._unsent.pop(key, None)
+        if key in self._unsent:
+            del self._unsent[key]
+            self._on_ready()  # the next request may wait for a sync whose callback is now lost
 
     def begin_session(self) -> None:
         """Send all positions with the next request, because the leader does not have them.

@@ -26,3 +26,21 @@ async def test_all_positions_reach_one_session_without_long_waits(tmp_path, monk
         (each.session_epoch, each.max_wait_ms, [part.partition for part in each.partitions])
         for each in requests
     ] == [(0, 5, [0, 1]), (1, 5, [2, 3]), (2, 500, [4])]
+
+
+async def test_a_follower_continues_when_the_partition_whose_sync_it_awaits_leaves(tmp_path):
+    cluster, woken = FivePartitions(tmp_path, 2), []
+    leader, follower = await cluster.elect(1), cluster.nodes[2]
+    leader.produce(b"a")
+    follower.hold_syncs()
+    follower.logs.sync_soon(follower.replicas.get(("t", 1)).log, lambda _: None)  # a busy disk
+    follower.fetch()
+    assert follower.ask() is None
+    follower.fetcher._on_ready = lambda: woken.append(True)
+    image = cluster.image
+    image.topics["t"].partitions[0] = cluster.state._replace(leader_id=2, leader_epoch=2)
+    await follower.replicas.apply_image(image)
+    follower.disk.run_pending()
+    assert follower.replica.state.is_leader
+    assert woken
+    assert follower.ask() is not None
