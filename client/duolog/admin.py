@@ -93,14 +93,19 @@ class Admin(
         return sorted(topic.name for topic in response.topics)
 
     async def describe_topics(
-        self, names: Names, *, timeout: float | None = None
+        self, names: Names, *, timeout: float | None = None, from_controller: bool = False
     ) -> list[TopicDescription]:
         """Return topics and their partitions, in the order of `names`.
 
+        Any broker answers, and may not know the latest changes; `from_controller` includes them.
         Raises UnknownTopicOrPartitionError.
         """
         wanted = _topic_names(names)
-        response = await self._metadata(wanted, timeout)
+        if from_controller:
+            request = kb.MetadataRequest(wanted, False, False)
+            response = await self._controller(kb.METADATA, request, self._timeout_ms(timeout))
+        else:
+            response = await self._metadata(wanted, timeout)
         partitions: dict[int, list[PartitionDescription]] = {}
         for each in response.partitions:
             partitions.setdefault(each.topic_index, []).append(

@@ -21,7 +21,7 @@ VERBS: Final = {
     "run": ("cli.run", "run a command, such as a test suite, with a temporary cluster"),
     "fault": ("cli.fault", "inject a fault into the cluster of `duolog run --faults`"),
     "server": ("cli.server", "run a broker and its zkserver in one process"),
-    "cluster": ("cli.cluster", "show the brokers, check their health, and elect leaders"),
+    "cluster": ("cli.cluster", "show the brokers, check their health, balance them, elect leaders"),
     "topic": ("cli.topic", "create, list, describe, alter and delete topics"),
     "produce": ("cli.produce", "send lines of text to a topic"),
     "consume": ("cli.consume", "print the records of a topic"),

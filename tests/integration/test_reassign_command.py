@@ -84,5 +84,5 @@ async def test_an_invalid_plan_is_refused(tmp_path, text, problem):
 
 def test_a_generated_plan_moves_few_replicas_and_uses_different_racks():
     current = {TopicPartition("t", each): (1, 2) for each in range(3)}
-    assert list(balanced(current, dict.fromkeys((1, 2, 3))).values()) == [(1, 3), (2, 3), (1, 2)]
+    assert list(balanced(current, dict.fromkeys((1, 2, 3))).values()) == [(3, 2), (1, 3), (2, 1)]
     assert balanced({KEY: (1, 2)}, {1: "a", 2: "a", 3: "b"}) == {KEY: (1, 3)}

@@ -1,4 +1,4 @@
-"""`duolog cluster describe|health|elect-leaders`: show and repair a cluster of brokers."""
+"""`duolog cluster describe|health|balance|elect-leaders`: show and repair a cluster of brokers."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from duolog.core.zk_session import parse_hosts
 from duolog_protocol.errors import ConfigError, Error
 
 from ..zk_words import Reach, address_of, state_of
+from .balance import add_balance
 from .cluster_state import ClusterState, counted, read_state, reason_of
 from .common import add_bootstrap, parser, run_async, sentence, table
 from .credentials import client_arguments
@@ -35,8 +36,10 @@ def run(words: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser("cluster", "Show the brokers, check their health, and elect leaders.")
-    verbs = found.add_subparsers(required=True, metavar="describe|health|elect-leaders")
+    found = parser(
+        "cluster", "Show the brokers, check their health, balance them, and elect leaders."
+    )
+    verbs = found.add_subparsers(required=True, metavar="describe|health|balance|elect-leaders")
 
     def subcommand(name: str, text: str, timeout: float) -> argparse.ArgumentParser:
         each = verbs.add_parser(name, help=text, description=sentence(text))
@@ -76,6 +79,8 @@ def _parser() -> argparse.ArgumentParser:
         help="maximum time to wait for a healthy cluster",
     )
     health.set_defaults(action=_health)
+    text = "show the skew of replicas, leaders and bytes; with --execute, even it out"
+    add_balance(subcommand("balance", text, 30))
     elect = subcommand("elect-leaders", "make the first replica of each partition its leader", 30)
     elect.add_argument("names", nargs="*", metavar="TOPIC", help="default: all topics")
     elect.add_argument(
@@ -99,6 +104,10 @@ async def _describe(options: argparse.Namespace) -> int:
     rows = [["-" if cell is None else cell for cell in each.values()] for each in brokers]
     print(table(["broker", "address", "rack", "state", "leaders", "replicas", "in sync"], rows))
     print("\n".join(problems) or _summary(state))
+    if throttled := {
+        each.name.rpartition("-")[0] for each in state.partitions if each.is_throttled
+    }:
+        print(f"the replication of {counted(len(throttled), 'topic')} has a throttle")
     return 0
 
 

@@ -11,6 +11,8 @@ from duolog import Admin
 from duolog.values import ClusterDescription, ConfigValue, PartitionDescription
 from duolog_protocol.errors import ConnectionLostError, Error, UnknownTopicOrPartitionError
 
+from .throttles import is_throttled
+
 _NAMED_PARTITIONS: Final = 5
 _ATTEMPTS: Final = 3
 
@@ -21,6 +23,7 @@ class Partition(NamedTuple):
     name: str
     state: PartitionDescription
     min_isr: int
+    is_throttled: bool = False
 
 
 class ClusterState(NamedTuple):
@@ -48,7 +51,7 @@ class ClusterState(NamedTuple):
         for broker_id, error in sorted(self.errors.items()):
             yield f"broker {broker_id} {error}"
         offline, below, behind = [], [], []
-        for name, state, min_isr in self.partitions:
+        for name, state, min_isr, _ in self.partitions:
             if state.leader_id == -1:
                 offline.append(name)
             elif len(state.isr) < min_isr:
@@ -123,6 +126,7 @@ async def _partitions(admin: Admin, timeout: float) -> list[Partition]:
                 f"{topic.name}-{each.partition}",
                 each,
                 _min_isr(each, configs[topic.name]),
+                is_throttled(configs[topic.name]),
             )
             for topic in sorted(topics, key=lambda topic: topic.is_internal)
             for each in topic.partitions

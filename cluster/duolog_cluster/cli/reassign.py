@@ -16,9 +16,9 @@ from .common import add_bootstrap, parser, run_async, sentence, table
 from .credentials import client_arguments
 from .notices import notice
 from .reassignment_plan import Plan, balanced, plan_text, read_plan, read_plan_and_log_dirs
+from .throttles import remove_throttle, set_throttle
 from .waiting import admin_of, connected
 
-_SIDES: Final = ("leader", "follower")
 _POLL_SECONDS: Final = 0.2
 
 
@@ -111,8 +111,7 @@ async def _execute(options: argparse.Namespace) -> None:
         for key, each in (await admin.list_partition_reassignments(list(plan))).items():
             before[key] = tuple([one for one in each.replicas if one not in each.adding_replicas])
         if options.throttle is not None:
-            await _throttle_topics(admin, {key.topic for key in plan}, "*")
-            await _throttle_brokers(admin, options.throttle)
+            await set_throttle(admin, {key.topic for key in plan}, options.throttle)
         print("the plan that undoes this move goes to standard output", file=sys.stderr)
         print(plan_text(before), flush=True)
         await admin.alter_partition_reassignments(plan)
@@ -142,7 +141,7 @@ async def _verify(options: argparse.Namespace, plan: Plan | None = None) -> None
                         f"{len(moving)} of {len(plan)} partitions are still moving: add --wait"
                     )
                 await asyncio.sleep(_POLL_SECONDS)
-        await _remove_throttle(admin, plan)
+        await remove_throttle(admin, {key.topic for key in plan})
         for _ in range(10):  # the broker that answers may learn the result after the controller
             current = await _replicas_of(admin, plan)
             if current == plan:
@@ -171,7 +170,7 @@ async def _cancel(options: argparse.Namespace) -> None:
     async with admin_of(options) as admin:
         moving = await admin.list_partition_reassignments(list(plan))
         await admin.alter_partition_reassignments(dict.fromkeys(moving))
-        await _remove_throttle(admin, plan)
+        await remove_throttle(admin, {key.topic for key in plan})
     print(f"cancelled {len(moving)} of {len(plan)} partitions", file=sys.stderr)
 
 
@@ -189,25 +188,6 @@ async def _replicas_of(admin: Admin, plan: Plan) -> Plan:
     if unknown := plan.keys() - current.keys():
         raise Error(f"{_name(min(unknown))} does not exist: remove it from the plan")
     return {key: current[key] for key in plan}
-
-
-async def _remove_throttle(admin: Admin, plan: Plan) -> None:
-    """Remove the throttle of a plan, except where other reassignments may need it."""
-    moving = {key.topic for key in await admin.list_partition_reassignments()}
-    await _throttle_topics(admin, {key.topic for key in plan} - moving, None)
-    if not moving:
-        await _throttle_brokers(admin, None)
-
-
-async def _throttle_topics(admin: Admin, topics: set[str], replicas: str | None) -> None:
-    settings = {f"{side}.replication.throttled.replicas": replicas for side in _SIDES}
-    await admin.alter_configs(dict.fromkeys(sorted(topics), settings))
-
-
-async def _throttle_brokers(admin: Admin, rate: int | None) -> None:
-    settings = {f"{side}.replication.throttled.rate": rate for side in _SIDES}
-    brokers = (await admin.describe_cluster()).brokers
-    await admin.alter_broker_configs({each.node_id: settings for each in brokers})
 
 
 def _name(key: TopicPartition) -> str:

@@ -6,13 +6,13 @@ Source: Kafka `ReassignPartitionsCommand`.
 from __future__ import annotations
 
 import json
-from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
 
 from duolog import TopicPartition
 from duolog_protocol.errors import Error
 
+from .balancer import Balancer
 from .text_input import read_stdin
 
 Plan = dict[TopicPartition, tuple[int, ...]]
@@ -68,35 +68,22 @@ def plan_text(plan: Plan) -> str:
     return '{"version": 1, "partitions": [\n  ' + ",\n  ".join(rows) + "\n]}"
 
 
-def balanced(current: Plan, racks: Mapping[int, str | None], factor: int | None = None) -> Plan:
+def balanced(
+    current: Plan,
+    racks: Mapping[int, str | None],
+    factor: int | None = None,
+    sizes: Mapping[TopicPartition, int] | None = None,
+) -> Plan:
     """Spread partitions over the brokers of `racks`. Raises Error if there are too few brokers.
 
-    The replicas of a partition are in different racks where possible. A replica stays unless its
-    broker has at least two replicas more than another one. `factor` replaces the number of
-    replicas.
+    `factor` replaces the number of replicas. `sizes` has the bytes of each partition. The module
+    `balancer` lists the goals.
     """
-    load = Counter(each for replicas in current.values() for each in replicas)
-    led: Counter[int] = Counter()
-    plan: Plan = {}
     for key, old in sorted(current.items()):
         count = len(old) if factor is None else factor
         if not 1 <= count <= len(racks):
             raise Error(
-                f"{key.topic} cannot have {count} replicas on {len(racks)} brokers: "
-                f"give a --replication-factor from 1 to {len(racks)}"
+                f"{key.topic} cannot have {count} replicas on {len(racks)} brokers: add a broker, "
+                f"or give `duolog reassign generate` a --replication-factor from 1 to {len(racks)}"
             )
-        load.subtract(old)
-        new: list[int] = []
-        for _ in range(count):
-            used = [racks[each] for each in new if racks[each] is not None]
-            costs = [
-                (used.count(racks[each]), load[each], each not in old, each)
-                for each in racks
-                if each not in new
-            ]
-            new.append(min(costs)[-1])
-        load.update(new)
-        leader = min([(led[each], each != old[0], each) for each in new])[-1]
-        led[leader] += 1
-        plan[key] = (leader, *[each for each in new if each != leader])
-    return plan
+    return Balancer(current, racks, sizes or {}).plan(factor) if current else {}
