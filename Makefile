@@ -16,6 +16,7 @@
 # make kazoo         run kazoo's test suite with zkserver (ARGS=--quick for a part, ARGS='--servers 3' for an ensemble)
 # make compat        compare zkserver with Apache ZooKeeper: its shells, a model of Kafka, the guide's examples
 # make kafka-clients run Kafka's clients with kbroker and write docs/use/kafka-clients.md (ARGS='--only aiokafka')
+# make connect       run MirrorMaker 2 and Kafka Connect as the documents describe (ARGS='--only standby')
 # make differential  run random programs on both servers and on the originals (parts: differential-zk, differential-kafka)
 # make history       record concurrent clients and check the history (ARGS='--server apache')
 # make bench         run the benchmarks (bench/README.md)
@@ -114,6 +115,10 @@ compat: $(VENV)/ready
 
 kafka-clients: $(VENV)/ready
 	$(PY) -m tests.compat.kafka $(ARGS)
+
+.PHONY: connect
+connect: $(VENV)/ready
+	$(PY) -m tests.compat.connect $(ARGS)
 
 differential: differential-zk differential-kafka
 

@@ -1,0 +1,1 @@
+"""MirrorMaker 2 and Kafka Connect with kbroker, with the settings that the documents give."""
