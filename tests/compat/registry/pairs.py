@@ -1,8 +1,9 @@
-"""Compares verdicts on pairs of schemas with the tests in a checkout of Confluent's registry.
+"""Compares verdicts on pairs of schemas with the tests of Confluent's registry or of Karapace.
 
-python -m tests.compat.registry.pairs DIRECTORY
+python -m tests.compat.registry.pairs CHECKOUT...
 """
 
+import ast
 import json
 import re
 import sys
@@ -11,6 +12,17 @@ from pathlib import Path
 
 from duolog_cluster.blocking import BlockingCluster
 from tests.web_support import Http
+
+KARAPACE_DIFFERS = {
+    *(f"{each} reads FALSE" for each in ("A_INT_OBJECT", "A_INT_B_INT_REQUIRED_OBJECT")),
+    *(f"{each} reads FALSE" for each in ("NOT_OF_TRUE", "NOT_OF_EMPTY")),
+    *(f"TRUE reads {each}" for each in ("NOT_OF_TRUE", "NOT_OF_EMPTY")),
+    *(f"A_OBJECT reads {each}" for each in ("OBJECT", "PROPERTY_NAMES_ASTAR_OBJECT")),
+    "PATTERN_PROPERTY_ASTAR_OBJECT reads B_INT_OBJECT",
+    "TUPLE_OF_INT_OPEN reads ARRAY_OF_INT",
+    "FALSE reads TRUE",
+}
+"""Readers and writers on which the guide documents another verdict."""
 
 
 def listed_pairs(root):
@@ -42,6 +54,32 @@ def avro_pairs(root):
             yield "AVRO", name, level[1], old, new, verdict == "True"
 
 
+def karapace_pairs(root):
+    """Read the assertions of a Python test without running it."""
+    schemas = {
+        each.targets[0].id: (each.value.args[0].value, {})
+        for each in ast.parse((root / "tests/schemas/json_schemas.py").read_text()).body
+        if isinstance(each, ast.Assign) and isinstance(each.value, ast.Call)
+    }
+    source = next(root.glob("tests/**/test_jsonschema_compatibility.py")).read_text()
+    for each in ast.walk(ast.parse(source)):
+        match each:
+            case ast.Call(ast.Name(check)) if check.endswith("schemas_are_compatible"):
+                given = {word.arg: ast.unparse(word.value) for word in each.keywords}
+                reader, writer = given["reader"], given["writer"]
+                if reader in schemas and writer in schemas:  # the others are variables of loops
+                    name = f"{reader} reads {writer}".replace("_SCHEMA", "")
+                    is_compatible = not check.startswith("not")
+                    yield (
+                        "JSON",
+                        name,
+                        "BACKWARD",
+                        [schemas[writer]],
+                        schemas[reader],
+                        is_compatible,
+                    )
+
+
 def verdict_of(http, subject, kind, level, earlier, new):
     def send(path, text, imports):
         references = []
@@ -58,21 +96,33 @@ def verdict_of(http, subject, kind, level, earlier, new):
     return found.get("is_compatible", found.get("message"))
 
 
-def main(root):
-    agreed = Counter()
+def compare(root):
+    """Print the verdicts that differ, and return whether all of them are documented."""
+    if (root / "src/karapace").is_dir():
+        pairs = list(karapace_pairs(root))
+    elif (root / "json-schema-provider").is_dir():
+        pairs = [*avro_pairs(root), *listed_pairs(root)]
+    else:
+        sys.exit(f"{root} is no checkout of confluentinc/schema-registry or Aiven-Open/karapace")
+    agreed, documented = Counter(), 0
     with BlockingCluster() as cluster:
         http = Http(cluster.schema_registry_url)
         http.put("/config", {"compatibility": "NONE"})
-        pairs = [*avro_pairs(root), *listed_pairs(root)]
         for at, (kind, name, *case, expected) in enumerate(pairs):
             found = verdict_of(http, f"pair-{at}", kind, *case)
             if found == expected:
                 agreed[kind] += 1
+            elif name in KARAPACE_DIFFERS and isinstance(found, bool):
+                documented += 1
             else:
                 print(f"{kind} {name!r}: {found}, not {expected}")
-    print(f"{agreed.total()} of {len(pairs)} verdicts agree (target: all): {dict(agreed)}")
-    return agreed.total() < max(len(pairs), 200)
+    print(
+        f"{root}: {agreed.total()} of {len(pairs)} verdicts agree {dict(agreed)}, "
+        f"{documented} differ as documented (target: no others)"
+    )
+    return agreed.total() + documented >= max(len(pairs), 200)
 
 
 if __name__ == "__main__":
-    sys.exit(main(Path(sys.argv[1])))
+    results = [compare(Path(each)) for each in sys.argv[1:]]
+    sys.exit(not all(results) if results else __doc__)
