@@ -20,6 +20,6 @@ def require(extra: str) -> None:
     for name in _MODULES:
         if importlib.util.find_spec(name) is None:
             raise Error(
-                f"the {extra} needs the package {name} and others. In duolog's source directory, "
-                f"run: {shlex.quote(sys.executable)} -m pip install '.[{extra}]'"
+                f"the {extra} needs the package {name} and others. To install them, run: "
+                f"{shlex.quote(sys.executable)} -m pip install 'duolog[{extra}]'"
             )

@@ -106,9 +106,9 @@ def wheel(folder):
     run([*install, file], cwd=folder)
     for name in ("console", "registry"):
         ended = run([duolog, name], check=False, capture_output=True, text=True, cwd=folder)
-        assert ended.returncode == 1 and f"install '.[{name}]'" in ended.stderr, ended
+        assert ended.returncode == 1 and f"install 'duolog[{name}]'" in ended.stderr, ended
         print(ended.stderr, end="")
-    run([*install, f"{file}[console]"], cwd=folder)
+    run([*install, "duolog[console]"], cwd=folder)  # adds to the installed wheel
     command = [duolog, "up", "--console", "--registry", "--port=0", "--json"]
     with subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE) as up:
         try:
