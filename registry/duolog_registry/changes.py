@@ -9,7 +9,7 @@ from typing import Final
 
 from .errors import Code, RegistryError
 from .schemas import Json
-from .state import HIGHEST_ID, Record, State, schema_key, subject_key
+from .state import Record, State, schema_key, subject_key
 
 LEVELS: Final = (
     *("NONE", "BACKWARD", "FORWARD", "FULL"),
@@ -43,7 +43,7 @@ def delete_subject(state: State, subject: str, permanent: bool) -> tuple[list[Re
     versions = live or stored
     records = _deletion(state, versions, permanent)
     if not permanent:
-        value = {"subject": subject, "version": live[-1]["version"]}
+        value = {"subject": subject, "version": stored[-1]["version"]}
         records.append((subject_key("DELETE_SUBJECT", subject), value))
     return records, [each["version"] for each in versions]
 
@@ -73,8 +73,7 @@ def _deletion(state: State, versions: list[Json], permanent: bool) -> list[Recor
         text = f"Version {each['version']} of '{each['subject']}' refers to '{subject}'"
         raise RegistryError(Code.REFERENCED, f"{text}; delete that version first")
     if permanent:
-        highest = (subject_key("NOOP", HIGHEST_ID), {"id": state.highest_id})
-        return [highest, *((schema_key(each), None) for each in versions)]
+        return [state.highest_id_record(), *((schema_key(each), None) for each in versions)]
     if len(versions) < len(state.versions(subject)):
         return []
     return [(subject_key(kind, subject), None) for kind in ("CONFIG", "MODE")]

@@ -137,7 +137,9 @@ class Registrar:
                 raise RegistryError(Code.NOT_PERMITTED, f"Ids and versions end at {MAX_NUMBER}")
         place = {"subject": subject, "version": version or following, "id": schema_id}
         entry = {**place, **entry, "deleted": False}
-        return [(schema_key(entry), entry)], entry
+        is_replacing = any(each["version"] == version for each in stored)
+        kept = [state.highest_id_record()] if is_replacing else []
+        return [*kept, (schema_key(entry), entry)], entry
 
     async def _check_import(
         self, state: State, entry: Json, schema_id: int, version: int, live: list[Json]

@@ -89,6 +89,10 @@ class State:
             self.ids[guid_of(entry)] = entry["id"]
             self.highest_id = max(self.highest_id, entry["id"])
 
+    def highest_id_record(self) -> Record:
+        """Return the record that must accompany the removal or replacement of a version."""
+        return subject_key("NOOP", HIGHEST_ID), {"id": self.highest_id}
+
     def versions(self, subject: str, *, deleted: bool = False) -> list[Json]:
         """Return the versions of a subject, the oldest first; `deleted` adds soft-deleted ones."""
         found = sorted(self.subjects.get(subject, {}).items())

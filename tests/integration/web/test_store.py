@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from contextlib import aclosing
 
 import pytest
 
@@ -9,6 +10,7 @@ from duolog import Error, Producer, TopicPartition
 from duolog_cluster.cluster import Cluster
 from duolog_registry import changes, rest
 from duolog_registry.brokers import Brokers
+from duolog_registry.registration import Registrar
 from duolog_registry.state import State, schema_key
 from duolog_registry.store import Store
 from duolog_registry.worker import Worker
@@ -85,10 +87,34 @@ async def test_a_copy_in_several_partitions_is_refused():
             await Store().write(brokers, adding("c"))
 
 
+def version(number, schema_id, *, deleted):
+    entry = {"subject": "a", "version": number, "id": schema_id, "schema": '"int"'}
+    return schema_key(entry), {**entry, "deleted": deleted}
+
+
+def compacted(records):
+    """Return the state of a registry that starts after the compaction of these records."""
+    state, latest = State(), {}
+    for key, value in records:
+        latest.pop(json.dumps(key), None)
+        latest[json.dumps(key)] = value
+    for key, value in latest.items():
+        state.replay(json.loads(key), value)
+    return state
+
+
 def test_compaction_does_not_free_the_id_of_a_deleted_schema():
-    entry = {"subject": "a", "version": 1, "id": 5, "schema": '"int"', "deleted": True}
-    before, after = State(), State()
-    before.replay(schema_key(entry), entry)
-    for key, value in changes.delete_subject(before, "a", True)[0]:
-        after.replay(key, value)
-    assert (after.subjects, after.highest_id) == ({}, 5)
+    log = [version(1, 5, deleted=True)]
+    log += changes.delete_subject(compacted(log), "a", True)[0]
+    assert (compacted(log).subjects, compacted(log).highest_id) == ({}, 5)
+
+
+async def test_compaction_does_not_undo_deletions_that_precede_an_import():
+    log = [version(1, 5, deleted=False), version(2, 3, deleted=False)]
+    log += changes.delete_subject(compacted(log), "a", False)[0]
+    log += changes.set_mode(compacted(log), "a", {"mode": "IMPORT"}, False)[0]
+    async with aclosing(Worker()) as worker:
+        body = {"schema": '"long"', "id": 2, "version": 1}
+        log += (await Registrar(worker).register(compacted(log), "a", body, False))[0]
+    log += changes.delete_subject(compacted(log), "a", False)[0]
+    assert (compacted(log).versions("a"), compacted(log).highest_id) == ([], 5)
