@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final, NamedTuple
 
-from duolog import OffsetOutOfRangeError, TopicPartition
+from duolog import AuthorizationError, OffsetOutOfRangeError, TopicPartition
 from duolog.values import OffsetSpec
 from duolog_protocol.batches.markers import decode_marker
 from duolog_protocol.batches.record_decoding import Record, decode_records
@@ -31,6 +31,7 @@ _STEP_BYTES: Final = 2 << 20
 _DECODED_BYTES: Final = 8 << 20
 _FIRST_SEARCH_SPAN: Final = 1000
 _MAX_HEADERS: Final = 100
+_NO_SCHEMAS: Final = "Decoding by schema needs READ on the topic _schemas."
 
 
 @dataclass
@@ -178,8 +179,13 @@ class Scan:
         records = window.records[:: -1 if query.is_backward else 1]
         records = records if query.search else records[: query.limit + 1]
         decoded: dict[bytes, Decoded] = {}
-        if query.style == "auto":
-            decoded = await self._serde.decode([x for r, _ in records for x in (r.key, r.value)])
+        if query.style == "auto" and _NO_SCHEMAS not in self.problems:
+            try:
+                decoded = await self._serde.decode(
+                    [x for r, _ in records for x in (r.key, r.value)]
+                )
+            except AuthorizationError:
+                self.problems.append(_NO_SCHEMAS)
 
         def contains(data: bytes) -> bool:
             text = (data in decoded and decoded[data].text) or text_of(data, query.style)[1]

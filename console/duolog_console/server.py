@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from duolog import AuthenticationFailedError, AuthorizationError
+from duolog import AuthenticationFailedError
 from duolog_cluster.cli.cluster_state import reason_of
 from duolog_registry.brokers import Brokers
 from duolog_registry.rest import Api
@@ -55,17 +55,14 @@ async def serving(
 
 
 class _Schemas:
-    """The schemas as one request sees them. A user who may not read their topic sees none."""
+    """The schemas as one request sees them. Reading them can raise AuthorizationError."""
 
     def __init__(self, registry: Api, brokers: Brokers) -> None:
         self._registry, self._brokers = registry, brokers
         self._known: State | None = None
 
     async def _state(self) -> State:
-        try:
-            self._known = self._known or await self._registry.state(self._brokers)
-        except AuthorizationError:
-            self._known = State()
+        self._known = self._known or await self._registry.state(self._brokers)
         return self._known
 
     async def with_id(self, schema_id: int) -> Json:

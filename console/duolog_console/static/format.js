@@ -35,7 +35,8 @@ export function preciseTime(ms) {
 export const time = (ms) => preciseTime(ms).replace(/\.\d+$/, "");
 export const clock = (ms) => time(ms).slice(11);
 
-const TOKENS = /"(?:[^"\\]|\\.)*"?(?:\s*:)?|\{\s*\}|\[\s*\]|[{}[\],]|[^\s"{}[\],]+/g;
+// A short list of numbers, such as the replicas of a partition, is one token and stays on its line.
+const TOKENS = /"(?:[^"\\]|\\.)*"?(?:\s*:)?|\{\s*\}|\[[\d\s,.-]{0,60}\]|[{}[\],]|[^\s"{}[\],]+/g;
 
 /** Lays out JSON by its tokens, because JSON.parse would round large numbers. */
 export function jsonTokens(text, isIndented) {
@@ -45,7 +46,7 @@ export function jsonTokens(text, isIndented) {
     if (token === "{" || token === "[") return depth++, ["", token + line()];
     if (token === "}" || token === "]") return depth--, ["", line() + token];
     if (token === ",") return ["", `,${line() || " "}`];
-    if (token[0] !== '"') return ["literal", token];
+    if (token[0] !== '"') return ["literal", token.replace(/\s/g, "").replaceAll(",", ", ")];
     return token.endsWith(":") ? ["key", `${token} `] : ["string", token];
   });
 }
@@ -53,6 +54,16 @@ export function jsonTokens(text, isIndented) {
 export function json(text, isIndented) {
   if (text.length > 50_000) return text;
   return jsonTokens(text, isIndented).map(([kind, part]) => (kind ? h(`span.${kind}`, part) : part));
+}
+
+const PROTO_WORDS = "syntax|edition|package|import|option|message|enum|oneof|service|rpc|repeated|optional|required|reserved";
+const PROTO = new RegExp(String.raw`(//.*|/\*[^]*?(?:\*/|$))|("(?:[^"\\\n]|\\.)*"?)|\b(\d+)\b|\b(${PROTO_WORDS})\b`);
+
+/** Colours the source of a Protobuf schema. */
+export function proto(text) {
+  if (text.length > 50_000) return text;
+  const kinds = ["", "muted", "string", "literal", "key"]; // the text between matches, then the groups of PROTO
+  return text.split(PROTO).map((part, at) => (part && at % 5 ? h(`span.${kinds[at % 5]}`, part) : part));
 }
 
 /** Shows a key, a value or the data of a znode, as the server has rendered it. */

@@ -114,7 +114,8 @@ def test_a_read_only_console_refuses_every_change(duolog_module_cluster):
 def test_users_have_their_own_rights():
     from duolog_console import server, znodes
 
-    users, acls = {"ann": "a", "bob": "b"}, [("ann", "READ", "TOPIC", "_schemas")]
+    users, acls = {"ann": "a", "bob": "b", "eve": "e"}, [("ann", "READ", "TOPIC", "_schemas")]
+    acls += [("eve", "ALL", "TOPIC", "t")]
     with (
         BlockingCluster(security="SASL_SSL", users=users, acls=acls, topics={"t": 1}) as cluster,
         console_of(cluster) as url,
@@ -152,6 +153,15 @@ def test_users_have_their_own_rights():
             assert bob.response.status == 403, (name, found)
         bob.post("/api/logout", {})
         assert bob.post("/api/topics", {})["error_code"] == 401
+
+        token = Http(url).post("/api/login", {"user": "eve", "password": "e"})["token"]
+        eve, values = Http(url, **{"X-Session": token}), {"name": "t", "value": "00 00 00 00 01"}
+        eve.post("/api/topic/produce", values | {"valueFormat": "hex"})
+        found = eve.post("/api/topic/scan", {"name": "t", "unread": [[0, 0, 1, 0]]})
+        assert found["rows"][0]["value"]["format"] == "hex"
+        assert found["notes"] == ["Decoding by schema needs READ on the topic _schemas."]
+        refused = eve.post("/api/topic/produce", values | {"valueFormat": "schema"})
+        assert refused["error_code"] == 40301
 
 
 @pytest.mark.long

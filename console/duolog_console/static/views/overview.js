@@ -52,7 +52,7 @@ function picture({ brokers, zkservers, partitions, partitionCount }) {
   const broker = (each) => h(`.node.${each.isUp ? "" : "down"}`, { role: "group", "aria-label": `Broker ${each.id}` },
     h("header", h(`i.dot.${each.isUp ? "good" : "bad"}`), link(`Broker ${each.id}`, "/broker", { id: each.id }),
       each.isUp ? each.isController && badge("controller", "info") : badge("down", "bad")),
-    h("small", each.isUp ? `${each.address} · ${bytes(each.size)}` : "not connected"),
+    h("small", each.isUp ? [each.address, each.size != null && ` · ${bytes(each.size)}`] : "not connected"),
     h(".cells", partitions.map((partition) => cell(each, partition))),
     h("small", `leads ${number(each.leaders)} · ${number(each.inSync)} of ${number(each.replicas)} in sync`));
   const zkserver = (each) => h(`.node.${each.serves ? "" : "down"}`, { role: "group", "aria-label": each.name },

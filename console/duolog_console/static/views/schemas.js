@@ -1,7 +1,7 @@
 // Subjects and their versions, through the REST API of the registry.
 
 import { h } from "../dom.js";
-import { json, jsonTokens } from "../format.js";
+import { json, jsonTokens, proto } from "../format.js";
 import { confirm, dialog, input, select, textarea } from "../forms.js";
 import { go, request, url } from "../page.js";
 import { action, badge, card, column, empty, facts, filterBox, link, numeric, stats, table } from "../widgets.js";
@@ -62,7 +62,7 @@ export function schema({ subject = "", version = "latest" }) {
         stats({ Type: TYPES[entry.schemaType ?? "AVRO"], Id: entry.id, Versions: versions.length, Compatibility: config.compatibilityLevel }),
         h("nav.tabs", { "aria-label": "Versions" }, versions.toReversed().map(tab)),
         entry.references && card("References", null, h(".body", facts(entry.references.map(reference)))),
-        card("Definition", null, h("pre", entry.schemaType === "PROTOBUF" ? entry.schema : json(entry.schema, true))),
+        card("Definition", null, h("pre", entry.schemaType === "PROTOBUF" ? proto(entry.schema) : json(entry.schema, true))),
       ];
     },
   };

@@ -28,8 +28,9 @@ function users(rows) {
     column("Mechanisms", "mechanisms", (names) => names.map((each) => badge(each))),
     actions(({ name }) => [action("Set password", () => setPassword(name), "small"), action("Delete", () => remove(name), "small.danger")]),
   ];
-  return card(null, filterBox("Filter users"),
-    table(columns, rows, empty("No stored users", "Users from the brokers' sasl_users_file are not listed.", "groups")));
+  const note = "Users from the brokers' sasl_users_file, such as the first administrator, are not listed.";
+  return card(null, filterBox("Filter users"), table(columns, rows, empty("No stored users", note, "groups")),
+    rows.length > 0 && h("footer", h("span.muted", note)));
 }
 
 function acls(data) {

@@ -58,7 +58,8 @@ function details(path, node) {
       h("pre.limited", content(data, true))),
     h(".halves",
       card("Stat", null, h(".body", facts([
-        ["Created", `${time(stat.ctime)} · ${stat.czxid}`], ["Modified", `${time(stat.mtime)} · ${stat.mzxid}`],
+        ["Created", [time(stat.ctime), h("small", `zxid ${stat.czxid}`)]],
+        ["Modified", [time(stat.mtime), h("small", `zxid ${stat.mzxid}`)]],
         ["Versions", `data ${stat.version} · children ${stat.cversion} · ACL ${stat.aversion}`],
         ["Size", bytes(stat.data_length)], ["Children", `${number(stat.num_children)} · changed in ${stat.pzxid}`],
         ["Owner", stat.ephemeral_owner === "0x0" ? "none (persistent)" : `session ${stat.ephemeral_owner}`],
