@@ -201,6 +201,11 @@ def test_markup_stays_text(page, cluster):
     schema = json.dumps({**record(), "doc": MARKUP})
     submit(page, "Register schema", "Register", subject=MARKUP, schema=schema)
     is_text(page, 2)
+    source = f'syntax = "proto3"; // {MARKUP}\nmessage A {{ int32 a = 1; }} /* {MARKUP} */'
+    Http(cluster.schema_registry_url).register("proto", source, "PROTOBUF")
+    page.goto("/schema?subject=proto")
+    shows(page, source, "pre")
+    is_text(page, 2)
     page.goto("/znodes")
     submit(page, "Create child", "Create", name=MARKUP, data=MARKUP)
     is_text(page, 3)
