@@ -132,10 +132,15 @@ async def _run_command(command: Sequence[str], environ: dict[str, str], guard: I
             asyncio.get_running_loop().add_signal_handler(number, forward, number)
     try:
         # No await precedes the assignment, so that no signal is lost.
-        process = subprocess.Popen(command, env=environ, start_new_session=True)  # noqa: ASYNC220
+        process = subprocess.Popen(  # noqa: ASYNC220
+            command,
+            env=environ,
+            start_new_session=True,
+            # The child reports its group itself, because this process can be killed at any time.
+            preexec_fn=lambda: os.write(guard.fileno(), b"%d\n" % os.getpid()),  # noqa: PLW1509
+        )
     except OSError as error:
         print(f"duolog: cannot run {command[0]}: {error.strerror}", file=sys.stderr)
         return 127 if isinstance(error, FileNotFoundError) else 126
-    guard.write(b"%d\n" % process.pid)
     code = await asyncio.to_thread(process.wait)
     return code if code >= 0 else 128 - code
