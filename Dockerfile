@@ -1,6 +1,6 @@
 # One image with the commands zkserver, kbroker and duolog.
 # BASE is any image with bash and Python 3.11 or newer, including its module venv and its C headers.
-# It needs a C compiler or apt-get.
+# It needs a C compiler and nc, or apt-get.
 ARG BASE=python:3.13-slim
 
 FROM ${BASE} AS build
@@ -15,6 +15,8 @@ RUN sed -n 's/^\([a-z].*\) \\$/\1/p' requirements.lock > /tmp/constraints \
     && install deploy/duolog-ready deploy/kafka-tool /opt/duolog/bin/
 
 FROM ${BASE}
+RUN command -v nc || (apt-get update && apt-get install --yes --no-install-recommends netcat-openbsd \
+    && rm -rf /var/lib/apt/lists/*)
 COPY --from=build /opt/duolog /opt/duolog
 RUN install -d -o 10001 -g 10001 /data /secrets \
     && cd /secrets && install -d -m 700 -o 10001 -g 10001 authority credentials kbroker zkserver
@@ -23,7 +25,8 @@ RUN install -d -o 10001 -g 10001 /kafka /bitnami /bitnami/kafka /bitnami/kafka/d
         /var/lib/kafka /var/lib/kafka/data /var/lib/zookeeper /var/lib/zookeeper/data \
         /tmp/kafka-logs /tmp/kraft-combined-logs \
     && for folder in /usr/bin /opt/kafka/bin /opt/bitnami/kafka/bin; do \
-        for tool in kafka-topics kafka-topics.sh kafka-broker-api-versions kafka-broker-api-versions.sh; do \
+        for tool in kafka-topics kafka-topics.sh kafka-broker-api-versions kafka-broker-api-versions.sh \
+                cub zkServer.sh; do \
             mkdir -p $folder && ln -s /opt/duolog/bin/kafka-tool $folder/$tool || exit; \
         done; \
     done

@@ -12,11 +12,10 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.properties import read_java_properties, unescaped
+from duolog_runtime.properties import JAAS_OPTION, read_java_properties, unescaped
 from duolog_runtime.text_files import read_small_text
 from duolog_runtime.tls_context import client_tls_context
 
-_JAAS_OPTION: Final = re.compile(r"""(\w+)\s*=\s*(?:(["'])((?:\\.|(?!\2)[^\\])*)\2|([^\s;]+))""")
 _LITERAL: Final = (
     *("sasl.username", "sasl.password"),
     *("ssl.ca.location", "ssl.certificate.location", "ssl.key.location"),
@@ -53,7 +52,7 @@ def read_properties(path: str) -> dict[str, str]:
     """Return the settings of a file under librdkafka's names. Raises ConfigError."""
     given = read_java_properties("command_config", path, _LITERAL)
     found = {_SYNONYMS.get(name, name): value for name, value in given.items()}
-    for name, _, quoted, bare in _JAAS_OPTION.findall(found.pop("sasl.jaas.config", "")):
+    for name, _, quoted, bare in JAAS_OPTION.findall(found.pop("sasl.jaas.config", "")):
         if name in ("username", "password"):
             found[f"sasl.{name}"] = unescaped(quoted) or bare
     return found

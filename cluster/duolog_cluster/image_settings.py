@@ -46,6 +46,11 @@ def is_zookeeper(environ: Mapping[str, str]) -> bool:
     return bool(has_variables) or any(map(os.path.exists, _ZOO_FILES))
 
 
+def has_no_settings(environ: Mapping[str, str]) -> bool:
+    """Return whether the container may replace Kafka as well as ZooKeeper."""
+    return not (_variables(environ, "(KAFKA|KBROKER|ZKSERVER)_") or _files(_KAFKA_FILES))
+
+
 def kafka_settings(environ: Mapping[str, str], given: Mapping[str, str]) -> dict[str, str]:
     """Return the broker's settings under Kafka's names; `given` has priority."""
     found = _files(_KAFKA_FILES)
@@ -55,7 +60,10 @@ def kafka_settings(environ: Mapping[str, str], given: Mapping[str, str]) -> dict
     for key, value in variables.items():
         name = re.sub("_{1,3}", lambda run: "._-"[len(run[0]) - 1], key)
         found[f"kafka.{name}" if name in _NOT_SETTINGS else name] = value
-    for name in _java_properties(environ):
+    for name, value in _java_properties(environ).items():
+        if name == "java.security.auth.login.config":
+            found[name] = value
+            continue
         rule = "is an option of the JVM that may protect the broker: use kbroker's settings"
         require(not may_protect(name), name, HIDDEN, rule)
     for name in ("HOSTNAME_COMMAND", "PORT_COMMAND", "BROKER_ID_COMMAND", "RACK_COMMAND"):
@@ -89,6 +97,7 @@ def zookeeper_settings(environ: Mapping[str, str]) -> dict[str, str]:
     rule = "is not supported: use ZKSERVER_SASL_USERS_FILE and ZKSERVER_ENFORCE_AUTH_SCHEMES"
     require(anonymous.lower() in _YES, "ALLOW_ANONYMOUS_LOGIN", anonymous, rule)
     found = {"datadir": _directory(_ZOO_VOLUMES, "zkserver"), **_files(_ZOO_FILES)}
+    found.setdefault("4lw.commands.whitelist", "ruok,srvr")  # for health checks
     variables = _variables(environ, "ZOO(KEEPER)?_(CFG_)?")
     servers, lines = variables.pop("servers", ""), variables.pop("extra", "").split()
     if "=" in servers:

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from typing import Final
+from dataclasses import replace
+from typing import Any, Final
 
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.config import is_injected, is_loopback, load_config, require
 from duolog_runtime.logs import Logger
 from duolog_runtime.properties import HIDDEN, may_protect, read_java_properties
 
+from . import jaas_users
 from .config import BrokerConfig, field_of
 from .controller.listeners import parse_listeners
 from .kafka_settings import DURATIONS, SYNONYMS, row_of
@@ -22,6 +24,14 @@ from .security_config import ListenerSecurity, listener_security, split
 
 PREFIX: Final = "KBROKER_"
 _FIELDS: Final = BrokerConfig.__dataclass_fields__
+_UNSET: Final = {
+    ("broker.id", "-1"),
+    ("sasl.mechanism.inter.broker.protocol", ""),
+    ("sasl.mechanism.inter.broker.protocol", "GSSAPI"),
+    ("security.protocol", "PLAINTEXT"),
+    ("ssl.client.auth", ""),
+}
+"""Lines with which templates and images express that a setting is not used."""
 
 
 class KafkaSettings:
@@ -34,10 +44,15 @@ class KafkaSettings:
         """Texts for the fields of `BrokerConfig`."""
         self.without_effect: list[str] = []
         self.unknown: list[str] = []
+        self.has_jaas = False
         self._controllers = split(given.get("controller.listener.names", "").upper())
         overrides = list(split(given.get("listener.overrides", ""), ";"))
         for name, value in given.items():
-            if name.startswith("listener.name."):
+            if jaas_users.is_jaas(name):
+                self.has_jaas = True
+            elif (name, value.upper()) in _UNSET:
+                self.without_effect.append(name)
+            elif name.startswith("listener.name."):
                 overrides += self._of_listener(name, value)
             elif field_of(name) in _FIELDS:
                 self.fields[field_of(name)] = value.lower() if name == "ssl.client.auth" else value
@@ -105,7 +120,7 @@ class KafkaSettings:
                 fields.setdefault("insecure", "true")
 
     def load(self, flags: Sequence[str], environ: Mapping[str, str]) -> BrokerConfig:
-        """Return the configuration. Raises the errors of `load_config`."""
+        """Return the configuration, and store the users of JAAS. Raises as `load_config` does."""
         (config,) = load_config((BrokerConfig,), flags, environ, PREFIX, inherited=self.fields)
         if config.data == self.fields.get("data"):
             require("," not in config.data, "log.dirs", config.data, "must be a single directory")
@@ -120,6 +135,9 @@ class KafkaSettings:
                 field = f"sasl_oauthbearer_expected_{name.rpartition('.')[2]}"
                 has_tokens = config.sasl_oauthbearer_jwks_endpoint_url
                 require(getattr(config, field) or not has_tokens, name, value, f"needs {field}")
+        if self.has_jaas:
+            users: dict[str, Any] = jaas_users.converted(self.given, config)
+            config = replace(config, **users)
         return config
 
     def is_secured(self, config: BrokerConfig) -> bool:

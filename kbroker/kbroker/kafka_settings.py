@@ -64,7 +64,7 @@ TABLE: Final = (
     Row(
         "refused",
         "sasl.jaas.config",
-        "JAAS is not supported: write lines USER=PASSWORD into a file, and set sasl.users.file",
+        "only listener.name.NAME.plain.sasl.jaas.config is converted: set sasl.users.file",
     ),
     Row(
         "refused",

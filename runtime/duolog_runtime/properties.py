@@ -10,6 +10,10 @@ from duolog_protocol.errors import ConfigError
 from .text_files import read_small_text
 
 HIDDEN: Final = "(hidden)"
+JAAS_OPTION: Final = re.compile(
+    r"""([\w.@$*-]+)\s*=\s*(?:(["'])((?:\\.|(?!\2)[^\\])*)\2|([^\s;]+))"""
+)
+"""Name, quote, quoted value and unquoted value of an option of a login module."""
 _LINE: Final = r"([\w.-]+)(?:\s*[=:]|\s|$)\s*(.*)"
 _PROTECTION: Final = (
     r"ssl|tls|sasl|jaas|auth|secur|passw|secret|credential|kerberos|encrypt|principal|certificate"

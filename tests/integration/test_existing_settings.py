@@ -11,6 +11,7 @@ import pytest
 from duolog_cluster import image_settings
 from duolog_cluster.node import Node
 from duolog_protocol.errors import ConfigError
+from duolog_runtime.users_file import read_users
 from kbroker.config import BrokerConfig, field_of
 from kbroker.kafka_config import KafkaSettings, separate
 from kbroker.kafka_settings import markdown, row_of
@@ -69,7 +70,8 @@ def test_a_file_is_converted_and_other_sources_override_it(tmp_path, encoding):
 @pytest.mark.parametrize(
     ("text", "cause"),
     [
-        ("listener.name.a.plain.sasl.jaas.config=hunter2", "sasl.users.file"),
+        ("listener.name.a.scram-sha-256.sasl.jaas.config=hunter2", "sasl.users.file"),
+        ("listener.name.a.plain.sasl.jaas.config=hunter2", "no listener has SASL"),
         ("ssl.key.password=hunter2", "ssl.key.password.file"),
         ("listener.name.a.connections.max.reauth.ms=1", "may protect"),
         ("listener.name.a.sasl.oauthbearer.expected.audience=x", "may protect"),
@@ -124,6 +126,49 @@ def test_the_settings_of_one_listener_apply(tmp_path):
     assert listener_security(node_of(text, tmp_path).broker)["A_B"].authenticates
 
 
+SASL = pairs(
+    "listeners=A://localhost:1,B://localhost:2 sasl.enabled.mechanisms=PLAIN "
+    "listener.security.protocol.map=A:SASL_PLAINTEXT,B:SASL_PLAINTEXT "
+    "sasl.mechanism.inter.broker.protocol=PLAIN"
+)
+PLAIN = 'x.PlainLoginModule required username="k" password="1" user_k="1" user_a.b="hunter2//}";'
+
+
+def jaas_settings(tmp_path, more):
+    file = tmp_path / "jaas.conf"
+    file.write_text(f'Client {{ user_z="1"; }};\nKafkaServer {{\n// user_old="1"\n{PLAIN}\n}};')
+    given = {"log.dirs": str(tmp_path / "logs"), "java.security.auth.login.config": str(file)}
+    return KafkaSettings(SASL | given | more).load([], {})
+
+
+def test_the_plain_users_of_jaas_become_the_users_file(tmp_path):
+    config = jaas_settings(tmp_path, {"listener.name.b.plain.sasl.jaas.config": PLAIN})
+    assert read_users(config.sasl_users_file) == {"k": "1", "a.b": "hunter2//}"}
+    assert config.sasl_inter_broker_user == "k"
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "cause"),
+    [
+        ("listener.name.b.plain.sasl.jaas.config", PLAIN.replace("a.b", "c"), "same users"),
+        ("listener.name.b.plain.sasl.jaas.config", PLAIN.replace("Plain", "Ldap"), "only if"),
+        ("authorizer.class.name", "StandardAuthorizer", "must contain User:k"),
+        ("sasl.users.file", "users", "cannot be combined"),
+    ],
+)
+def test_jaas_gives_no_more_access_than_in_kafka(tmp_path, name, value, cause):
+    with pytest.raises(ConfigError, match=cause) as refused:
+        jaas_settings(tmp_path, {name: value})
+    assert "hunter2" not in str(refused.value)
+
+
+def test_lines_that_unset_a_setting_have_no_effect(tmp_path):
+    text = (
+        "broker.id=-1 node.id=3 sasl.mechanism.inter.broker.protocol= security.protocol=PLAINTEXT"
+    )
+    assert node_of(text, tmp_path).broker.broker_id == 3
+
+
 def test_voters_become_an_ensemble(tmp_path):
     server, core = node_of(THREE, tmp_path).zk
     assert server.servers == ("1=localhost:1", "2=localhost:2", "3=localhost:3")
@@ -148,7 +193,7 @@ def test_the_variables_of_kafkas_images():
         "num.partitions=3 a_b-c=1 log.dir=/d"
     )
     with pytest.raises(ConfigError, match="may protect"):
-        image_settings.kafka_settings({"KAFKA_OPTS": "-Djava.security.auth.login.config=f"}, {})
+        image_settings.kafka_settings({"KAFKA_OPTS": "-Djava.security.manager=f"}, {})
 
 
 @pytest.mark.parametrize(

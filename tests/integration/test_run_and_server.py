@@ -63,7 +63,7 @@ async def test_the_image_keeps_its_records_and_closes_its_znodes(tmp_path, capsy
     variables = {
         "KAFKA_LISTENERS": "PLAINTEXT://127.0.0.1:0",
         "KAFKA_LOG_DIRS": str(tmp_path),
-        "KAFKA_CREATE_TOPICS": "orders:3:1",
+        "KAFKA_CREATE_TOPICS": "too-wide:1:2,orders:3:1",
         "KAFKA_AUTHORIZER_CLASS_NAME": "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
         "KAFKA_SUPER_USERS": "User:ANONYMOUS",
     }
@@ -82,6 +82,9 @@ async def test_the_image_keeps_its_records_and_closes_its_znodes(tmp_path, capsy
                 words += ["--bootstrap-server", address]
                 assert await asyncio.to_thread(kafka_tools.main, words) == 0
             assert capsys.readouterr().out == f"orders\n{address} (id: 1001 rack: null)\n"
+            for count, code in (("1", 0), ("2", 1)):
+                words = ["cub", "kafka-ready", "-b", address, count, "1" if code else "30"]
+                assert await asyncio.to_thread(kafka_tools.main, words) == code
             server.send_signal(number)
             assert server.wait(30) == status
 

@@ -7,7 +7,8 @@ import os
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from duolog_runtime.config import exit_on_config_error, require
+from duolog_protocol.errors import Error
+from duolog_runtime.config import exit_on_config_error, load_config, require
 from duolog_runtime.heap import set_survivors_aside
 from duolog_runtime.logs import DaemonLogs
 from duolog_runtime.tasks import announce, refuse_optimized_python, run_daemon
@@ -74,10 +75,11 @@ def _run_node(words: Sequence[str], environ: Mapping[str, str], *, is_image: boo
     from kbroker.security_config import listener_security
 
     from ..node import Node, local_host
-    from .start_options import create_topics_at, topic_of
+    from .start_options import create_topic_at, topic_of
 
     texts, words = take_option("--topic", words)
     given, flags, environ = separate(words, environ)
+    may_be_zookeeper = is_image and not given and image_settings.has_no_settings(environ)
     if is_image:
         given = image_settings.kafka_settings(environ, given)
         texts += image_settings.topics(environ)
@@ -94,12 +96,50 @@ def _run_node(words: Sequence[str], environ: Mapping[str, str], *, is_image: boo
     async def main(tasks: asyncio.TaskGroup, stop: asyncio.Event) -> None:
         async def prepare(values: dict[str, Any]) -> None:
             wait_s = _BROKERS_WAIT_S if node.zk is None or node.zk[0].servers else 1
-            await create_topics_at(local_host(values["host"]), values["port"], topics, wait_s)
+            for each in topics:
+                try:
+                    await create_topic_at(local_host(values["host"]), values["port"], each, wait_s)
+                except Error as error:
+                    if stop.is_set():
+                        return
+                    if not is_image:
+                        raise
+                    # As in wurstmeister's image, this does not end a broker that serves clients.
+                    logs.logger().error("topic_not_created", topic=each.name, error=str(error))
             announce(**values)
 
         async def serve_broker(config: BrokerConfig) -> None:
             await serve(config, logs, stop, lambda **values: tasks.create_task(prepare(values)))
 
-        await node.serve(tasks, logs, serve_broker)
+        if may_be_zookeeper and not settings.is_secured(node.broker):
+            host = next(iter(node.broker.opened_listeners().values())).host
+            spare = tasks.create_task(_serve_zookeeper(environ, host, logs, stop))
+            await node.serve(tasks, logs, serve_broker)
+            await spare
+        else:
+            await node.serve(tasks, logs, serve_broker)
 
     return run_daemon(main, logs=logs, loop=node.broker.loop)
+
+
+async def _serve_zookeeper(
+    environ: Mapping[str, str], host: str, logs: DaemonLogs, stop: asyncio.Event
+) -> None:
+    """Run a zkserver for other containers, apart from that of the broker.
+
+    The ZooKeeper service of many Compose files has no variables, and so has a minimal Kafka
+    service. The broker continues if this server fails.
+    """
+    from zkserver.__main__ import serve
+    from zkserver.config import ServerConfig
+    from zkserver.core.config import CoreConfig
+    from zkserver.zoo_config import ZooSettings
+
+    zoo = ZooSettings(image_settings.zookeeper_settings(environ), host)
+    zoo.report(logs.logger())
+    settings = load_config((ServerConfig, CoreConfig), (), {}, "ZKSERVER_", inherited=zoo.fields)
+    own_stop = asyncio.Event()  # a failed server sets it
+    stopping = asyncio.ensure_future(stop.wait())
+    stopping.add_done_callback(lambda _: own_stop.set())
+    await serve(*settings, logs, own_stop, lambda **_: None)
+    stopping.cancel()

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from duolog import NewTopic
 
 TOPIC_HELP: Final = "create NAME[:PARTITIONS[:REPLICAS[:CLEANUP_POLICY]]]; can be repeated"
+_RETRY_S: Final = 60
 _FIXED: Final = {"data", "zookeeper", "broker_id", "host", "port", "listeners"}
 
 
@@ -52,7 +53,7 @@ def broker_settings(texts: Sequence[str]) -> dict[str, Any]:
     settings = KafkaSettings(dict(name_and_value("--override", each) for each in texts))
     if settings.unknown:
         raise ConfigError("--override", settings.unknown[0], "is unknown; see `kbroker --help`")
-    if fixed := _FIXED & settings.fields.keys():
+    if fixed := (_FIXED & settings.fields.keys()) or ["sasl.jaas.config"] * settings.has_jaas:
         raise ConfigError("--override", min(fixed), "is set by this command: use `duolog server`")
     if settings.without_effect:
         print(f"duolog: without effect: {', '.join(settings.without_effect)}", file=sys.stderr)
@@ -71,8 +72,8 @@ async def create_topics(client_settings: dict[str, Any], topics: Sequence[NewTop
                 await admin.create_topics(missing)
 
 
-async def create_topics_at(host: str, port: int, topics: Sequence[NewTopic], wait_s: float) -> None:
-    """Like `create_topics`, but only through one address, and while the cluster starts.
+async def create_topic_at(host: str, port: int, topic: NewTopic, wait_s: float) -> None:
+    """Create a missing topic through one address, while the cluster starts. Raises Error.
 
     A container often cannot reach the address that it advertises. `wait_s` is the maximum time to
     wait for enough brokers.
@@ -84,21 +85,21 @@ async def create_topics_at(host: str, port: int, topics: Sequence[NewTopic], wai
 
     clock = asyncio.get_running_loop().time
     end = clock() + wait_s
-    for topic in topics:
-        configs = [kb.TopicConfig(k, str(v)) for k, v in (topic.topic_configs or {}).items()]
-        new = kb.NewTopicRequest(*topic[:3], (), tuple(configs))
-        while True:
-            link = await PLAIN_DIALER.open(BrokerInfo(-1, host, port, None, 0))
-            try:
-                request = kb.CreateTopicsRequest([new], 30_000, False)
-                (made,) = (await link.call(kb.CREATE_TOPICS, request, broker_error)).message.topics
-                if made.error_code in (0, Code.TOPIC_ALREADY_EXISTS):
-                    break
-                raise broker_error(made.error_code, f"topic {topic.name}: {made.error_message}")
-            except Error as error:
-                lacks_brokers = getattr(error, "code", 0) == Code.INVALID_REPLICATION_FACTOR
-                if not (error.retriable or (lacks_brokers and clock() < end)):
-                    raise
-            finally:
-                link.abort()
-            await asyncio.sleep(0.1)
+    configs = [kb.TopicConfig(k, str(v)) for k, v in (topic.topic_configs or {}).items()]
+    new = kb.NewTopicRequest(*topic[:3], (), tuple(configs))
+    while True:
+        link = await PLAIN_DIALER.open(BrokerInfo(-1, host, port, None, 0))
+        try:
+            request = kb.CreateTopicsRequest([new], 30_000, False)
+            (made,) = (await link.call(kb.CREATE_TOPICS, request, broker_error)).message.topics
+            if made.error_code in (0, Code.TOPIC_ALREADY_EXISTS):
+                break
+            raise broker_error(made.error_code, f"topic {topic.name}: {made.error_message}")
+        except Error as error:
+            lacks_brokers = getattr(error, "code", 0) == Code.INVALID_REPLICATION_FACTOR
+            may_retry = error.retriable and clock() < end + _RETRY_S
+            if not (may_retry or (lacks_brokers and clock() < end)):
+                raise
+        finally:
+            link.abort()
+        await asyncio.sleep(0.1)
