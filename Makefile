@@ -12,6 +12,7 @@
 # make cluster-chaos inject faults into three brokers and three zkservers (MINUTES=20)
 # make pipeline      kill brokers and transactional programs, and check their output (MINUTES=20)
 # make compose-check check the cluster of docker-compose.yml; needs a Docker engine
+# make chart-check   check the Helm chart with Kubernetes' control plane; needs a Docker engine and root
 # make first-use     check the installation, and the speed and the cleanup of the pytest fixtures
 # make kazoo         run kazoo's test suite with zkserver (ARGS=--quick for a part, ARGS='--servers 3' for an ensemble)
 # make compat        compare zkserver with Apache ZooKeeper: its shells, a model of Kafka, the guide's examples
@@ -42,7 +43,7 @@ PREFIX ?= $(HOME)/.local
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: install run test test-long check sim chaos kazoo compat kafka-clients differential history bench lock clean
-.PHONY: differential-zk differential-kafka cluster-chaos pipeline compose-check first-use test-browser console-scale registry-check
+.PHONY: differential-zk differential-kafka cluster-chaos pipeline compose-check chart-check first-use test-browser console-scale registry-check
 
 # The installation compiles the record walk if there is a C compiler.
 $(VENV)/ready: pyproject.toml requirements.lock protocol/duolog_protocol/batches/record_walk.py
@@ -103,6 +104,9 @@ pipeline: $(VENV)/ready
 
 compose-check: $(VENV)/ready
 	$(PY) deploy/check_compose.py $(ARGS)
+
+chart-check: $(VENV)/ready
+	$(PY) deploy/check_chart.py
 
 first-use: $(VENV)/ready
 	for check in speed leaks install forms; do $(PY) -m tests.first_use $$check || exit; done

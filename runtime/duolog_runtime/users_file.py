@@ -17,11 +17,13 @@ def read_users(path: str) -> dict[str, str]:
     ignored.
 
     Everything after the first `=` is the password, including spaces. Only the owner may have access
-    to the file. Raises ConfigError.
+    to the file. If the owner is root and this process is not, the group may read the file too,
+    because Kubernetes mounts a Secret in that way. Raises ConfigError.
     """
     try:
         with open(path, "rb") as file:
-            if os.fstat(file.fileno()).st_mode & 0o077:
+            found = os.fstat(file.fileno())
+            if found.st_mode & (0o037 if found.st_uid == 0 != os.geteuid() else 0o077):
                 rule = "contains passwords but can be read by other users: run chmod 600 on it"
                 raise ConfigError("sasl_users_file", path, rule)
             content = file.read(MAX_USERS_FILE_BYTES + 1)

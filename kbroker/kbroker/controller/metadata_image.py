@@ -149,6 +149,15 @@ class MetadataImage(NamedTuple):
         found = self.topics.get(topic)
         return None if found is None else found.partitions.get(partition)
 
+    def is_in_sync(self, broker_id: int) -> bool:
+        """Return whether a broker is in the ISR of each partition that is not just moving to it."""
+        return all(
+            broker_id in each.isr or broker_id in each.adding_replicas
+            for topic in self.topics.values()
+            for each in topic.partitions.values()
+            if broker_id in each.replicas
+        )
+
     def deleted_since(self, older: MetadataImage) -> frozenset[str]:
         """Return the topics of an older image that are deleted, also if their name exists again."""
         return frozenset(

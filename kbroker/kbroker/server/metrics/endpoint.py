@@ -92,15 +92,17 @@ def _histogram_text(name: str, pairs: str, value: Histogram) -> str:
 
 
 class MetricsEndpoint(HttpServer):
-    """Serves `/metrics`, `/health` and `/ready`, and measures the delay of the event loop."""
+    """Serves `/metrics` and the routes for probes, and measures the delay of the event loop."""
 
     def __init__(
         self,
         collect: Callable[[], Iterable[Row]],
         log: Logger,
         is_ready: Callable[[], bool] = lambda: True,
+        is_in_sync: Callable[[], bool] = lambda: True,
     ) -> None:
         checks = {"/health": health_route(), "/ready": health_route(is_ready)}
+        checks["/in-sync"] = health_route(lambda: is_ready() and is_in_sync())
         super().__init__({"/metrics": Route(self._answer), **checks}, log)
         self._collect = collect
         self._loop = asyncio.get_running_loop()

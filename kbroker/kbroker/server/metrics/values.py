@@ -43,6 +43,9 @@ def metrics_endpoint(broker: BrokerView, log: Logger) -> MetricsEndpoint:
         lambda: collect(broker),
         log,
         lambda: broker.control is not None and broker.control.registered.is_set(),
+        lambda: (
+            (control := broker.control) is not None and control.image.is_in_sync(control.broker_id)
+        ),
     )
 
 

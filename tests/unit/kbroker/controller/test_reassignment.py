@@ -45,6 +45,11 @@ def test_old_replicas_stay_until_all_new_ones_are_in_sync():
     assert (done.leader_id, done.isr, done.assignment) == (3, (3, 4), ((3, 4), (), ()))
 
 
+def test_a_broker_is_in_sync_unless_an_isr_lacks_an_old_replica_of_it():
+    moving = image(in_sync(after(START, (1, 3)), 1))
+    assert [moving.is_in_sync(each) for each in (1, 2, 3, 4)] == [True, False, True, True]
+
+
 def test_a_reassignment_is_repeated_replaced_and_cancelled():
     moving = after(START, (3, 4))
     assert request(moving, (3, 4)) is None

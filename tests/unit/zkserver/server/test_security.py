@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -134,6 +135,20 @@ def test_error_names_the_invalid_line_but_not_its_content(
     with pytest.raises(ConfigError) as caught:
         read_users(path)
     assert rule in caught.value.rule and "secret" not in str(caught.value)
+
+
+def test_users_file_of_root_may_be_shared_with_a_group(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = users_file(tmp_path, b"bob=x\n")
+    found = Mock(st_uid=0, st_mode=0o440)
+    monkeypatch.setattr(
+        "duolog_runtime.users_file.os", Mock(fstat=lambda _: found, geteuid=lambda: 7)
+    )
+    assert read_users(path) == {"bob": "x"}
+    for found.st_uid, found.st_mode in ((0, 0o444), (0, 0o460), (7, 0o440)):
+        with pytest.raises(ConfigError, match="chmod 600"):
+            read_users(path)
 
 
 def test_users_file_must_not_be_accessible_to_others(tmp_path: Path) -> None:

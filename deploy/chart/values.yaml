@@ -1,0 +1,54 @@
+# docs/operate/kubernetes.md describes the installation.
+
+# Image that you have built from the Dockerfile and pushed to your registry. Required.
+image: ""
+imagePullSecrets: []
+
+# Require TLS, logins and ACLs, with the Secrets NAME-kbroker and NAME-zkserver.
+# With false, each client that reaches a broker may do everything.
+secure: true
+
+# DNS domain of the Kubernetes cluster.
+clusterDomain: cluster.local
+
+# With DoNotSchedule, a pod waits rather than make the zones uneven; each node then needs a zone.
+zoneSpread: ScheduleAnyway
+# Never run two brokers, or two zkservers, on one node. Use false with fewer than three nodes.
+separateNodes: true
+
+kbroker:
+  replicas: 3
+  # Broker settings under Kafka's names, such as `log.retention.hours: 24`.
+  settings: {}
+  # Label of the pod that has its rack; empty means no racks.
+  rackLabel: topology.kubernetes.io/zone
+  # Size of each volume, and its class; empty means the default class.
+  storage: 20Gi
+  storageClass: ""
+  resources:
+    requests: {cpu: 500m, memory: 512Mi}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+
+zkserver:
+  # 1, 3 or 5. It cannot change after the installation.
+  replicas: 3
+  storage: 2Gi
+  storageClass: ""
+  resources:
+    requests: {cpu: 100m, memory: 128Mi}
+  podAnnotations: {}
+  nodeSelector: {}
+  tolerations: []
+
+networkPolicy:
+  enabled: true
+  # Peers that may reach the brokers, as in a NetworkPolicy; empty means all.
+  clients: []
+  # Peers that may reach the HTTP ports, which need no login; empty means the same namespace.
+  monitoring: []
+
+metrics:
+  # Create a PodMonitor for the Prometheus Operator.
+  podMonitor: false
