@@ -2,15 +2,19 @@
 
 import asyncio
 import json
+import re
 from collections import Counter
 from contextlib import asynccontextmanager, suppress
 
 import pytest
 
 from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition
+from duolog_cluster.cli import balance
 from duolog_cluster.cli import cluster as cluster_command
+from duolog_cluster.cli.layout import Disks, Layout, retried
+from duolog_cluster.cli.reassignment_plan import read_plan
 from duolog_cluster.cluster import Cluster
-from duolog_protocol.errors import Error
+from duolog_protocol.errors import Error, RequestTimeoutError
 from tests.support import until, wait
 
 pytestmark = pytest.mark.one_loop
@@ -112,7 +116,7 @@ async def test_a_fourth_broker_joins_under_load(capsys):
         assert stored == {place: b"%d" % number for number, place in enumerate(places)}
 
 
-async def test_a_second_run_finishes_an_interrupted_one_and_removes_its_throttle(capsys):
+async def test_a_second_run_finishes_an_interrupted_one_and_removes_its_throttle(capsys, tmp_path):
     async with Cluster(brokers=2) as cluster:
         duolog = Operator(cluster, capsys)
         await fill(cluster, "t", [[1001]] * 6)
@@ -121,7 +125,9 @@ async def test_a_second_run_finishes_an_interrupted_one_and_removes_its_throttle
         assert "a throttle may remain" in capsys.readouterr().err
         await duolog.until_all_agree()
         assert "1 topic has a throttle" in await duolog("describe")
-        plan = json.loads(await duolog("balance", "--json"))
+        (tmp_path / "plan").write_text(text := await duolog("balance", "--json"))
+        assert list((await read_plan(str(tmp_path / "plan"))).values()) == [(1002,)]
+        plan = json.loads(text)
         assert (plan["moving"], len(plan["partitions"]), plan["has_throttle"]) == (2, 1, True)
         await duolog("balance", "--execute")
         assert await duolog.counts() == ([3, 3], [3, 3])
@@ -158,6 +164,8 @@ async def test_a_run_survives_the_controller_and_the_deletion_of_a_topic(capsys)
         await fill(cluster, "t", [[1001, 1002]] * 3)
         async with duolog.stalled("--parallel", 1) as task:
             await cluster.kill(first)
+            progress = r"\d of \d partitions done, .* kB to copy; broker 1001 is down"
+            await until(lambda: bool(re.search(progress, capsys.readouterr().err)), SECONDS)
             await cluster.start_broker(first)
             await until(lambda: all(len(each.brokers) == 3 for each in cluster.images()))
             async with Admin(**cluster.client_settings()) as admin:
@@ -212,3 +220,24 @@ async def test_a_secured_cluster_shows_a_plan_to_a_reader_and_moves_for_an_opera
             await user("reader")("balance", "--execute")
         assert "throttle" not in await user("operator")("balance", "--execute")
         assert await user("reader").counts() == ([1, 1], [1, 1])
+
+
+def test_a_missing_rack_and_a_small_disk_are_refused():
+    key = TopicPartition("t", 0)
+    layout = Layout({1: "a", 2: None}, {key: (1,)}, {key: 1}, set(), set())
+    with pytest.raises(Error, match="broker 2 has no rack"):
+        balance._targets(layout, set())
+    with pytest.raises(Error, match=r"broker 2 would receive 5\.0 kB, but has only 4\.0 kB free"):
+        balance._check_space(layout, {key: (2,)}, Disks({(key, 1): 5000}, {1: 0, 2: 4000}))
+
+
+async def test_a_request_that_has_used_all_the_time_is_repeated_once():
+    attempts = []
+
+    async def hanging():
+        attempts.append(1)
+        raise RequestTimeoutError("no answer")
+
+    with pytest.raises(RequestTimeoutError):
+        await retried(hanging, 0)
+    assert len(attempts) == 2

@@ -54,14 +54,16 @@ class Mover:
 
     async def run(self, rate: int, parallel: int, drained: set[int]) -> None:
         """Return when the plan is complete. Raises Error. Moves continue after a cancellation."""
+        topics = {key.topic for key in self._keys}
 
         async def throttle() -> None:
-            topics = {key.topic for key in self._keys} & {*await self._admin.list_topics()}
-            await set_throttle(self._admin, topics, rate)
+            await set_throttle(self._admin, topics & {*await self._admin.list_topics()}, rate)
 
         async def unthrottle() -> Layout:
             layout = await read_layout(self._admin)
-            await remove_throttle(self._admin, layout.throttled_topics)
+            # The broker that describes the settings may not know this run's throttle yet.
+            own = topics & {key.topic for key in layout.replicas}
+            await remove_throttle(self._admin, own | layout.throttled_topics)
             return layout
 
         if self._keys:
@@ -110,7 +112,7 @@ class Mover:
             f"{len(self._keys) - len(self._unfinished)} of {counted(len(self._keys), 'partition')}"
         )
         text = f"waiting for the moves: {done} done, {decimal(missing_bytes)} to copy"
-        if down := {e for key in self._unfinished for e in self._plan[key]} - self._running_ids:
+        if down := self._layout.racks.keys() - self._running_ids:
             text += f"; broker {min(down)} is down: start it, or repeat the command with --drain"
         return text
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple, TypeVar
 
@@ -82,15 +83,19 @@ async def read_disks(admin: Admin) -> Disks:
 
 
 async def retried(work: Callable[[], Awaitable[T]], seconds: float) -> T:
-    """Repeat work after retriable errors, such as a failover, for this time. Raises Error."""
+    """Repeat work after retriable errors, such as a failover. Raises Error.
+
+    `seconds` count from the first error, because a broker that hangs uses a whole request timeout.
+    """
     loop, said = asyncio.get_running_loop(), ""
-    end = loop.time() + seconds
+    end = math.inf
     while True:
         try:
             return await work()
         except Error as error:
             if not error.retriable or loop.time() > end:
                 raise
+            end = min(end, loop.time() + seconds)
             if (text := f"waiting for the brokers: {reason_of(error)}") != said:
                 say(said := text)
         await asyncio.sleep(POLL_SECONDS)
