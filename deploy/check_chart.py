@@ -82,6 +82,13 @@ class Check:
         """Run a command as the administrator."""
         return docker(*self.client(words))
 
+    def verify(self, count: int) -> str:
+        """Check that the topic has each number of `Load` once."""
+        numbers = sorted(map(int, self.duolog("consume orders --exit").split()))
+        expect("records", len(numbers), count)
+        expect("each record is there once", numbers == list(range(count)), True)
+        return f"{count} records, none lost or doubled"
+
     def is_rolled_out(self, prefix: str = "") -> bool:
         """Return whether the pods of the StatefulSets with a prefix are ready and updated."""
         self.nodes.raise_failures()
@@ -155,7 +162,7 @@ def installation(check: Check) -> Iterator[str]:
 
 
 def rolling_update(check: Check) -> Iterator[str]:
-    """Replace all pods under load."""
+    """Replace all pods under load. Then replace a volume and add a broker."""
     check.duolog(f"topic create orders -p 6 -c {THROTTLED}=*")
     load = Load(check.client("produce orders"))
     wait_until("the budget", lambda: not check.eviction_refusal("log-kbroker-1"))
@@ -179,10 +186,19 @@ def rolling_update(check: Check) -> Iterator[str]:
         order = [(f"{server}-{at}", each) for at in (3, 2, 1) for each in ("stopping", "ready")]
         expect("order of the update", updates, order)
     yield f"all pods were replaced, one at a time; {check.duolog('cluster health --wait 60')}"
-    numbers = sorted(map(int, check.duolog("consume orders --exit").split()))
-    expect("records", len(numbers), load.count)
-    expect("each record is there once", numbers == list(range(load.count)), True)
-    yield f"{load.count} records, none lost or doubled"
+    yield check.verify(load.count)
+
+    old_count = len(check.nodes.events)
+    check.shell("kubectl --namespace kafka delete --wait=false pvc/data-log-kbroker-2")
+    check.shell("kubectl --namespace kafka delete pod/log-kbroker-2")
+    wait_until("the new pod", lambda: ("log-kbroker-2", "ready") in check.nodes.events[old_count:])
+    check.helm("upgrade", "log", UPDATE | {"kbroker": UPDATE["kbroker"] | {"replicas": 4}})
+    wait_until("the fourth broker", check.is_rolled_out)
+    check.duolog("cluster balance --execute")
+    check.duolog("cluster elect-leaders")
+    health = check.duolog("cluster health --brokers 4 --wait 60")
+    yield f"replaced a volume, added a broker and balanced; {health}"
+    yield check.verify(load.count)
 
 
 def smallest_release(check: Check) -> Iterator[str]:

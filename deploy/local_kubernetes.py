@@ -34,7 +34,7 @@ ZONES: Final = "aaaabc"
 """Zone of each node. Without a rule, most pods would be in the first zone."""
 SECONDS: Final = 300
 """Maximum time for one wait."""
-_CONTROLLERS: Final = "statefulset,disruption,serviceaccount,persistentvolume-binder"
+_CONTROLLERS: Final = "statefulset,disruption,serviceaccount,persistentvolume-binder,pvc-protection"
 
 
 def wait_until(what: str, holds: Callable[[], object]) -> None:
@@ -147,7 +147,7 @@ class Nodes:
             labels = {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone}
             node = {"metadata": {"name": name, "labels": labels}, "status": {"capacity": capacity}}
             api.call("/api/v1/nodes", node)
-        for number in range(8):
+        for number in range(10):
             name = f"volume-{number}"
             spec = {"capacity": {"storage": "20Gi"}, "accessModes": ["ReadWriteOnce"]}
             spec["hostPath"] = {"path": str(files / name)}
@@ -251,8 +251,10 @@ class Nodes:
 
     def _volume(self, volume: Any, uid: str, group: int) -> Path:
         """Create the directory of a volume, with the owners and modes that a kubelet gives it."""
-        claim = volume.get("persistentVolumeClaim", {}).get("claimName")
-        directory = self._files / (claim or f"{uid}-{volume['name']}")
+        directory = self._files / f"{uid}-{volume['name']}"
+        if claim := volume.get("persistentVolumeClaim"):
+            found = self._api.call(f"{self._path}/persistentvolumeclaims/{claim['claimName']}")
+            directory = self._files / found["spec"]["volumeName"]
         directory.mkdir(exist_ok=True)
         os.chown(directory, 0, group)
         directory.chmod(0o2775)

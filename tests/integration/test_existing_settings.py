@@ -210,6 +210,12 @@ def test_the_variables_of_zookeepers_images(environ):
     assert (fields["server_id"], fields["servers"]) == ("2", "1=localhost:1:2,2=localhost:3:4")
 
 
+def test_only_a_container_without_settings_serves_both_roles():
+    assert image_settings.has_no_settings(pairs("TZ=UTC KAFKA_PORT=tcp://127.0.0.1:1"))
+    for each in ("KAFKA_BROKER_ID=1", "KBROKER_CONFIG=f", "ZKSERVER_PORT=1"):
+        assert not image_settings.has_no_settings(pairs(each))
+
+
 def test_zoo_cfg_with_myid(tmp_path):
     (tmp_path / "myid").write_text("2\r\n")
     text = f"datadir={tmp_path} ticktime=300 synclimit=5 server.1=[::1]:1:2 server.2=[::1]:3:4;5"
