@@ -54,7 +54,7 @@ def connect(servers: str, file: Path | None) -> closing[Consumer]:
 def read(
     consumer: Consumer, starts: dict[tuple[str, int], int], *, once: bool
 ) -> Iterator[Message]:
-    """Yield the records of partitions up to their ends; with `once`, only the first of each."""
+    """Yield the records of partitions, and then their ends; with `once`, only the first of each."""
     consumer.assign([TopicPartition(*key, offset) for key, offset in starts.items()])
     unfinished = set(starts)
     while unfinished:
@@ -65,8 +65,7 @@ def read(
         if error and error.code() != KafkaError._PARTITION_EOF:
             raise KafkaException(error)
         if key in unfinished:
-            if not error:
-                yield message
+            yield message
             if error or once:
                 unfinished.remove(key)
                 consumer.pause([TopicPartition(*key)])
@@ -84,6 +83,19 @@ def partitions(consumer: Consumer, included: str, excluded: str = "") -> dict[tu
         if matches(included, name) and not matches(excluded, name)
         for number in topic.partitions
     }
+
+
+def uncopied(consumer: Consumer, starts: dict[tuple[str, int], int]) -> Iterator[str]:
+    """Yield a line for each partition that has, or may have, a record after its position."""
+    for each in read(consumer, starts, once=True):
+        line = f"{each.topic()}-{each.partition()} is not copied from offset {each.offset()} on"
+        if not each.error():
+            yield line
+            continue
+        # An open transaction hides all later records, also the committed ones of other producers.
+        partition = TopicPartition(each.topic(), each.partition())
+        if each.offset() < consumer.get_watermark_offsets(partition, cached=True)[1]:
+            yield f"{line}: wait until the open transaction ends"
 
 
 def check(options: argparse.Namespace) -> tuple[list[str], int]:
@@ -105,6 +117,8 @@ def check(options: argparse.Namespace) -> tuple[list[str], int]:
     with connect(mirror[f"{target}.bootstrap.servers"], options.target_config) as consumer:
         stored = partitions(consumer, re.escape(f"mm2-offsets.{source}.internal"))
         for message in read(consumer, stored, once=False):
+            if message.error():
+                continue
             connector, place = json.loads(message.key())
             if connector == "MirrorSourceConnector":
                 value = json.loads(message.value() or "null")
@@ -116,11 +130,7 @@ def check(options: argparse.Namespace) -> tuple[list[str], int]:
         if not starts:
             raise ValueError(f"{source} shows no topic to copy: check `topics` and the permissions")
         starts = {key: positions.get(key, start) for key, start in starts.items()}
-        behind = [
-            f"{each.topic()}-{each.partition()} is not copied from offset {each.offset()} on"
-            for each in read(consumer, starts, once=True)
-        ]
-    return sorted(behind), len(starts)
+        return sorted(uncopied(consumer, starts)), len(starts)
 
 
 def main() -> int:
