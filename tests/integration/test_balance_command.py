@@ -212,12 +212,17 @@ async def test_a_secured_cluster_shows_a_plan_to_a_reader_and_moves_for_an_opera
         for operation in operations
         for resource in (("cluster", "kafka-cluster"), ("topic", "*"))
     ]
-    users = ["reader", "operator"]
+    acls += [
+        ("User:blind", each, "cluster", "kafka-cluster") for each in ("alter", "alter_configs")
+    ]
+    users = ["reader", "operator", "blind"]
     async with Cluster(brokers=2, security="SASL_SSL", users=users, acls=acls) as cluster:
         await fill(cluster, "t", [[1001]] * 2)
         assert "move 1 replica" in await user("reader")("balance")
         with pytest.raises(Error, match=r"(?i)authoriz|permi|denied"):
             await user("reader")("balance", "--execute")
+        with pytest.raises(Error, match=r"broker 1001 stores t-\d, which the topic list lacks"):
+            await user("blind")("balance", "--drain", 1001, "--execute")
         assert "throttle" not in await user("operator")("balance", "--execute")
         assert await user("reader").counts() == ([1, 1], [1, 1])
 

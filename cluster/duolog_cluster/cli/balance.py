@@ -75,6 +75,7 @@ async def _balance(options: argparse.Namespace) -> int:
 
         with notice(f"waiting for the answer of the brokers at {servers}"):
             layout, disks, throttled = await retried(read, options.timeout)
+        _check_visible(layout, disks, drained)
         sizes = disks.partition_bytes()
         plan = balanced(layout.replicas, _targets(layout, drained), sizes=sizes)
         _check_space(layout, plan, disks)
@@ -119,6 +120,17 @@ def _targets(layout: Layout, drained: set[int]) -> dict[int, str | None]:
         without = min(each for each, rack in targets.items() if not rack)
         raise Error(f"broker {without} has no rack, but others have one: set its `rack`")
     return targets
+
+
+def _check_visible(layout: Layout, disks: Disks, drained: set[int]) -> None:
+    """Raise Error if a drained broker would keep a replica that the plan does not contain."""
+    for key, broker_id in disks.replica_bytes:
+        if broker_id in drained and key not in layout.replicas:
+            raise Error(
+                f"broker {broker_id} stores {key.topic}-{key.partition}, which the topic list "
+                "lacks: use a login with Describe on all topics, or repeat the command if a topic "
+                "was just created or deleted"
+            )
 
 
 def _check_space(layout: Layout, plan: Plan, disks: Disks) -> None:
