@@ -73,6 +73,9 @@ command:
   {{- if kindIs "map" $value }}
   {{- fail (printf "kbroker.settings.%s must not be a map: with --set, write each dot of a setting as \\." $name) }}
   {{- end }}
+  {{- if kindIs "slice" $value }}
+  {{- $value = join "," $value }}
+  {{- end }}
   {{- /* YAML's numbers are floats here, which only toJson prints without an exponent. */}}
   - {{ printf "--override=%s=%s" $name (kindIs "string" $value | ternary $value (toJson $value)) | quote }}
   {{- end }}
