@@ -33,8 +33,8 @@ async def test_a_record_behind_an_open_transaction_counts_as_not_copied(tmp_path
             Producer(bootstrap_servers=servers) as plain,
             Producer(bootstrap_servers=servers, transactional_id="t") as transactional,
         ):
-            await admin.create_topics([NewTopic("orders", 1), NewTopic(POSITIONS, 1)])
-            await plain.send_and_wait("orders", b"first")
+            await admin.create_topics([NewTopic("orders", 2), NewTopic(POSITIONS, 1)])
+            await plain.send_and_wait("orders", b"first", partition=0)
             assert await behind() == ["orders-0 is not copied from offset 0 on"]
 
             key = json.dumps(["MirrorSourceConnector", {"topic": "orders", "partition": 0}])
@@ -42,8 +42,13 @@ async def test_a_record_behind_an_open_transaction_counts_as_not_copied(tmp_path
             assert await behind() == []
 
             async with transactional.transaction():
-                await transactional.send_and_wait("orders", b"open")
-                await plain.send_and_wait("orders", b"acknowledged")
+                await transactional.send_and_wait("orders", b"open", partition=0)
+                await plain.send_and_wait("orders", b"acknowledged", partition=0)
                 assert await behind() == [
                     "orders-0 is not copied from offset 1 on: wait until the open transaction ends"
                 ]
+
+            await plain.send_and_wait(POSITIONS, b'{"offset": 2}', key.encode())
+            async with asyncio.timeout(120):  # only the marker of the transaction follows
+                while lines := await behind():
+                    assert "open transaction" in lines[0]
