@@ -46,6 +46,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     settings, config = exit_on_config_error("kbroker", load, f" ({FORM})")
     logs = DaemonLogs(config.log_level)
     settings.report(logs.logger(service="kbroker"))
+    usual_zookeeper = config.__dataclass_fields__["zookeeper"].default
+    if settings.given.get("process.roles") and config.zookeeper == usual_zookeeper:
+        advice = "to run a KRaft file without a separate zkserver, use `duolog server FILE`"
+        logs.logger(service="kbroker").warning(
+            "zkserver_required", zookeeper=config.zookeeper, advice=advice
+        )
     return run_daemon(lambda _tasks, stop: serve(config, logs, stop), logs=logs, loop=config.loop)
 
 

@@ -45,9 +45,9 @@ async def listen_on_ipv6_loopback(
 ) -> list[asyncio.Server]:
     """Add ::1 to a port that is open on `host`, if that includes 127.0.0.1.
 
-    Returns no server if ::1 is unavailable, as in most containers.
+    Returns no server if ::1 is unavailable, as in most containers, or if `host` includes it.
     """
-    if host not in ("127.0.0.1", "0.0.0.0"):
+    if host not in ("127.0.0.1", "0.0.0.0", "localhost"):
         return []
     try:
         return [await loop.create_server(factory, "::1", port, **options)]

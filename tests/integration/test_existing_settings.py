@@ -12,6 +12,7 @@ from duolog_cluster import image_settings
 from duolog_cluster.node import Node
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.users_file import read_users
+from kbroker import __main__ as kbroker_command
 from kbroker.config import BrokerConfig, field_of
 from kbroker.kafka_config import KafkaSettings, separate
 from kbroker.kafka_settings import markdown, row_of
@@ -167,6 +168,17 @@ def test_lines_that_unset_a_setting_have_no_effect(tmp_path):
         "broker.id=-1 node.id=3 sasl.mechanism.inter.broker.protocol= security.protocol=PLAINTEXT"
     )
     assert node_of(text, tmp_path).broker.broker_id == 3
+
+
+@pytest.mark.parametrize("flags", [[], ["--zookeeper", "127.0.0.1:1"]])
+def test_kbroker_names_the_command_for_a_kraft_file(monkeypatch, tmp_path, flags):
+    logs = Mock()
+    for name in ("run_daemon", "set_survivors_aside"):
+        monkeypatch.setattr(kbroker_command, name, Mock())
+    monkeypatch.setattr(kbroker_command, "DaemonLogs", lambda _: logs)
+    roles = "process.roles=broker,controller"
+    kbroker_command.main(["--override", roles, "--data", str(tmp_path), *flags])
+    assert ("duolog server FILE" in str(logs.mock_calls)) == (not flags)
 
 
 def test_voters_become_an_ensemble(tmp_path):

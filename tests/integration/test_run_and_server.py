@@ -89,13 +89,28 @@ async def test_the_image_keeps_its_records_and_closes_its_znodes(tmp_path, capsy
             assert server.wait(30) == status
 
 
-@pytest.mark.long
-@pytest.mark.one_loop
-async def test_up_takes_topics_and_settings_and_serves_ipv6():
+async def skip_without_ipv6():
     try:
         (await asyncio.start_server(print, "::1", 0)).close()
     except OSError:
         pytest.skip("this machine has no IPv6")
+
+
+@pytest.mark.one_loop
+async def test_a_listener_on_localhost_serves_ipv6(tmp_path):
+    await skip_without_ipv6()
+    options = "--data", str(tmp_path), "--override", "listeners=PLAINTEXT://localhost:0"
+    with started("duolog", "server", *options) as server:
+        port = json.loads(server.stdout.readline())["port"]
+        _, writer = await asyncio.open_connection("::1", port)
+        assert writer.get_extra_info("peername")[:2] == ("::1", port)
+        writer.close()
+
+
+@pytest.mark.long
+@pytest.mark.one_loop
+async def test_up_takes_topics_and_settings_and_serves_ipv6():
+    await skip_without_ipv6()
     options = "--topic", "orders:3", "--override", "log.retention.hours=1"
     with started("duolog", "up", "--port", "0", "--json", *options) as up:
         ready = json.loads(up.stdout.readline().replace("127.0.0.1", "[::1]"))
