@@ -13,10 +13,12 @@
 # make pipeline      kill brokers and transactional programs, and check their output (MINUTES=20)
 # make upgrade       upgrade a cluster of an older release under load (ARGS=CHECKOUT, which has a .venv)
 # make compose-check check the cluster of docker-compose.yml; needs a Docker engine
+# make chart-check   check the Helm chart with Kubernetes' control plane; needs a Docker engine and root
 # make first-use     check the installation, and the speed and the cleanup of the pytest fixtures
 # make kazoo         run kazoo's test suite with zkserver (ARGS=--quick for a part, ARGS='--servers 3' for an ensemble)
 # make compat        compare zkserver with Apache ZooKeeper: its shells, a model of Kafka, the guide's examples
 # make kafka-clients run Kafka's clients with kbroker and write docs/use/kafka-clients.md (ARGS='--only aiokafka')
+# make connect       run MirrorMaker 2 and Kafka Connect as the documents describe (ARGS='--only standby')
 # make differential  run random programs on both servers and on the originals (parts: differential-zk, differential-kafka)
 # make history       record concurrent clients and check the history (ARGS='--server apache')
 # make bench         run the benchmarks (bench/README.md)
@@ -42,7 +44,7 @@ PREFIX ?= $(HOME)/.local
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: install run test test-long check sim chaos kazoo compat kafka-clients differential history bench lock clean
-.PHONY: differential-zk differential-kafka cluster-chaos pipeline upgrade compose-check first-use test-browser console-scale registry-check
+.PHONY: differential-zk differential-kafka cluster-chaos pipeline upgrade compose-check chart-check first-use test-browser console-scale registry-check
 
 # The installation compiles the record walk if there is a C compiler.
 $(VENV)/ready: pyproject.toml requirements.lock protocol/duolog_protocol/batches/record_walk.py
@@ -107,6 +109,9 @@ upgrade: $(VENV)/ready
 compose-check: $(VENV)/ready
 	$(PY) deploy/check_compose.py $(ARGS)
 
+chart-check: $(VENV)/ready
+	$(PY) deploy/check_chart.py
+
 first-use: $(VENV)/ready
 	for check in speed leaks install forms; do $(PY) -m tests.first_use $$check || exit; done
 
@@ -118,6 +123,10 @@ compat: $(VENV)/ready
 
 kafka-clients: $(VENV)/ready
 	$(PY) -m tests.compat.kafka $(ARGS)
+
+.PHONY: connect
+connect: $(VENV)/ready
+	$(PY) -m tests.compat.connect $(ARGS)
 
 differential: differential-zk differential-kafka
 
