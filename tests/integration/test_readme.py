@@ -13,7 +13,8 @@ from .test_documents import ROOT, programs_of
 
 
 async def test_the_programs_run(capsys: pytest.CaptureFixture[str]) -> None:
-    kafka, kazoo, _test, native = programs_of("README.md")
+    kafka, kazoo, _test = programs_of("README.md")
+    (native,) = programs_of("docs/use/python-client.md")
     async with asyncio.timeout(30), Cluster() as cluster:
         await kafka["main"](cluster.bootstrap_servers)
         await asyncio.to_thread(kazoo["main"], cluster.zookeeper)
@@ -27,7 +28,7 @@ async def test_the_programs_run(capsys: pytest.CaptureFixture[str]) -> None:
     ]
 
 
-def test_the_links_lead_to_files() -> None:
-    links = re.findall(r"\]\(([^)#:]+)[)#]", (ROOT / "README.md").read_text())
-    assert links
-    assert [each for each in links if not (ROOT / each).exists()] == []
+def test_the_index_has_every_page() -> None:
+    docs = ROOT / "docs"
+    links = set(re.findall(r"\]\(([^)#:]+)[)#]", (docs / "README.md").read_text()))
+    assert {str(each.relative_to(docs)) for each in docs.glob("*/*.md")} - links == set()
