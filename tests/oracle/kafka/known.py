@@ -225,6 +225,14 @@ def _(d: Difference) -> bool:
     return _codes(d, "Produce", "TxnOffsetCommit") == ((old, new) if is_new else (new, old))
 
 
+@row("First sequence of a transaction", ends_program=True)
+def _(d: Difference) -> bool:
+    if _codes(d, "Produce") != (0, Code.OUT_OF_ORDER_SEQUENCE_NUMBER) or d.step.version < 12:
+        return False
+    batches = [x["records"] for each in d.step.fields["topic_data"] for x in each["partition_data"]]
+    return any(each.is_transactional and each.sequence_delta for each in batches)
+
+
 @row("Retry of EndTxn 5")
 def _(d: Difference) -> bool:
     if (d.step.api, d.step.version) != ("EndTxn", 5):
