@@ -7,6 +7,11 @@ from typing import Any, Final
 
 from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.broker.broker_messages import LATEST_TIMESTAMP
+from duolog_protocol.broker.consumer_protocol import (
+    PROTOCOL_TYPE,
+    decode_assignment,
+    decode_subscription,
+)
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DecodeError
 from duolog_protocol.types import TopicPartition
@@ -15,7 +20,6 @@ from .admin_connection import AdminConnection
 from .arguments import Names, Partitions, entries, names
 from .arguments import partitions as as_partitions
 from .coordinator_calls import Coordinators, GroupResult
-from .core.consumer_protocol import PROTOCOL_TYPE, decode_assignment, decode_subscription
 from .errors import GroupIdNotFoundError, group_error
 from .offset_lookup import list_offsets
 from .settings import ISOLATION_LEVELS

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.broker.broker_messages import MAX_TOPICS_PER_REQUEST
+from duolog_protocol.broker.consumer_protocol import NO_GENERATION
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import Error, RequestTimeoutError
 from duolog_protocol.types import TopicPartition
@@ -25,7 +26,6 @@ from .cluster_client import ClusterClient
 from .connection import Purpose
 from .coordinator_calls import Coordinators, GroupResult
 from .core import group_membership as core
-from .core.consumer_protocol import NO_GENERATION
 from .core.fetch_positions import PartitionPosition
 from .core.group_membership import GroupMembership, GroupSettings, Phase
 from .errors import CommitFailedError, UnstableOffsetCommitError, group_error

@@ -205,6 +205,27 @@ class BrokerConfig:
     """Maximum number of members of a group (Kafka: `group.max.size`)."""
     group_min_session_timeout_ms: int = 6_000
     """Minimum session timeout of a group member (Kafka: `group.min.session.timeout.ms`)."""
+    group_consumer_assignors: str = "uniform,range"
+    """Assignors of consumer groups; the first one is the default (Kafka: same name)."""
+    group_consumer_heartbeat_interval_ms: int = 1_000
+    """Heartbeat interval in the consumer protocol; 5000 in Kafka (Kafka: same name)."""
+    group_consumer_session_timeout_ms: int = 45_000
+    """Session timeout in the consumer protocol (Kafka: same name)."""
+    group_consumer_max_size: int = (1 << 31) - 1
+    """Maximum number of members of a consumer group (Kafka: same name)."""
+    group_consumer_migration_policy: str = "bidirectional"
+    """Changes between the classic and the consumer protocol that a group with members may make:
+    bidirectional, upgrade, downgrade or disabled (Kafka: same name)."""
+    group_consumer_regex_refresh_interval_ms: int = 600_000
+    """Time after which changed ACLs apply to a subscription by pattern (Kafka: same name)."""
+    group_consumer_min_heartbeat_interval_ms: int = 1_000
+    """Minimum `consumer.heartbeat.interval.ms` of a group; 5000 in Kafka (Kafka: same name)."""
+    group_consumer_max_heartbeat_interval_ms: int = 15_000
+    """Maximum `consumer.heartbeat.interval.ms` of a group (Kafka: same name)."""
+    group_consumer_min_session_timeout_ms: int = 45_000
+    """Minimum `consumer.session.timeout.ms` of a group (Kafka: same name)."""
+    group_consumer_max_session_timeout_ms: int = 60_000
+    """Maximum `consumer.session.timeout.ms` of a group (Kafka: same name)."""
     group_share_delivery_count_limit: int = 5
     """Maximum number of deliveries of a record to a share group (Kafka: same name)."""
     group_share_heartbeat_interval_ms: int = 5_000
@@ -481,6 +502,12 @@ class BrokerConfig:
             offset_metadata_max_bytes=self.offset_metadata_max_bytes,
             offsets_retention_ms=self.offsets_retention_minutes * 60_000,
             group_max_pending_members=self.group_max_pending_members,
+            group_consumer_assignors=self.group_consumer_assignors,
+            group_consumer_heartbeat_interval_ms=self.group_consumer_heartbeat_interval_ms,
+            group_consumer_session_timeout_ms=self.group_consumer_session_timeout_ms,
+            group_consumer_max_size=self.group_consumer_max_size,
+            group_consumer_migration_policy=self.group_consumer_migration_policy,
+            group_consumer_regex_refresh_interval_ms=self.group_consumer_regex_refresh_interval_ms,
             shares=ShareSettings(
                 *[getattr(self, f"group_share_{name}") for name in ShareSettings._fields]
             ),

@@ -147,7 +147,12 @@ TABLE: Final = (
     ),
     Row(
         "no effect",
-        "group.consumer.* group.coordinator.* group.streams.* share.* "
+        "group.consumer.*assignment.interval.ms group.consumer.assignor.offload.enable",
+        "an assignment starts at once, and a large one runs in steps",
+    ),
+    Row(
+        "no effect",
+        "group.coordinator.* group.streams.* share.* "
         "errors.deadletterqueue.* remote.* log.local.* log.remote.* "
         "follower.fetch.last.tiered.offset.enable delegation.token.* password.encoder.* "
         "sasl.kerberos.* sasl.login.* sasl.oauthbearer.assertion.* sasl.oauthbearer.client.* "

@@ -22,10 +22,15 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
+from duolog_protocol.broker.consumer_protocol import (
+    NO_GENERATION,
+    Reader,
+    Subscription,
+    encode_partitions,
+)
 from duolog_protocol.errors import DecodeError
 from duolog_protocol.types import TopicPartition
 
-from .consumer_protocol import NO_GENERATION, Reader, Subscription, encode_partitions
 from .sticky_assignment import Claim, assign_sticky
 
 

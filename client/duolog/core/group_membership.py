@@ -26,6 +26,16 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
+from duolog_protocol.broker.consumer_protocol import (
+    NO_GENERATION,
+    PROTOCOL_TYPE,
+    Assignment,
+    Subscription,
+    decode_assignment,
+    decode_subscription,
+    encode_assignment,
+    encode_subscription,
+)
 from duolog_protocol.broker.group_messages import (
     HeartbeatRequest,
     JoinGroupProtocol,
@@ -44,16 +54,6 @@ from duolog_protocol.types import TopicPartition
 from ..errors import group_error
 from .assignors import ASSIGNORS, GroupMember, Owned
 from .backoff import Backoff
-from .consumer_protocol import (
-    NO_GENERATION,
-    PROTOCOL_TYPE,
-    Assignment,
-    Subscription,
-    decode_assignment,
-    decode_subscription,
-    encode_assignment,
-    encode_subscription,
-)
 
 _COORDINATOR_MOVED: Final = frozenset({Code.COORDINATOR_NOT_AVAILABLE, Code.NOT_COORDINATOR})
 _EVICTED: Final = frozenset({Code.UNKNOWN_MEMBER_ID, Code.ILLEGAL_GENERATION})

@@ -17,6 +17,7 @@ from duolog_protocol.batches.records import CorruptBatchError, read_header
 from duolog_protocol.broker import admin_messages as admin
 from duolog_protocol.broker import broker_messages as broker
 from duolog_protocol.broker import cluster_messages as cluster
+from duolog_protocol.broker import consumer_group_messages as consumers
 from duolog_protocol.broker import group_messages as group
 from duolog_protocol.broker import transaction_messages as txn
 from duolog_protocol.broker.acl_types import CLUSTER_NAME, AclResourceType, Needs
@@ -312,6 +313,30 @@ def _group_operations(check: Check) -> None:
     check.amend = lambda response, _ids: ([amend(each) for each in response.groups],)
 
 
+def _consumer_subscription(check: Check) -> None:
+    """Refuse names of hidden topics. A regular expression does not match such topics."""
+    rights = check.rights
+    for name in check.request.subscribed_topic_names or ():
+        check.require(Op.DESCRIBE, TOPIC, name)
+    check.request = consumers.RestrictedHeartbeat(*check.request)
+    check.request.may_describe = lambda name: rights.has(Op.DESCRIBE, TOPIC, name)
+
+
+def _consumer_groups(check: Check) -> None:
+    def edit(found: consumers.DescribedConsumerGroup) -> Any:
+        assignments = [
+            x for each in found.members for x in (each.assignment, each.target_assignment)
+        ]
+        names = {each.topic_name for (topics,) in assignments for each in topics}
+        if not all(check.rights.check(Op.DESCRIBE, TOPIC, name) for name in names):
+            text = "The group reads a topic that the client may not describe."
+            return consumers.DescribedConsumerGroup(_TOPIC_DENIED, text, found.group_id)
+        operations = check.rights.among(found.authorized_operations, GROUP, found.group_id)
+        return found._replace(authorized_operations=operations)
+
+    check.edit("groups", lambda groups: [edit(each) for each in groups])
+
+
 def _list_groups(check: Check) -> None:
     if not check.rights.has(Op.DESCRIBE):
         check.edit("groups", lambda groups: _visible(check, groups, GROUP))
@@ -411,6 +436,14 @@ PERMISSIONS: Final[dict[int, tuple[Step, ...]]] = {
     group.OFFSET_DELETE.key: (Needs(Op.DELETE, GROUP, "group_id"), _delete_offsets),
     group.DESCRIBE_GROUPS.key: (Needs(Op.DESCRIBE, GROUP, each="groups"), _group_operations),
     group.DESCRIBE_REBALANCE.key: (Needs(Op.DESCRIBE, GROUP, "group_id"),),
+    consumers.CONSUMER_GROUP_HEARTBEAT.key: (
+        *consumers.CONSUMER_GROUP_HEARTBEAT.needs,
+        _consumer_subscription,
+    ),
+    consumers.CONSUMER_GROUP_DESCRIBE.key: (
+        *consumers.CONSUMER_GROUP_DESCRIBE.needs,
+        _consumer_groups,
+    ),
     group.LIST_GROUPS.key: (_list_groups,),
     group.DELETE_GROUPS.key: (_delete_groups,),
     txn.ADD_PARTITIONS_TO_TXN.key: (_add_partitions,),

@@ -15,6 +15,11 @@ from struct import error as StructError
 from typing import Final
 
 from duolog_protocol.batches.markers import Marker
+from duolog_protocol.broker.consumer_group_messages import (
+    JOIN_EPOCH,
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
+)
 from duolog_protocol.broker.group_messages import (
     DescribedGroup,
     HeartbeatRequest,
@@ -35,6 +40,7 @@ from duolog_protocol.broker.group_messages import (
     UnknownGroupCommit,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import BrokerError
 
 from ..controller.metadata_image import EMPTY_IMAGE, MetadataImage
 from ..coordination.append_errors import commit_error
@@ -45,6 +51,8 @@ from ..coordination.timers import Clock, Timers
 from .arrivals import Arrivals
 from .commits import Commit, prepare_commit
 from .committed_offsets import PartitionName, TopicIds, is_orphan, no_offset
+from .consumers import heartbeats
+from .consumers.group import ConsumerGroup
 from .errors import join_error, sync_error
 from .group import Group
 from .hashing import utf16_length
@@ -231,6 +239,53 @@ class PartitionCoordinator:
         group.remove_classic()
         return kind
 
+    def consumer_heartbeat(
+        self,
+        request: ConsumerGroupHeartbeatRequest,
+        client: Client,
+        reply: Callable[[ConsumerGroupHeartbeatResponse], None],
+    ) -> None:
+        """Serve a valid heartbeat of the consumer protocol. The first one creates the group."""
+
+        def refuse(code: KafkaErrorCode) -> None:
+            reply(ConsumerGroupHeartbeatResponse(int(code), None))
+
+        group = self.groups.get(request.group_id)
+        if group is not None and group.store is not None and group.store.error:
+            # Each further step without a response would take the member further from its epoch.
+            group.store.when_stored(
+                lambda code: (
+                    refuse(code) if code else self.consumer_heartbeat(request, client, reply)
+                )
+            )
+            return
+        try:
+            kind = self._consumer_group(request.group_id, request.member_epoch == JOIN_EPOCH)
+            response = heartbeats.heartbeat(kind, request, client)
+        except BrokerError as error:
+            reply(ConsumerGroupHeartbeatResponse(int(error.code), str(error)))
+        else:
+            kind.store.when_stored(lambda code: refuse(code) if code else reply(response))
+
+    def _consumer_group(self, group_id: str, may_create: bool) -> ConsumerGroup:
+        group = self.groups.get(group_id)
+        if group is None or group.kind is None:
+            if not self._around.image().features.group_version:
+                raise BrokerError(
+                    "the consumer protocol needs the feature group.version 1: upgrade all brokers, "
+                    "or use group.protocol=classic",
+                    KafkaErrorCode.UNSUPPORTED_VERSION,
+                )
+            if may_create and self.claim(group_id, "consumer") is None:
+                self.groups[group_id].upgrade()
+            group = self.groups.get(group_id)
+        if group is None or not isinstance(group.kind, ConsumerGroup):
+            found = "does not exist" if group is None else f"is a {group.group_type} group"
+            raise BrokerError(
+                f"group {group_id[:200]!r} {found}", KafkaErrorCode.GROUP_ID_NOT_FOUND
+            )
+        return group.kind
+
     def join(self, request: JoinGroupRequest, client: Client, reply: JoinReply) -> None:
         """Add a member to a group. The first member creates the group."""
         settings = self._around.settings
@@ -243,11 +298,19 @@ class PartitionCoordinator:
             reply(join_error(KafkaErrorCode.INVALID_SESSION_TIMEOUT, request.member_id))
         elif not _fits_into_records(request, client):
             reply(join_error(KafkaErrorCode.INVALID_REQUEST, request.member_id))
-        elif group is None and request.member_id:
-            reply(join_error(KafkaErrorCode.UNKNOWN_MEMBER_ID, request.member_id))
-        elif group is not None and group.kind is not None:
+        elif group is not None and not isinstance(group.kind, ConsumerGroup | None):
             reply(join_error(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL, request.member_id))
-        elif group is not None and group.store is not None and group.is_storing:
+        elif request.member_id and (group is None or (group.kind and group.is_empty)):
+            reply(join_error(KafkaErrorCode.UNKNOWN_MEMBER_ID, request.member_id))
+        else:
+            self._join(group or self._create(request.group_id), request, client, reply)
+
+    def _join(
+        self, group: Group, request: JoinGroupRequest, client: Client, reply: JoinReply
+    ) -> None:
+        if group.kind is not None and group.is_empty:
+            group.remove_kind()
+        if group.store is not None and group.is_storing and (not group.kind or group.store.error):
             # A repeated append must not replace the record of a later generation.
             group.store.when_stored(
                 lambda code: (
@@ -257,9 +320,7 @@ class PartitionCoordinator:
                 )
             )
         else:
-            if group is None:
-                group = self._create(request.group_id)
-            group.membership.join(request, client, reply)
+            group.classic_side.join(request, client, reply)
 
     def sync(self, request: SyncGroupRequest, reply: SyncReply) -> None:
         """Reply with the assignment of a member once it is stored."""
@@ -267,14 +328,14 @@ class PartitionCoordinator:
         if group is None:
             reply(sync_error(KafkaErrorCode.UNKNOWN_MEMBER_ID))
         else:
-            group.membership.sync(request, reply)
+            group.classic_side.sync(request, reply)
 
     def heartbeat(self, request: HeartbeatRequest) -> KafkaErrorCode:
         """Extend the session of a member."""
         group = self.groups.get(request.group_id)
         if group is None:
             return KafkaErrorCode.UNKNOWN_MEMBER_ID
-        return group.membership.heartbeat(request)
+        return group.classic_side.heartbeat(request)
 
     def leave(self, request: LeaveGroupRequest) -> LeaveGroupResponse:
         """Remove members from a group, which starts a rebalance."""
@@ -286,7 +347,7 @@ class PartitionCoordinator:
                 for each in request.members
             ]
             return LeaveGroupResponse(0, tuple(left))
-        return group.membership.leave(request)
+        return group.classic_side.leave(request)
 
     # ---- offsets -------------------------------------------------------------------------------
 
@@ -301,7 +362,12 @@ class PartitionCoordinator:
         With a producer id and its epoch, the offsets stay pending until its transaction ends.
         """
         group = self.groups.get(request.group_id)
-        if group is not None and group.kind is not None:
+        if group is not None and isinstance(group.kind, ConsumerGroup):
+            is_transactional = producer is not None
+            problem = heartbeats.commit_problem(
+                group.kind, request, is_transactional=is_transactional
+            )
+        elif group is not None and group.kind is not None:
             problem = KafkaErrorCode.GROUP_ID_NOT_FOUND
         elif group is not None:
             member = (request.generation_id, request.member_id, request.group_instance_id)
@@ -376,6 +442,10 @@ class PartitionCoordinator:
     ) -> OffsetFetchGroupResponse:
         """Return the committed offsets of a group. An unknown group has none."""
         group = self.groups.get(request.group_id)
+        if group is not None and isinstance(group.kind, ConsumerGroup):
+            problem = heartbeats.fetch_problem(group.kind, request.member_id, request.member_epoch)
+            if problem is not OK:
+                return OffsetFetchGroupResponse(request.group_id, int(problem), ())
         if group is None:
             found = tuple([no_offset(*each) for each in request.partitions or ()])
         else:
@@ -425,12 +495,14 @@ class PartitionCoordinator:
     ) -> None:
         """Delete committed offsets of topics to which no member subscribes."""
         group = self.groups.get(request.group_id)
-        if group is None or group.kind is not None:
+        if group is None or not isinstance(group.kind, ConsumerGroup | None):
             reply(OffsetDeleteResponse(int(KafkaErrorCode.GROUP_ID_NOT_FOUND), ()))
             return
         membership = group.membership
         used: frozenset[str] | None = frozenset()
-        if not group.is_empty:
+        if group.kind is not None:
+            used = group.kind.topics.names()
+        elif not group.is_empty:
             if membership.protocol_type != CONSUMER_PROTOCOL_TYPE:
                 reply(OffsetDeleteResponse(int(KafkaErrorCode.NON_EMPTY_GROUP), ()))
                 return
@@ -466,7 +538,10 @@ class PartitionCoordinator:
         group = self.groups.get(group_id)
         if group is not None and isinstance(group.kind, ShareGroup) and not deleted_topics:
             group.kind.progress.clean_up(self._around.image())
-        if group is None or group.kind is not None or self._is_abandoned:
+        if group is None or not isinstance(group.kind, ConsumerGroup | None) or self._is_abandoned:
+            return
+        if group.kind is not None and group.is_empty and not (group.offsets or deleted_topics):
+            self.delete_group(group_id, lambda _: None)
             return
         retention_ms = self._around.settings.offsets_retention_ms
         partitions = group.expired_partitions(self._around.clock.wall_ms(), retention_ms)

@@ -8,8 +8,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from duolog_protocol.broker.group_messages import DescribedGroup, DescribedMember, ListedGroup
+from duolog_protocol.error_codes import KafkaErrorCode
 
 from .committed_offsets import CommittedOffsets, PartitionName
+from .consumers import migration
+from .consumers.classic_members import ClassicMembers
+from .consumers.group import ConsumerGroup
 from .group_store import GroupStore
 from .kinds import KINDS, Kind
 from .membership import GroupState, Membership
@@ -64,7 +68,31 @@ class Group:
         """Set an empty `kind`."""
         self.store = self.store or GroupStore(self._around)
         self.kind = KINDS[group_type].new(self.group_id, self._around, self.store)
+        if isinstance(self.kind, ConsumerGroup):
+            self.kind.on_removed = self._downgrade_if_possible
         return self.kind
+
+    @property
+    def classic_side(self) -> Membership | ClassicMembers:
+        """The part that serves JoinGroup, SyncGroup, Heartbeat and LeaveGroup."""
+        return (
+            ClassicMembers(self.kind) if isinstance(self.kind, ConsumerGroup) else self.membership
+        )
+
+    def upgrade(self) -> None:
+        """Convert a classic group with members to a consumer group. Raises BrokerError."""
+        migrants = migration.migrants_of(self.membership, self._around.settings)
+        kind = self.add_kind("consumer")
+        assert isinstance(kind, ConsumerGroup)
+        migration.upgrade(kind, migrants, self.membership.generation_id)
+        self.remove_classic()
+        self._around.log.info("group_converted", group_id=self.group_id, group_type="consumer")
+
+    def _downgrade_if_possible(self) -> None:
+        if isinstance(self.kind, ConsumerGroup) and migration.can_downgrade(self.kind):
+            migration.downgrade(self.kind, self.membership)
+            self.remove_kind()
+            self._around.log.info("group_converted", group_id=self.group_id, group_type="classic")
 
     def remove_kind(self) -> None:
         """Delete `kind` with its records. The offsets stay."""
@@ -79,7 +107,7 @@ class Group:
         assert self.store is not None
         if self.membership.generation_id:
             self.store.add([(encode_group_key(self.group_id), None)])
-        self.membership.abandon()
+        self.membership.abandon(KafkaErrorCode.REBALANCE_IN_PROGRESS)
         self.membership = Membership(self.group_id, self._around)
 
     def start(self) -> None:
@@ -145,7 +173,10 @@ class Group:
         membership = self.membership
         subscribed: frozenset[str] = frozenset()
         since_ms = NO_TIMESTAMP
-        if membership.protocol_type is not None:
+        if isinstance(self.kind, ConsumerGroup):
+            subscribed = self.kind.topics.names()
+            since_ms = (self.is_empty and self.kind.assigned_at_ms) or NO_TIMESTAMP
+        elif membership.protocol_type is not None:
             if self.is_empty:
                 since_ms = membership.state_timestamp_ms
             elif (

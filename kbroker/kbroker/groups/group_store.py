@@ -16,6 +16,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from ..coordination.append_errors import commit_error
 from ..coordination.record_batches import record_ends
 from ..coordination.timers import Timer
+from .offsets_topic_records import KindKey, decode_key
 from .surroundings import Surroundings
 
 APPEND_BYTES: Final = 256 * 1024
@@ -33,7 +34,11 @@ class GroupStore:
     def __init__(self, around: Surroundings) -> None:
         self.error = KafkaErrorCode.NONE
         """Result of the last append. After a failure, requests should not add further records."""
+        self.on_too_large: Callable[[KindKey], None] | None = None
+        """If set, a record that the log refuses for its size is dropped and reported here."""
         self._around = around
+        self._append_bytes = APPEND_BYTES
+        self._keys: deque[bytes] = deque()
         self._ends: deque[bytes] = deque()
         self._stored_count = 0
         self._waiting: deque[tuple[int, OnStored]] = deque()
@@ -49,6 +54,8 @@ class GroupStore:
 
     def add(self, records: Iterable[EncodedRecord]) -> None:
         """Queue records. Those of one turn of the event loop share an append."""
+        records = list(records)
+        self._keys += [key for key, _ in records]
         self._ends += record_ends(records)
         if self._ends and not self._is_writing and self._timer.deadline_ms is None:
             self._around.timers.arm(self._timer, 0)
@@ -75,7 +82,7 @@ class GroupStore:
         size_bytes = 0
         for each in self._ends:
             size_bytes += len(each)
-            if ends and size_bytes > APPEND_BYTES:
+            if ends and size_bytes > self._append_bytes:
                 break
             ends.append(each)
         self._is_writing = True
@@ -85,20 +92,29 @@ class GroupStore:
         if self._is_abandoned:
             return
         self._is_writing = False
+        if error_code is KafkaErrorCode.MESSAGE_TOO_LARGE and count > 1:
+            self._append_bytes //= 2
+            self._write()
+            return
         if error_code is not KafkaErrorCode.NONE:
             self._around.timers.arm(self._timer, RETRY_MS)
+            if error_code is KafkaErrorCode.MESSAGE_TOO_LARGE and self.on_too_large is not None:
+                self._ends.popleft()
+                if isinstance(key := decode_key(self._keys.popleft()), KindKey):
+                    self.on_too_large(key)
             self._fail(_CLIENT_ERRORS.get(error_code) or commit_error(error_code))
             return
         self.error = error_code
         self._stored_count += count
         for _ in range(count):
             self._ends.popleft()
+            self._keys.popleft()
         while self._waiting and self._waiting[0][0] <= self._stored_count:
             self._waiting.popleft()[1](error_code)
         self._write()
 
     def _fail(self, error_code: KafkaErrorCode) -> None:
-        self.error = error_code
+        self.error = error_code if self._ends else KafkaErrorCode.NONE
         waiting, self._waiting = self._waiting, deque()
         for _, on_stored in waiting:
             on_stored(error_code)

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sized
 from typing import Final, NamedTuple, Protocol
 
+from .consumers.group import ConsumerGroup
+from .consumers.records import Key as ConsumerKey
 from .group_store import GroupStore
 from .offsets_topic_records import KindKey
 from .share_group import ShareGroup
@@ -61,6 +63,7 @@ class KindOfGroup(NamedTuple):
 
 
 KINDS: Final[dict[str, KindOfGroup]] = {
+    "consumer": KindOfGroup(frozenset(ConsumerKey), ConsumerGroup),
     "share": KindOfGroup(frozenset(SHARE_KEYS), ShareGroup),
 }
 """The kinds by their `group_type`."""

@@ -661,11 +661,10 @@ class Membership:
         if len(self.members) > self._around.settings.group_max_size:
             self._prepare_rebalance("the group has more members than group.max.size")
 
-    def abandon(self) -> None:
-        """Refuse the waiting requests with NOT_COORDINATOR and stop all timers."""
+    def abandon(self, code: KafkaErrorCode = KafkaErrorCode.NOT_COORDINATOR) -> None:
+        """Refuse the waiting requests and stop all timers."""
         for member in self.members.by_id.values():
             self._around.timers.discard(member.session_timer)
-            code = KafkaErrorCode.NOT_COORDINATOR
             self._answer_join(member, join_error(code, member.member_id))
             member.answer_sync(sync_error(code))
         self.forget_pending_members()

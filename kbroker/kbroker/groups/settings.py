@@ -8,11 +8,13 @@ from typing import Final
 from duolog_protocol.errors import ConfigError
 
 from ..coordination.record_fields import MAX_STRING_BYTES
+from .consumers.assignors import ASSIGNORS
 from .share_settings import ShareSettings
 
 MAX_METADATA_LIMIT: Final = MAX_STRING_BYTES // 3
 """A UTF-16 unit takes up to three bytes of UTF-8."""
 MAX_TIMEOUT_MS: Final = 2**31 - 1
+_POLICIES: Final = ("bidirectional", "upgrade", "downgrade", "disabled")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,7 +37,25 @@ class GroupSettings:
     """Time for which offsets are kept after the last member left (`offsets.retention.minutes`)."""
     group_max_pending_members: int = 10_000
     """Maximum number of unused member ids of a group."""
+    group_consumer_session_timeout_ms: int = 45_000
+    """Session timeout of members with the consumer protocol."""
+    group_consumer_heartbeat_interval_ms: int = 1_000
+    """Their heartbeat interval; Kafka's default is 5000."""
+    group_consumer_max_size: int = 2**31 - 1
+    """Maximum number of members of a consumer group."""
+    group_consumer_assignors: str = "uniform,range"
+    """The assignors that members may choose; the first one is the default."""
+    group_consumer_migration_policy: str = "bidirectional"
+    """The directions in which a group with members may change its kind."""
+    group_consumer_regex_refresh_interval_ms: int = 600_000
+    """Time after which an expression is matched again although the topics are the same."""
     shares: ShareSettings = ShareSettings()  # noqa: RUF009 - a tuple
+
+    @property
+    def consumer_assignors(self) -> list[str]:
+        """The names in `group_consumer_assignors`, which may also be those of Kafka's classes."""
+        names = self.group_consumer_assignors.lower().split(",")
+        return [each.strip().rpartition(".")[2].removesuffix("assignor") for each in names]
 
     def __post_init__(self) -> None:
         for name, lowest, highest in (
@@ -45,7 +65,17 @@ class GroupSettings:
             ("group_initial_rebalance_delay_ms", 0, MAX_TIMEOUT_MS),
             ("offset_metadata_max_bytes", 0, MAX_METADATA_LIMIT),
             ("offsets_retention_ms", 1, 2**63 - 1),
+            ("group_consumer_session_timeout_ms", 2, MAX_TIMEOUT_MS),
+            ("group_consumer_heartbeat_interval_ms", 1, self.group_consumer_session_timeout_ms - 1),
+            ("group_consumer_max_size", 1, 2**31 - 1),
+            ("group_consumer_regex_refresh_interval_ms", 1, MAX_TIMEOUT_MS),
         ):
             value = getattr(self, name)
             if not lowest <= value <= highest:
                 raise ConfigError(name, value, f"must be between {lowest} and {highest}")
+        if not set(self.consumer_assignors) <= ASSIGNORS.keys():
+            rule = f"must be a list of {' and '.join(ASSIGNORS)}"
+            raise ConfigError("group_consumer_assignors", self.group_consumer_assignors, rule)
+        if (policy := self.group_consumer_migration_policy).lower() not in _POLICIES:
+            rule = f"must be one of {', '.join(_POLICIES)}"
+            raise ConfigError("group_consumer_migration_policy", policy, rule)

@@ -48,6 +48,7 @@ from ..storage.continuity import Continuity
 from ..storage.log_types import NO_ROOM
 from .apis.admin_apis import AdminApis
 from .apis.config_apis import ConfigApis
+from .apis.consumer_group_apis import ConsumerGroupApis
 from .apis.data_apis import MAX_WAIT_MS, DataApis
 from .apis.group_apis import GroupApis
 from .apis.partition_logs import PartitionLogs
@@ -523,7 +524,10 @@ class Broker:
         families = (data_apis, topic_apis, config_apis, admin_apis, group_apis, transactions)
         connections.serve(
             Apis(
-                [each.handlers for each in (*families, shares, security_apis)],
+                [
+                    each.handlers
+                    for each in (*families, ConsumerGroupApis(groups), shares, security_apis)
+                ],
                 version=self._version,
                 max_frame_bytes=min(config.socket_request_max_bytes, MAX_RESPONSE_BYTES),
                 image=lambda: control.image,

@@ -6,6 +6,7 @@ from ..apis import AnyApi
 from .admin_messages import ADMIN_APIS
 from .broker_messages import BROKER_APIS
 from .cluster_messages import CLUSTER_APIS
+from .consumer_group_messages import CONSUMER_GROUP_APIS
 from .declaration import DeclaredApi
 from .group_messages import GROUP_APIS
 from .sasl_messages import SASL_APIS
@@ -17,6 +18,7 @@ ALL_APIS: Final[dict[int, AnyApi]] = (
     BROKER_APIS
     | CLUSTER_APIS
     | GROUP_APIS
+    | CONSUMER_GROUP_APIS
     | ADMIN_APIS
     | TRANSACTION_APIS
     | SASL_APIS

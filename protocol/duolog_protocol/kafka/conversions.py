@@ -633,6 +633,7 @@ CONVERSIONS: Final[dict[int, Conversion]] = {
     28: Conversion(write=versions.write_txn_offset_commit),
     32: Conversion(write=_write_describe_configs, last_version=0),
     45: Conversion(None, versions.KafkaReassignmentsResponse, write=versions.write_reassignments),
+    68: Conversion(read=versions.read_consumer_heartbeat),
     60: Conversion(
         KafkaDescribeClusterRequest,
         KafkaDescribeClusterResponse,

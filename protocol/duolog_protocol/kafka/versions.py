@@ -14,6 +14,10 @@ from ..broker import admin_messages as admin
 from ..broker import broker_messages as broker
 from ..broker import group_messages as group
 from ..broker import transaction_messages as txn
+from ..broker.consumer_group_messages import (
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
+)
 from ..error_codes import KafkaErrorCode
 from .wire import UNKNOWN_ID_MARK, RequestTopics
 
@@ -99,6 +103,16 @@ def write_offset_commit(
         return response
     old, new = KafkaErrorCode.ILLEGAL_GENERATION, KafkaErrorCode.GROUP_ID_NOT_FOUND
     return (_replaced(response.partitions, old, new),)
+
+
+def read_consumer_heartbeat(
+    request: ConsumerGroupHeartbeatRequest, version: int, _topics: RequestTopics | None
+) -> ConsumerGroupHeartbeatRequest:
+    """Require a member id from version 1 on, in which the client chooses it (KIP-1082)."""
+    if version >= 1 and not request.member_id:
+        code, text = KafkaErrorCode.INVALID_REQUEST, "member_id is empty: choose a unique one"
+        raise RefusedError(code, ConsumerGroupHeartbeatResponse(code, text))
+    return request
 
 
 def read_sync_group(

@@ -19,6 +19,10 @@ from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, Stat
 from duolog_protocol.zk import zk_messages as zk
 from tests.unit.protocol.broker.admin_samples import ADMIN_REQUESTS, ADMIN_RESPONSES
 from tests.unit.protocol.broker.cluster_samples import CLUSTER_REQUESTS, CLUSTER_RESPONSES
+from tests.unit.protocol.broker.consumer_group_samples import (
+    CONSUMER_GROUP_REQUESTS,
+    CONSUMER_GROUP_RESPONSES,
+)
 from tests.unit.protocol.broker.group_samples import GROUP_REQUESTS, GROUP_RESPONSES
 from tests.unit.protocol.broker.security_samples import SECURITY_REQUESTS, SECURITY_RESPONSES
 from tests.unit.protocol.broker.share_samples import SHARE_REQUESTS, SHARE_RESPONSES
@@ -241,8 +245,8 @@ REQUESTS |= CLUSTER_REQUESTS
 RESPONSES |= CLUSTER_RESPONSES
 REQUESTS |= SECURITY_REQUESTS
 RESPONSES |= SECURITY_RESPONSES
-REQUESTS |= SHARE_REQUESTS
-RESPONSES |= SHARE_RESPONSES
+REQUESTS |= SHARE_REQUESTS | CONSUMER_GROUP_REQUESTS
+RESPONSES |= SHARE_RESPONSES | CONSUMER_GROUP_RESPONSES
 NATIVE_APIS: dict[int, AnyApi] = zk.ZK_APIS | catalog.ALL_APIS
 ALL_APIS = list(NATIVE_APIS.values())
 

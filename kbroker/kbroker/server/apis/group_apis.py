@@ -64,6 +64,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, InvalidRequestError
 
 from ...controller.metadata_image import NO_LEADER
+from ...groups.consumers.group import ConsumerGroup
 from ...groups.errors import join_error, sync_error
 from ...groups.members import Client
 from ..control_plane import ControlPlane
@@ -293,6 +294,8 @@ class GroupApis:
             return
         group = coordinator.groups.get(request.group_id)
         last = ("", -1) if group is None else group.membership.last_rebalance
+        if group is not None and isinstance(group.kind, ConsumerGroup):
+            last = group.kind.last_rebalance
         context.answer(DescribeRebalanceResponse(0, *last))
 
     def on_list_groups(self, context: RequestContext, request: ListGroupsRequest) -> None:

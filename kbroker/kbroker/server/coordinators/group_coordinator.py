@@ -42,12 +42,12 @@ class GroupCoordinator(CoordinatorHost[PartitionCoordinator]):
         """`check_interval_ms` is the time between searches for expired offsets
         (`offsets.retention.check.interval.ms`)."""
         super().__init__(topic, clock=clock, log=log, check_interval_ms=check_interval_ms)
-        self._settings = settings
+        self.settings = settings
         self._rng = rng
 
     def _new_coordinator(self, led: LedPartition[PartitionCoordinator]) -> PartitionCoordinator:
         return PartitionCoordinator(
-            self._settings,
+            self.settings,
             self._timers,
             self._clock,
             new_uuid=self._new_uuid,

@@ -29,7 +29,9 @@ if TYPE_CHECKING:
     from duolog_runtime.logs import Logger
 
     from ...controller.metadata_image import PartitionImage
-    from ...groups.group import Group
+    from ...groups.kinds import KINDS
+from ...groups.consumers.group import STATES as CONSUMER_STATES, ConsumerGroup
+from ...groups.group import Group
     from ...groups.offsets_topic_records import OffsetValue
     from ..network.connections import Connections
     from ..replication.replica import Replica
@@ -400,6 +402,19 @@ def _groups(broker: BrokerView) -> Iterator[Row]:
     for state in GroupState:
         name = f"{prefix}_numgroups{state.value.lower()}"
         yield gauge(name, f"Groups in the state {state.value}", states[state])
+    consumers = [each.kind for each in groups if isinstance(each.kind, ConsumerGroup)]
+    prefix = "kafka_server_group_coordinator_metrics"
+    kinds = Counter(dict.fromkeys(("classic", *KINDS), 0))
+    kinds.update([each.group_type for each in groups])
+    counts = [(labels(protocol=kind), count) for kind, count in kinds.items()]
+    yield f"{prefix}_group_count", "Groups of each kind", "gauge", counts
+    states = Counter([each.state for each in consumers])
+    counts = [(labels(state=state.lower()), states[state]) for state in CONSUMER_STATES]
+    yield f"{prefix}_consumer_group_count", "Consumer groups in each state", "gauge", counts
+    epochs = [(labels(consumergroup=each.group_id), each.epoch) for each in consumers]
+    yield "kafka_consumergroup_epoch", "Epoch of a consumer group", "gauge", epochs
+    types = [(labels(consumergroup=each.group_id, type=each.group_type), 1) for each in groups]
+    yield "kafka_consumergroup_info", "Kind of the group", "gauge", types
     members = [(labels(consumergroup=each.group_id), each.members_count) for each in groups]
     yield "kafka_consumergroup_members", "Members of the group", "gauge", members
     ends = {

@@ -34,9 +34,10 @@ KAFKAS_TABLE = {
     "DESCRIBE_CONFIGS TOPIC x": "DescribeConfigs DescribeResources",
     "ALTER_CONFIGS TOPIC x": "AlterConfigs",
     "READ GROUP x": "JoinGroup SyncGroup Heartbeat LeaveGroup",
-    "DESCRIBE GROUP x": "FindCoordinator DescribeGroups DescribeRebalance ListGroups",
+    "DESCRIBE GROUP x": "FindCoordinator DescribeGroups DescribeRebalance ListGroups "
+    "ConsumerGroupDescribe",
     "DELETE GROUP x": "DeleteGroups",
-    "READ GROUP x, DESCRIBE TOPIC x": "ShareGroupHeartbeat",
+    "READ GROUP x, DESCRIBE TOPIC x": "ShareGroupHeartbeat ConsumerGroupHeartbeat",
     "READ GROUP x, READ TOPIC x": "ShareFetch OffsetCommit",
     "DESCRIBE GROUP x, DESCRIBE TOPIC x": "DescribeShareGroupOffsets OffsetFetch",
     "DELETE GROUP x, READ TOPIC x": "OffsetDelete DeleteShareGroupOffsets",

@@ -5,9 +5,9 @@
                    | v2: generation i32 | v3: rack string?
     assignment   = version i16 | array of (topic string, partitions array of i32) | user data bytes?
 
-The broker forwards these bytes between the members without reading them. The format is that of
-Kafka's clients, so a group can have members with different clients. Each version adds fields at the
-end. Data of a version above 3 is read as version 3.
+The broker reads these bytes only for classic members of a consumer group.
+The format is that of Kafka's clients, so a group can have members with different clients. Each
+version adds fields at the end. Data of a version above 3 is read as version 3.
 
 Source: Kafka's `ConsumerProtocolSubscription.json`, `ConsumerProtocolAssignment.json` and
 `ConsumerProtocol`.

@@ -1,0 +1,166 @@
+"""Serves members with the classic protocol in a consumer group.
+
+The generation of such a member is its member epoch. A heartbeat asks it to join again when it can
+take a step towards its target; JoinGroup takes the step, and SyncGroup returns the partitions. No
+member is the leader.
+
+Source: KIP-848 (online migration).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from duolog_protocol.broker import consumer_protocol
+from duolog_protocol.broker import group_messages as messages
+from duolog_protocol.error_codes import KafkaErrorCode as Code
+from duolog_protocol.errors import BrokerError, DecodeError
+from duolog_protocol.types import TopicPartition
+
+from ..errors import join_error, sync_error
+from ..members import Client, JoinReply, SyncReply
+from ..subscriptions import CONSUMER_PROTOCOL_TYPE
+from .group import ConsumerGroup
+from .heartbeats import MAX_SUBSCRIPTION_BYTES, admit, check_room, find_member
+from .member import Classic, Consumer, MemberState, Partition, Profile
+from .topics import names_by_id
+
+_INCONSISTENT: Final = Code.INCONSISTENT_GROUP_PROTOCOL
+
+
+class ClassicMembers:
+    """The classic requests of a consumer group, with the methods of `Membership`."""
+
+    def __init__(self, group: ConsumerGroup) -> None:
+        self._group = group
+
+    def join(self, request: messages.JoinGroupRequest, client: Client, reply: JoinReply) -> None:
+        """Add a member, or move it towards its target. No other member takes part."""
+        group, instance_id = self._group, request.group_instance_id
+        member_id = request.member_id
+        member_id = member_id or f"{instance_id or client.client_id}-{group.around.new_uuid()}"
+        try:
+            check_room(group, member_id, instance_id)
+            subscription = self._subscription(request)
+            if not request.member_id and instance_id is None and request.is_member_id_required:
+                reply(join_error(Code.MEMBER_ID_REQUIRED, member_id))
+                return
+            if request.member_id and instance_id is not None:
+                member = find_member(group, member_id, instance_id)
+            else:
+                member = admit(group, member_id, instance_id, may_replace=True)
+        except BrokerError as error:
+            reply(join_error(Code(error.code), request.member_id))
+            return
+        timeout_ms = request.rebalance_timeout_ms
+        profile = Profile(
+            *(instance_id or member.profile.instance_id, subscription.rack_id or None),
+            *(client.client_id, client.host, frozenset(subscription.topics), ""),
+            request.session_timeout_ms if timeout_ms < 0 else timeout_ms,
+            classic=Classic(request.session_timeout_ms, request.protocols),
+        )
+        group.update(member, profile, set(with_ids(group, subscription.owned)))
+        group.around.timers.arm(member.rebalance_timer, profile.rebalance_timeout_ms)
+        joined = messages.JoinGroupResponse(
+            *(0, member.progress.epoch, CONSUMER_PROTOCOL_TYPE, request.protocols[0].name),
+            *("", False, member_id, ()),
+        )
+        if instance_id is not None:
+            group.on_removed()  # it may have replaced the last member with the consumer protocol
+        group.store.when_stored(lambda code: reply(join_error(code, member_id) if code else joined))
+
+    def _subscription(self, request: messages.JoinGroupRequest) -> consumer_protocol.Subscription:
+        group = self._group
+        counts, protocols = group.classic_protocols, request.protocols
+        if (
+            group.around.settings.group_consumer_migration_policy.lower() == "disabled"
+            or request.protocol_type != CONSUMER_PROTOCOL_TYPE
+            or all(counts[each.name] != group.classic_count for each in protocols)
+            or sum([len(each.metadata) for each in protocols]) > MAX_SUBSCRIPTION_BYTES
+        ):
+            raise BrokerError("the group does not support the member's protocols", _INCONSISTENT)
+        try:
+            return consumer_protocol.decode_subscription(protocols[0].metadata)
+        except DecodeError as error:
+            raise BrokerError(str(error), _INCONSISTENT) from error
+
+    def _find(self, request: messages.SyncGroupRequest | messages.HeartbeatRequest) -> Consumer:
+        member = find_member(self._group, request.member_id, request.group_instance_id)
+        if member.profile.classic is None:
+            raise BrokerError("the member uses the consumer protocol", Code.UNKNOWN_MEMBER_ID)
+        if member.progress.epoch != request.generation_id:
+            raise BrokerError("the member has another epoch", Code.ILLEGAL_GENERATION)
+        return member
+
+    def sync(self, request: messages.SyncGroupRequest, reply: SyncReply) -> None:
+        """Reply with the partitions that the member may read."""
+        group = self._group
+        try:
+            member = self._find(request)
+        except BrokerError as error:
+            reply(sync_error(Code(error.code)))
+            return
+        assert member.profile.classic is not None
+        name, now = member.profile.classic.protocols[0].name, member.progress
+        protocol = request.protocol_type, request.protocol_name
+        if protocol[0] not in (None, CONSUMER_PROTOCOL_TYPE) or protocol[1] not in (None, name):
+            reply(sync_error(_INCONSISTENT))
+        elif now.epoch < group.assignment_epoch and now.state is not MemberState.UNREVOKED:
+            group.await_rebalance(member)
+            reply(sync_error(Code.REBALANCE_IN_PROGRESS))
+        else:
+            group.around.timers.cancel(member.rebalance_timer)
+            group.touch(member)
+            synced = messages.SyncGroupResponse(0, *protocol, encoded_assignment(group, member))
+            group.store.when_stored(lambda code: reply(sync_error(code) if code else synced))
+
+    def heartbeat(self, request: messages.HeartbeatRequest) -> Code:
+        """Extend the session of a member, and ask it to join again if it can take a step."""
+        group = self._group
+        try:
+            member = self._find(request)
+        except BrokerError as error:
+            return Code(error.code)
+        group.touch(member)
+        if group.classic_count == len(group.members) and not group.store.error:
+            group.refresh()  # otherwise the heartbeats of the other members do this
+        now = member.progress
+        is_waiting = now.state is MemberState.UNRELEASED and any(
+            group.owners.get(each, member) is not member for each in member.target
+        )
+        if now.epoch == group.assignment_epoch and (now.state is MemberState.STABLE or is_waiting):
+            return Code.NONE
+        group.await_rebalance(member)
+        return Code.REBALANCE_IN_PROGRESS
+
+    def leave(self, request: messages.LeaveGroupRequest) -> messages.LeaveGroupResponse:
+        """Remove members. An administrator can also remove those with the consumer protocol."""
+        group, left = self._group, []
+        leaving: dict[Consumer, None] = {}
+        for member_id, instance_id, _ in request.members:
+            static = group.static.get(instance_id or "")
+            try:
+                known_id = member_id or (static.member_id if static else "")
+                leaving[find_member(group, known_id, instance_id)] = None
+                left.append(messages.LeftMember(member_id, instance_id, 0))
+            except BrokerError as error:
+                left.append(messages.LeftMember(member_id, instance_id, int(error.code)))
+        if leaving:
+            group.remove(list(leaving), "it left")
+        return messages.LeaveGroupResponse(0, tuple(left))
+
+
+def with_ids(group: ConsumerGroup, partitions: Iterable[TopicPartition]) -> list[Partition]:
+    """Return the partitions of existing topics, with ids in place of names."""
+    topics = group.around.image().topics
+    return [(topics[name].topic_id, number) for name, number in partitions if name in topics]
+
+
+def encoded_assignment(group: ConsumerGroup, member: Consumer) -> bytes:
+    """Encode the partitions of a classic member, in the version of its subscription."""
+    assert member.profile.classic is not None
+    names = names_by_id(group.around.image().topics)
+    found = [TopicPartition(names[x], n) for x, n in member.progress.assigned if x in names]
+    encoded = consumer_protocol.encode_assignment(consumer_protocol.Assignment(tuple(found)))
+    return min(member.profile.classic.protocols[0].metadata[:2], encoded[:2]) + encoded[2:]

@@ -1,0 +1,265 @@
+"""The requests of members that use the consumer protocol: heartbeats, and checks of their offsets.
+
+Source: KIP-848, KIP-1251.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from duolog_protocol.broker import consumer_group_messages as messages
+from duolog_protocol.broker.consumer_group_messages import (
+    JOIN_EPOCH,
+    LEAVE_EPOCH,
+    STATIC_LEAVE_EPOCH,
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
+)
+from duolog_protocol.broker.group_messages import OffsetCommitRequest
+from duolog_protocol.error_codes import KafkaErrorCode as Code
+from duolog_protocol.errors import BrokerError
+
+from ...coordination.patterns import Pattern
+from ...coordination.record_fields import MAX_STRING_BYTES
+from ..members import Client
+from ..settings import GroupSettings
+from .group import ConsumerGroup
+from .member import Consumer, MemberState, Partition, Profile, by_topic
+from .topics import names_by_id
+
+MAX_SUBSCRIPTION_BYTES: Final = 256 * 1024
+MIN_INTERVAL_MS: Final = 50
+"""Heartbeat interval of a member that has just begun to wait for partitions."""
+
+
+def check_request(request: ConsumerGroupHeartbeatRequest, settings: GroupSettings) -> None:
+    """Raise BrokerError if a heartbeat is invalid, whatever the state of its group."""
+    if (problem := _request_problem(request)) is not None:
+        raise BrokerError(problem, Code.INVALID_REQUEST)
+    if (assignor := request.server_assignor) not in (None, *settings.consumer_assignors):
+        text = f"the assignor {str(assignor)[:200]!r} is not supported: use one of "
+        raise BrokerError(text + ", ".join(settings.consumer_assignors), Code.UNSUPPORTED_ASSIGNOR)
+    if request.member_epoch == JOIN_EPOCH and request.subscribed_topic_regex:
+        Pattern(request.subscribed_topic_regex)
+
+
+def _request_problem(request: ConsumerGroupHeartbeatRequest) -> str | None:
+    epoch, names = request.member_epoch, request.subscribed_topic_names
+    may_be_unnamed = epoch in (JOIN_EPOCH, STATIC_LEAVE_EPOCH) and not request.member_id
+    for field in ("member_id", "group_id", "instance_id", "rack_id")[may_be_unnamed:]:
+        text = getattr(request, field)
+        if text is not None and not (text.strip() and len(text.encode()) <= MAX_STRING_BYTES):
+            return f"{field} is {text[:50]!r}; it must have 1 to {MAX_STRING_BYTES} bytes"
+    if not STATIC_LEAVE_EPOCH <= epoch < 2**31:
+        return f"member_epoch is {epoch}, must be at least {STATIC_LEAVE_EPOCH}"
+    if epoch == STATIC_LEAVE_EPOCH and request.instance_id is None:
+        return f"member_epoch {epoch} needs an instance_id"
+    if not -(epoch != JOIN_EPOCH) <= request.rebalance_timeout_ms < 2**31:
+        return f"rebalance_timeout_ms is {request.rebalance_timeout_ms}, must be at least 0"
+    if epoch == JOIN_EPOCH and (request.topic_partitions is None or request.topic_partitions):
+        return "a member that joins must send an empty list of partitions"
+    if epoch == JOIN_EPOCH and names is None and request.subscribed_topic_regex is None:
+        return "a member that joins must send topic names or a regular expression"
+    if names and sum(map(len, names)) + len(names) > MAX_SUBSCRIPTION_BYTES:
+        return f"the topic names exceed {MAX_SUBSCRIPTION_BYTES} characters: use fewer topics"
+    return None
+
+
+def heartbeat(
+    group: ConsumerGroup, request: ConsumerGroupHeartbeatRequest, client: Client
+) -> ConsumerGroupHeartbeatResponse:
+    """Decide on a valid request. Raises BrokerError, and then changes nothing."""
+    epoch, member_id = request.member_epoch, request.member_id
+    if epoch < JOIN_EPOCH:
+        _leave(group, find_member(group, member_id, request.instance_id), epoch)
+        return ConsumerGroupHeartbeatResponse(0, None, member_id, epoch)
+    check_room(group, member_id, request.instance_id)
+    owned = None
+    if request.topic_partitions is not None:
+        owned = {(topic, each) for topic, numbers in request.topic_partitions for each in numbers}
+    if epoch == JOIN_EPOCH:
+        member_id = member_id or group.around.new_uuid()
+        member = admit(group, member_id, request.instance_id, may_replace=False)
+    else:
+        member = find_member(group, member_id, request.instance_id)
+        _check_epoch(member, epoch, owned)
+        if (regex := request.subscribed_topic_regex) and regex != member.profile.regex:
+            Pattern(regex)
+    before = member.progress.assigned
+    profile = _updated(member.profile, request, client)
+    group.update(member, profile, owned, getattr(request, "may_describe", None))
+    is_full = (
+        request.rebalance_timeout_ms != -1
+        and owned is not None
+        and (request.subscribed_topic_names, request.subscribed_topic_regex) != (None, None)
+    )
+    assigned, assignment = member.progress.assigned, None
+    if is_full or (assigned is not before and assigned.keys() != before.keys()):
+        topics = [messages.TopicPartitions(x, tuple(n)) for x, n in by_topic(assigned).items()]
+        assignment = messages.MemberAssignment(tuple(topics))
+    return ConsumerGroupHeartbeatResponse(
+        0, None, member_id, member.progress.epoch, _interval_ms(group, member), assignment
+    )
+
+
+def check_room(group: ConsumerGroup, member_id: str, instance_id: str | None) -> None:
+    """Raise BrokerError if a new member does not fit into the group."""
+    limit = group.around.settings.group_consumer_max_size
+    is_new = member_id not in group.members and instance_id not in group.static
+    if is_new and len(group.members) >= limit:
+        text = f"the group has {limit} members: stop one, or increase group.consumer.max.size"
+        raise BrokerError(text, Code.GROUP_MAX_SIZE_REACHED)
+
+
+def admit(
+    group: ConsumerGroup, member_id: str, instance_id: str | None, *, may_replace: bool
+) -> Consumer:
+    """Return the member for a join. `may_replace`: a static member that runs is fenced."""
+    known = group.members.get(member_id)
+    static = None if instance_id is None else group.static.get(instance_id)
+    if static is None or static is known:
+        return known or group.add(member_id)
+    is_running = static.progress.epoch != STATIC_LEAVE_EPOCH and static.profile.classic is None
+    if known is not None or (is_running and not may_replace):
+        raise BrokerError(
+            f"member {static.member_id[:200]} has the instance id {str(instance_id)[:200]!r}: stop "
+            "that member, or wait until its session expires",
+            Code.UNRELEASED_INSTANCE_ID,
+        )
+    group.rename(static, member_id)
+    return static
+
+
+def find_member(group: ConsumerGroup, member_id: str, instance_id: str | None) -> Consumer:
+    """Return the member of a request. Raises BrokerError."""
+    member = group.members.get(member_id) if instance_id is None else group.static.get(instance_id)
+    if member is None:
+        name = (instance_id or member_id)[:200]
+        raise BrokerError(f"{name!r} is not a member: join again", Code.UNKNOWN_MEMBER_ID)
+    if member.member_id != member_id:
+        text = f"member {member.member_id[:200]} has the instance id {str(instance_id)[:200]!r} now"
+        raise BrokerError(text, Code.FENCED_INSTANCE_ID)
+    return member
+
+
+def _check_epoch(member: Consumer, epoch: int, owned: set[Partition] | None) -> None:
+    """Accept the previous epoch too: the response with the current one may have been lost."""
+    now = member.progress
+    is_behind = epoch == now.previous_epoch and epoch < now.epoch
+    if epoch != now.epoch and not (
+        is_behind and owned is not None and owned <= now.assigned.keys()
+    ):
+        raise BrokerError(
+            f"the member has epoch {now.epoch}, not {epoch}: give up all partitions and join again",
+            Code.FENCED_MEMBER_EPOCH,
+        )
+
+
+def _updated(old: Profile, request: ConsumerGroupHeartbeatRequest, client: Client) -> Profile:
+    names, regex = request.subscribed_topic_names, request.subscribed_topic_regex
+    timeout_ms = request.rebalance_timeout_ms
+    return Profile(
+        request.instance_id or old.instance_id,
+        request.rack_id or old.rack_id,
+        *client,
+        old.topic_names if names is None else frozenset(names),
+        old.regex if regex is None else regex,
+        old.rebalance_timeout_ms if timeout_ms == -1 else timeout_ms,
+        request.server_assignor or old.assignor,
+    )
+
+
+def _leave(group: ConsumerGroup, member: Consumer, epoch: int) -> None:
+    if epoch == LEAVE_EPOCH:
+        group.remove([member], "it left")
+        return
+    now = member.progress
+    group.around.timers.cancel(member.rebalance_timer)
+    assigned = dict.fromkeys(now.assigned, 0)
+    group.set_progress(member, now._replace(epoch=epoch, assigned=assigned, revoking={}))
+
+
+def _interval_ms(group: ConsumerGroup, member: Consumer) -> int:
+    """A member that waits for partitions asks sooner: after an eighth of its wait so far."""
+    default_ms = group.around.settings.group_consumer_heartbeat_interval_ms
+    interval_ms = group.setting("consumer.heartbeat.interval.ms", default_ms)
+    is_computing = group.epoch > group.assignment_epoch or group.topics.steps.is_running
+    if member.progress.state is not MemberState.UNRELEASED and not is_computing:
+        member.waiting_since_ms = None
+        return interval_ms
+    now_ms = group.around.clock.now_ms()
+    if member.waiting_since_ms is None:
+        member.waiting_since_ms = now_ms
+    return min(max((now_ms - member.waiting_since_ms) // 8, MIN_INTERVAL_MS), interval_ms)
+
+
+# ---- offsets -----------------------------------------------------------------------------------
+
+
+def commit_problem(
+    group: ConsumerGroup, request: OffsetCommitRequest, *, is_transactional: bool
+) -> Code:
+    """Return the error of a commit. An older epoch is valid for partitions owned since then."""
+    epoch, member = request.generation_id, group.members.get(request.member_id)
+    is_anonymous = (epoch, request.member_id, request.group_instance_id) == (-1, "", None)
+    if (epoch < 0 and not group.members) or (is_transactional and is_anonymous):
+        return Code.NONE
+    if member is None:
+        return Code.UNKNOWN_MEMBER_ID
+    now, topics = member.progress, group.around.image().topics
+
+    def is_owned_since_epoch(topic: str, number: int) -> bool:
+        key = (topics[topic].topic_id if topic in topics else "", number)
+        since = now.assigned.get(key, now.revoking.get(key))
+        return since is not None and since <= epoch < now.epoch
+
+    if epoch == now.epoch or all(is_owned_since_epoch(*each[:2]) for each in request.partitions):
+        return Code.NONE
+    return _stale(member)
+
+
+def fetch_problem(group: ConsumerGroup, member_id: str | None, epoch: int) -> Code:
+    """Return the error of a request for committed offsets, which need not name a member."""
+    if member_id is None and epoch < 0:
+        return Code.NONE
+    member = group.members.get(member_id or "")
+    if member is None:
+        return Code.UNKNOWN_MEMBER_ID
+    return Code.NONE if epoch == member.progress.epoch else _stale(member)
+
+
+def _stale(member: Consumer) -> Code:
+    return Code.STALE_MEMBER_EPOCH if member.profile.classic is None else Code.ILLEGAL_GENERATION
+
+
+# ---- administration ----------------------------------------------------------------------------
+
+
+def describe(group: ConsumerGroup) -> messages.DescribedConsumerGroup:
+    """Describe a group. The assignment of a member includes the partitions that it gives up."""
+    names = names_by_id(group.around.image().topics)
+
+    def named(partitions: Iterable[Partition]) -> messages.DescribedAssignment:
+        found = [
+            messages.NamedPartitions(topic_id, names[topic_id], tuple(numbers))
+            for topic_id, numbers in by_topic(partitions).items()
+            if topic_id in names
+        ]
+        return messages.DescribedAssignment(tuple(found))
+
+    members = [
+        messages.DescribedConsumer(
+            *(each.member_id, each.profile.instance_id, each.profile.rack_id, each.progress.epoch),
+            *(each.profile.client_id, each.profile.client_host),
+            *(tuple(sorted(each.profile.topic_names)), each.profile.regex),
+            named([*each.progress.assigned, *each.progress.revoking]),
+            named(each.target),
+            int(each.profile.classic is None),
+        )
+        for each in group.members.values()
+    ]
+    return messages.DescribedConsumerGroup(
+        *(0, None, group.group_id, group.state, group.epoch, group.assignment_epoch),
+        *(group.assignor, tuple(members)),
+    )

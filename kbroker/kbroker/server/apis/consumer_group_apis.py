@@ -1,0 +1,66 @@
+"""Handlers of ConsumerGroupHeartbeat and ConsumerGroupDescribe (KIP-848)."""
+
+from __future__ import annotations
+
+from duolog_protocol.broker import consumer_group_messages as messages
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import BrokerError
+from duolog_protocol.kafka.conversions import GROUP_OPERATIONS
+
+from ...groups.consumers.group import ConsumerGroup
+from ...groups.consumers.heartbeats import check_request, describe
+from ...groups.members import Client
+from ..coordinators.group_coordinator import GroupCoordinator
+from ..network.requests import Handler, RequestContext
+
+
+class ConsumerGroupApis:
+    """Passes each request to the coordinator of its group."""
+
+    def __init__(self, coordinator: GroupCoordinator) -> None:
+        self._coordinator = coordinator
+        self.handlers: dict[int, Handler] = {
+            messages.CONSUMER_GROUP_HEARTBEAT.key: self.on_heartbeat,
+            messages.CONSUMER_GROUP_DESCRIBE.key: self.on_describe,
+        }
+
+    def on_heartbeat(
+        self, context: RequestContext, request: messages.ConsumerGroupHeartbeatRequest
+    ) -> None:
+        """Answer a heartbeat once the state that the response shows is stored."""
+        try:
+            check_request(request, self._coordinator.settings)
+        except BrokerError as error:
+            context.answer(messages.ConsumerGroupHeartbeatResponse(int(error.code), str(error)))
+            return
+        coordinator = self._coordinator.find(request.group_id)
+        if isinstance(coordinator, KafkaErrorCode):
+            context.answer(messages.ConsumerGroupHeartbeatResponse(int(coordinator), None))
+        else:
+            client = Client(context.client_id, "/" + context.peer.rpartition(":")[0])
+            coordinator.consumer_heartbeat(request, client, context.answer)
+
+    def on_describe(
+        self, context: RequestContext, request: messages.ConsumerGroupDescribeRequest
+    ) -> None:
+        """Describe consumer groups with their members."""
+        found = {each: self._describe(each) for each in dict.fromkeys(request.group_ids)}
+        for name, each in found.items():
+            if request.include_authorized_operations and not each.error_code:
+                found[name] = each._replace(authorized_operations=GROUP_OPERATIONS)
+        context.answer(
+            messages.ConsumerGroupDescribeResponse(tuple([found[x] for x in request.group_ids]))
+        )
+
+    def _describe(self, group_id: str) -> messages.DescribedConsumerGroup:
+        coordinator = self._coordinator.find(group_id)
+        if isinstance(coordinator, KafkaErrorCode):
+            return messages.DescribedConsumerGroup(int(coordinator), None, group_id)
+        group = coordinator.groups.get(group_id)
+        if group is not None and isinstance(group.kind, ConsumerGroup):
+            return describe(group.kind)
+        # Kafka's tools search the text for these words.
+        text = f"Group {group_id[:200]} {'is not a consumer group' if group else 'not found'}."
+        return messages.DescribedConsumerGroup(
+            int(KafkaErrorCode.GROUP_ID_NOT_FOUND), text, group_id
+        )
