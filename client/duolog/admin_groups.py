@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from duolog_protocol.broker import consumer_group_messages as cm
 from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.broker.broker_messages import LATEST_TIMESTAMP
 from duolog_protocol.broker.consumer_protocol import (
@@ -13,17 +14,18 @@ from duolog_protocol.broker.consumer_protocol import (
     decode_subscription,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import DecodeError
+from duolog_protocol.errors import DecodeError, UnsupportedVersionError
 from duolog_protocol.types import TopicPartition
 
 from .admin_connection import AdminConnection
 from .arguments import Names, Partitions, entries, names
 from .arguments import partitions as as_partitions
 from .coordinator_calls import Coordinators, GroupResult
-from .errors import GroupIdNotFoundError, group_error
+from .errors import GroupIdNotFoundError, InvalidGroupIdError, group_error
 from .offset_lookup import list_offsets
 from .settings import ISOLATION_LEVELS
 from .values import (
+    ConsumerProtocolGroup,
     GroupDescription,
     GroupListing,
     GroupMember,
@@ -45,7 +47,7 @@ class GroupOperations(AdminConnection):
         """Return all groups, sorted by name.
 
         `states` selects groups by state: "Stable", "Empty", "PreparingRebalance",
-        "CompletingRebalance" or "Dead".
+        "CompletingRebalance", "Assigning", "Reconciling" or "Dead".
         """
         wanted = names("states", states)
         found: list[GroupListing] = []
@@ -73,11 +75,19 @@ class GroupOperations(AdminConnection):
             lambda part: gm.DescribeGroupsRequest(part, False),
             timeout,
         )
-        described = [_description(found[each].result) for each in wanted]
-        for each in described:
-            if each.state == "Dead":
-                raise GroupIdNotFoundError(f"group {each.group_id!r} does not exist")
-        return described
+        described = {each: _description(found[each].result) for each in wanted}
+        if others := [name for name, each in described.items() if each.state == "Dead"]:
+            try:
+                found = await self._ask(
+                    cm.CONSUMER_GROUP_DESCRIBE,
+                    others,
+                    lambda part: cm.ConsumerGroupDescribeRequest(part, False),
+                    timeout,
+                )
+            except (UnsupportedVersionError, InvalidGroupIdError) as error:  # no such group there
+                raise GroupIdNotFoundError(f"group {others[0]!r} does not exist") from error
+            described |= {each: _consumer_description(found[each].result) for each in others}
+        return [described[each] for each in wanted]
 
     async def delete_consumer_groups(
         self, group_ids: Names, *, timeout: float | None = None
@@ -294,6 +304,24 @@ def _description(found: gm.DescribedGroup) -> GroupDescription:
         found.protocol_type,
         found.protocol_name,
         tuple(sorted(members, key=lambda each: each.member_id)),
+    )
+
+
+def _consumer_description(found: cm.DescribedConsumerGroup) -> GroupDescription:
+    members = []
+    for each in sorted(found.members, key=lambda each: each.member_id):
+        topics = each.assignment.topic_partitions
+        partitions = [TopicPartition(name, n) for _, name, numbers in topics for n in numbers]
+        names = {*each.subscribed_topic_names, *[each.topic_name for each in topics]}
+        members.append(
+            GroupMember(
+                *(each.member_id, each.instance_id, each.client_id),
+                *(each.client_host.removeprefix("/"), tuple(sorted(names))),
+                tuple(sorted(partitions)),
+            )
+        )
+    return ConsumerProtocolGroup(
+        found.group_id, found.group_state, PROTOCOL_TYPE, found.assignor_name, tuple(members)
     )
 
 

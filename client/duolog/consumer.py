@@ -77,6 +77,11 @@ class Consumer(ConsumerRecords):
     - `group_id`: name of the consumer group; None: no group.
     - `group_instance_id`: name of this member, unique in its group. A member that restarts within
       `session_timeout_ms` gets its partitions back without a rebalance (KIP-345).
+    - `group_protocol`: "classic", or "consumer" (KIP-848). With "consumer", the broker assigns the
+      partitions and sets the session timeout and the heartbeat interval, and a rebalance stops only
+      the partitions that move.
+    - `group_remote_assignor`: "uniform" or "range", for the protocol "consumer"; None: the broker's
+      default.
     - `partition_assignment_strategy`: how the group distributes partitions, the preferred way
       first: "range", "roundrobin", "sticky" or "cooperative-sticky". All members must have one in
       common.
@@ -121,6 +126,8 @@ class Consumer(ConsumerRecords):
         client_rack: str | None = None,
         group_id: str | None = None,
         group_instance_id: str | None = None,
+        group_protocol: str = "classic",
+        group_remote_assignor: str | None = None,
         partition_assignment_strategy: str | Sequence[str] = ("range", "roundrobin"),
         enable_auto_commit: bool = True,
         auto_commit_interval_ms: int = 5_000,
@@ -197,6 +204,8 @@ class Consumer(ConsumerRecords):
         self._group_settings = group_settings(
             group_id=group_id,
             group_instance_id=group_instance_id,
+            group_protocol=group_protocol,
+            group_remote_assignor=group_remote_assignor,
             partition_assignment_strategy=partition_assignment_strategy,
             session_timeout_ms=session_timeout_ms,
             rebalance_timeout_ms=rebalance_timeout_ms,

@@ -1,15 +1,18 @@
 """`GroupMember`: connects a `Consumer` to its consumer group.
 
-`core/group_membership.py` decides when to join, to send heartbeats and to give up partitions. This
-module carries out these decisions: it sends the requests, calls the rebalance listener, adds and
-removes partitions of the consumer, and commits offsets. One task waits for deadlines. Each request
-and each call of the listener runs in a separate task.
+`core/group_membership.py` or `core/consumer_membership.py` decides when to join, to send heartbeats
+and to give up partitions.
+
+This module carries out these decisions: it sends the requests, calls the rebalance listener, adds
+and removes partitions of the consumer, and commits offsets. One task waits for deadlines. Each
+request and each call of the listener runs in a separate task.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import secrets
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple
@@ -17,15 +20,20 @@ from typing import Any, Final, NamedTuple
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.broker.broker_messages import MAX_TOPICS_PER_REQUEST
+from duolog_protocol.broker.consumer_group_messages import (
+    CONSUMER_GROUP_HEARTBEAT,
+    ConsumerGroupHeartbeatRequest,
+)
 from duolog_protocol.broker.consumer_protocol import NO_GENERATION
 from duolog_protocol.error_codes import KafkaErrorCode as Code
-from duolog_protocol.errors import Error, RequestTimeoutError
+from duolog_protocol.errors import Error, RequestTimeoutError, UnsupportedVersionError
 from duolog_protocol.types import TopicPartition
 
 from .cluster_client import ClusterClient
 from .connection import Purpose
 from .coordinator_calls import Coordinators, GroupResult
 from .core import group_membership as core
+from .core.consumer_membership import ConsumerMembership
 from .core.fetch_positions import PartitionPosition
 from .core.group_membership import GroupMembership, GroupSettings, Phase
 from .errors import CommitFailedError, UnstableOffsetCommitError, group_error
@@ -44,11 +52,12 @@ _APIS: Final[dict[type, AnyApi]] = {
     gm.SyncGroupRequest: gm.SYNC_GROUP,
     gm.HeartbeatRequest: gm.HEARTBEAT,
     gm.LeaveGroupRequest: gm.LEAVE_GROUP,
+    ConsumerGroupHeartbeatRequest: CONSUMER_GROUP_HEARTBEAT,
 }
 MEMBER_CODES: Final = frozenset(
     {
         *(Code.UNKNOWN_MEMBER_ID, Code.ILLEGAL_GENERATION),
-        *(Code.FENCED_INSTANCE_ID, Code.REBALANCE_IN_PROGRESS),
+        *(Code.FENCED_INSTANCE_ID, Code.REBALANCE_IN_PROGRESS, Code.STALE_MEMBER_EPOCH),
     }
 )
 _BETWEEN_GENERATIONS: Final = frozenset(
@@ -95,7 +104,11 @@ class GroupMember:
         self._commit_interval_ms = commit_interval_ms
         self._on_change = on_change
         self._coordinators = Coordinators(cluster, Purpose.GROUP)
-        self.core = GroupMembership(settings, cluster.backoff)
+        self.core: GroupMembership | ConsumerMembership = (
+            ConsumerMembership(settings, cluster.backoff, secrets.token_urlsafe(16), self._id_of)
+            if settings.protocol == "consumer"
+            else GroupMembership(settings, cluster.backoff)
+        )
         self.listener: Any = None
         """An object with the methods of `ConsumerRebalanceListener`, or None."""
         self._errors: deque[Exception] = deque(maxlen=10)
@@ -189,6 +202,10 @@ class GroupMember:
     def _now(self) -> int:
         return self._clock.now_ms()
 
+    def _id_of(self, topic: str) -> str | None:
+        known = self._cluster.metadata.topics.get(topic)
+        return None if known is None else known.topic_id
+
     # ---- effects -------------------------------------------------------------------------------
 
     def _do(self, effects: Iterable[core.Effect]) -> None:
@@ -237,7 +254,9 @@ class GroupMember:
     async def _send(self, sent: core.Send) -> None:
         try:
             response = await self._request(sent)
-        except Error:
+        except Error as error:
+            if isinstance(error, UnsupportedVersionError):
+                self._do(self.core.on_refused(error, self._now()))
             response = None
         self._do(self.core.on_answer(sent, response, self._now()))
 

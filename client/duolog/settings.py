@@ -110,6 +110,8 @@ def group_settings(
     rebalance_timeout_ms: int | None,
     heartbeat_interval_ms: int,
     max_poll_interval_ms: int,
+    group_protocol: str = "classic",
+    group_remote_assignor: str | None = None,
 ) -> dict[str, Any]:
     """Check the settings of a group member. Returns the fields of `GroupSettings`.
 
@@ -120,6 +122,10 @@ def group_settings(
             raise ConfigError(name, value, "must be a name that is not empty, or None")
     if group_instance_id is not None and group_id is None:
         raise ConfigError("group_instance_id", group_instance_id, "needs a group_id")
+    one_of("group_protocol", group_protocol, ("classic", "consumer"))
+    if group_remote_assignor is not None and group_protocol != "consumer":
+        rule = 'needs group_protocol="consumer"'
+        raise ConfigError("group_remote_assignor", group_remote_assignor, rule)
     given = partition_assignment_strategy
     assignors = (given,) if isinstance(given, str) else tuple(given)
     if not assignors:
@@ -142,6 +148,8 @@ def group_settings(
         "rebalance_timeout_ms": rebalance_timeout_ms or session_timeout_ms,
         "heartbeat_interval_ms": heartbeat_interval_ms,
         "max_poll_interval_ms": max_poll_interval_ms,
+        "protocol": group_protocol,
+        "remote_assignor": group_remote_assignor,
     }
 
 

@@ -234,8 +234,10 @@ class GroupListing(NamedTuple):
     protocol_type: str
     """`consumer`, or the type of another kind of group, such as `connect`."""
     state: str
-    """`Stable`, `Empty`, `PreparingRebalance`, `CompletingRebalance` or `Dead`."""
+    """`Stable`, `Empty`, `PreparingRebalance`, `CompletingRebalance` or `Dead`; with the consumer
+    protocol also `Assigning` and `Reconciling`."""
     group_type: str
+    """`classic`, `consumer` or `share`."""
 
 
 class GroupMember(NamedTuple):
@@ -260,6 +262,20 @@ class GroupDescription(NamedTuple):
     assignor: str
     """Name of the assignor that the members use; empty without members."""
     members: tuple[GroupMember, ...]
+
+    @property
+    def group_type(self) -> str:
+        """`classic`, or `consumer` for a group whose partitions the broker assigns."""
+        return "classic"
+
+
+class ConsumerProtocolGroup(GroupDescription):
+    """A group with the consumer protocol (KIP-848)."""
+
+    @property
+    def group_type(self) -> str:
+        """Always `consumer`."""
+        return "consumer"
 
 
 class PartitionLag(NamedTuple):

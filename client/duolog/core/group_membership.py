@@ -26,6 +26,7 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
+from duolog_protocol.broker.consumer_group_messages import ConsumerGroupHeartbeatRequest
 from duolog_protocol.broker.consumer_protocol import (
     NO_GENERATION,
     PROTOCOL_TYPE,
@@ -55,7 +56,7 @@ from ..errors import group_error
 from .assignors import ASSIGNORS, GroupMember, Owned
 from .backoff import Backoff
 
-_COORDINATOR_MOVED: Final = frozenset({Code.COORDINATOR_NOT_AVAILABLE, Code.NOT_COORDINATOR})
+COORDINATOR_MOVED: Final = frozenset({Code.COORDINATOR_NOT_AVAILABLE, Code.NOT_COORDINATOR})
 _EVICTED: Final = frozenset({Code.UNKNOWN_MEMBER_ID, Code.ILLEGAL_GENERATION})
 NEVER_MS: Final = 1 << 62
 MAX_REASON_CHARS: Final = 255
@@ -75,6 +76,8 @@ class GroupSettings(NamedTuple):
     rebalance_timeout_ms: int
     heartbeat_interval_ms: int
     max_poll_interval_ms: int
+    protocol: str = "classic"
+    remote_assignor: str | None = None
 
 
 class Phase(Enum):
@@ -102,7 +105,13 @@ class FindCoordinator(NamedTuple):
 class Send(NamedTuple):
     """Send a request to the coordinator, then call `on_answer` with this object."""
 
-    request: JoinGroupRequest | SyncGroupRequest | HeartbeatRequest | LeaveGroupRequest
+    request: (
+        JoinGroupRequest
+        | SyncGroupRequest
+        | HeartbeatRequest
+        | LeaveGroupRequest
+        | ConsumerGroupHeartbeatRequest
+    )
     attempt: int
 
 
@@ -283,12 +292,7 @@ class GroupMembership:
         return self._join(now_ms)
 
     def _leave_idle(self) -> list[Effect]:
-        seconds = self._settings.max_poll_interval_ms / 1000
-        self.lost_reason = (
-            f"the consumer left group {self._settings.group_id!r}, because the program did not ask "
-            f"for records for {seconds:g} s: call getmany or getone more often, process fewer "
-            "records at a time (max_poll_records), or increase max_poll_interval_ms"
-        )
+        self.lost_reason = idle_reason(self._settings)
         leaving = self.leave()
         self._rejoin_reason = "the program asks for records again"
         if not self.owned:
@@ -433,7 +437,7 @@ class GroupMembership:
             self.generation_id = NO_GENERATION
             if code == Code.UNKNOWN_MEMBER_ID:
                 self.member_id = ""
-        elif code in _COORDINATOR_MOVED:
+        elif code in COORDINATOR_MOVED:
             self._is_coordinator_known = False
             self._delay(now_ms)
         else:
@@ -555,6 +559,16 @@ class GroupMembership:
             self.group_partitions = {}
             self._rejoin_reason = "the partitions of a topic have changed"
         return self._continue(now_ms)
+
+
+def idle_reason(settings: GroupSettings) -> str:
+    """Return why a member has left after `max_poll_interval_ms`, and what the program can do."""
+    return (
+        f"the consumer left group {settings.group_id!r}, because the program did not ask for "
+        f"records for {settings.max_poll_interval_ms / 1000:g} s: call getmany or getone more "
+        "often, process fewer records at a time (max_poll_records), or increase "
+        "max_poll_interval_ms"
+    )
 
 
 def _subscription(metadata: bytes) -> Subscription:

@@ -19,6 +19,9 @@ from duolog_protocol.broker.broker_messages import FETCH, PRODUCE
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.heap import resident_bytes
 
+from ...groups.consumers.group import STATES as CONSUMER_STATES
+from ...groups.consumers.group import ConsumerGroup
+from ...groups.kinds import KINDS
 from ...groups.membership import GroupState
 from ...transactions.state_records import State
 from ..counters import quantile_us
@@ -29,9 +32,7 @@ if TYPE_CHECKING:
     from duolog_runtime.logs import Logger
 
     from ...controller.metadata_image import PartitionImage
-    from ...groups.kinds import KINDS
-from ...groups.consumers.group import STATES as CONSUMER_STATES, ConsumerGroup
-from ...groups.group import Group
+    from ...groups.group import Group
     from ...groups.offsets_topic_records import OffsetValue
     from ..network.connections import Connections
     from ..replication.replica import Replica
