@@ -14,7 +14,7 @@ from duolog_protocol.broker.consumer_protocol import (
     decode_subscription,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import DecodeError, UnsupportedVersionError
+from duolog_protocol.errors import DecodeError, LocalProtocolError
 from duolog_protocol.types import TopicPartition
 
 from .admin_connection import AdminConnection
@@ -84,7 +84,7 @@ class GroupOperations(AdminConnection):
                     lambda part: cm.ConsumerGroupDescribeRequest(part, False),
                     timeout,
                 )
-            except (UnsupportedVersionError, InvalidGroupIdError) as error:  # no such group there
+            except (LocalProtocolError, InvalidGroupIdError) as error:  # an old broker; no name
                 raise GroupIdNotFoundError(f"group {others[0]!r} does not exist") from error
             described |= {each: _consumer_description(found[each].result) for each in others}
         return [described[each] for each in wanted]

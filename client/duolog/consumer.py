@@ -251,9 +251,10 @@ class Consumer(ConsumerRecords):
         self._progress = asyncio.Event()
         apis = BROKER_APIS
         if self._group_id is not None:
+            from duolog_protocol.broker.consumer_group_messages import CONSUMER_GROUP_APIS
             from duolog_protocol.broker.group_messages import GROUP_APIS
 
-            apis = apis | GROUP_APIS
+            apis = apis | GROUP_APIS | CONSUMER_GROUP_APIS
         self._cluster = ClusterClient(
             self._addresses,
             self._cluster_settings,

@@ -26,7 +26,7 @@ from duolog_protocol.broker.consumer_group_messages import (
 )
 from duolog_protocol.broker.consumer_protocol import NO_GENERATION
 from duolog_protocol.error_codes import KafkaErrorCode as Code
-from duolog_protocol.errors import Error, RequestTimeoutError, UnsupportedVersionError
+from duolog_protocol.errors import Error, LocalProtocolError, RequestTimeoutError
 from duolog_protocol.types import TopicPartition
 
 from .cluster_client import ClusterClient
@@ -255,7 +255,8 @@ class GroupMember:
         try:
             response = await self._request(sent)
         except Error as error:
-            if isinstance(error, UnsupportedVersionError):
+            if isinstance(error, LocalProtocolError) and self._settings.protocol == "consumer":
+                # The broker is too old for this protocol.
                 self._do(self.core.on_refused(error, self._now()))
             response = None
         self._do(self.core.on_answer(sent, response, self._now()))

@@ -14,13 +14,14 @@ from typing import Any, Final
 
 from duolog_protocol.broker.admin_messages import ADMIN_APIS
 from duolog_protocol.broker.broker_messages import BROKER_APIS, FetchRequest
+from duolog_protocol.broker.consumer_group_messages import CONSUMER_GROUP_APIS
 from duolog_protocol.broker.group_messages import GROUP_APIS
 from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS, AddPartitionsToTxnRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError, broker_error
 from kbroker.server.network.requests import Handler, RequestContext
 
-_APIS: Final = BROKER_APIS | GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS
+_APIS: Final = BROKER_APIS | GROUP_APIS | CONSUMER_GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS
 _KEYS: Final = {api.name.lower(): key for key, api in _APIS.items()}
 
 

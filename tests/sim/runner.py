@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 from duolog_cluster.sim.scheduler import Scheduler
 
 from .cluster_world import FAMILY_SIZE, ClusterWorld, run_families
+from .consumer_groups_world import ConsumerGroupWorld
 from .ensemble_world import EnsembleWorld
 from .kbroker_groups_world import GroupWorld
 from .kbroker_replicas_world import ReplicasWorld
@@ -34,6 +35,7 @@ WORLDS: Final[dict[str, Callable[..., Any]]] = {
 ALL_WORLDS: Final[dict[str, Callable[..., Any]]] = {
     **WORLDS,
     "groups": GroupWorld,
+    "consumer-groups": ConsumerGroupWorld,
     "cluster": ClusterWorld,
     "transactions": TransactionWorld,
 }

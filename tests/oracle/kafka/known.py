@@ -70,6 +70,12 @@ def _(d: Difference) -> bool:
     return _codes(d, "FindCoordinator") == codes and d.step.fields["key_type"] == SHARE_GROUP
 
 
+@row("Heartbeats of consumer groups")
+def _(d: Difference) -> bool:
+    is_interval = (d.step.api, d.field) == ("ConsumerGroupHeartbeat", "heartbeat_interval_ms")
+    return is_interval and 0 < d.ours < d.theirs
+
+
 @row("Set of topic settings")
 def _(d: Difference) -> bool:
     ours = {"durability", "message.downconversion.enable", "message.format.version"}

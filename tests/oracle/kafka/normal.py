@@ -31,7 +31,7 @@ IDENTIFYING = {
 """Fields that identify an entry of a list. Entries without them are compared by position."""
 _TIMES = {"timestamp", "log_append_time_ms", "last_timestamp", "transaction_start_time_ms"}
 _SIGN_ONLY = {"port", "session_id", "total_bytes", "usable_bytes"}
-_MEMBER_UUID = re.compile(r"-([0-9a-f-]{36}|[\w-]{22})$")
+_MEMBER_UUID = re.compile(r"(?:^|-)([0-9a-f-]{36}|[\w-]{22})$")
 _OF_OTHERS = re.compile(r"run[0-9a-f]{10}-|user\d{3}-|^__")
 ABSENT = "absent"
 
@@ -124,6 +124,8 @@ class Normalizer:
             return self.ids.get(value, "id")
         if isinstance(value, bytes | memoryview):
             return bytes(value).replace(self._prefix.encode(), b"@")
+        if name == "subscribed_topic_names":
+            return sorted(map(self.text, value))
         return sorted(value) if isinstance(value, list | set) else value
 
     def _key(self, name: str, value: Any) -> str:

@@ -28,6 +28,8 @@ SECURITY = {
     "sasl.enabled.mechanisms": "PLAIN",
 }
 SETTINGS = {
+    "group.consumer.heartbeat.interval.ms": 5000,
+    "group.consumer.min.heartbeat.interval.ms": 5000,
     "group.min.session.timeout.ms": 10,
     "log.cleaner.backoff.ms": 200,
     "log.message.timestamp.after.max.ms": 3_600_000,

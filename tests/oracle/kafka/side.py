@@ -287,6 +287,9 @@ class _Run:
             case "JoinGroup" if response.error_code in (0, Code.MEMBER_ID_REQUIRED):
                 memory["member_id", actor] = response.member_id
                 memory["generation", actor] = response.generation_id
+            case "ConsumerGroupHeartbeat" if not response.error_code and response.member_epoch > 0:
+                memory["member_id", actor] = response.member_id
+                memory["generation", actor] = response.member_epoch
             case "JoinGroup" if response.error_code == Code.UNKNOWN_MEMBER_ID:
                 if memory.get(("member_id", actor)) == request.member_id:
                     del memory["member_id", actor]
@@ -326,6 +329,10 @@ class _Run:
         for group in (await self._ask("DescribeGroups", 0, groups=groups)).groups:
             for each in group.members:
                 await self._ask("LeaveGroup", 0, group_id=group.group_id, member_id=each.member_id)
+        if any(step.api == "ConsumerGroupHeartbeat" for step in self._steps):
+            for group in (await self._ask("ConsumerGroupDescribe", 0, group_ids=groups)).groups:
+                members = [{"member_id": each.member_id} for each in group.members]
+                await self._ask("LeaveGroup", 3, group_id=group.group_id, members=members)
         await self._ask("DeleteGroups", 0, groups_names=groups)
         if session_id := self._memory.get(("session_id", "session")):
             await self._ask("Fetch", 7, session_id=session_id, session_epoch=-1)

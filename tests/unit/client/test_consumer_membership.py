@@ -11,8 +11,9 @@ from .sim_support import simulated
 
 async def member(scene, protocol="consumer", **settings):
     consumer = scene.cluster.consumer(
-        "u", group_id="g", group_protocol=protocol, auto_offset_reset="earliest", **settings
+        group_id="g", group_protocol=protocol, auto_offset_reset="earliest", **settings
     )
+    consumer.subscribe(["v"])
     await consumer.start()
     return consumer
 
@@ -33,9 +34,9 @@ async def kind(scene):
 
 @simulated()
 async def test_members_share_partitions_and_offsets_through_a_power_failure(scene):
-    await scene.admin.create_topics([NewTopic("u", 6, 1)])
+    await scene.admin.create_topics([NewTopic("v", 6, 1)])
     first = await member(scene)
-    await first.commit({TopicPartition("u", 5): 0})
+    await first.commit({TopicPartition("v", 5): 0})
     second = await member(scene)
     assert await shares(scene, first, second, seconds=2) == [3, 3]
     before = first.assignment()
@@ -45,21 +46,29 @@ async def test_members_share_partitions_and_offsets_through_a_power_failure(scen
     await shares(scene, first, second)
     assert first.assignment() == before
     assert await kind(scene) == ("consumer", "Stable", 2)
-    await scene.admin.create_partitions({"u": 8})
+    await scene.admin.create_partitions({"v": 8})
     assert await shares(scene, first, second, seconds=3) == [4, 4]
     await second.stop()
     assert await shares(scene, first, seconds=2) == [8]
     await first.stop()
     assert await kind(scene) == ("consumer", "Empty", 0)
-    assert TopicPartition("u", 5) in await scene.admin.list_consumer_group_offsets("g")
+    assert TopicPartition("v", 5) in await scene.admin.list_consumer_group_offsets("g")
     await scene.admin.delete_consumer_groups("g")
     assert await scene.admin.list_consumer_groups() == []
 
 
-@pytest.mark.parametrize("strategy", ["range", "cooperative-sticky"])
 @simulated()
-async def test_a_live_group_moves_to_the_consumer_protocol_and_back(scene, strategy):
-    await scene.admin.create_topics([NewTopic("u", 6, 1)])
+async def test_an_eager_group_moves_to_the_consumer_protocol_and_back(scene):
+    await migrate(scene, "range")
+
+
+@simulated()
+async def test_a_cooperative_group_moves_to_the_consumer_protocol_and_back(scene):
+    await migrate(scene, "cooperative-sticky")
+
+
+async def migrate(scene, strategy):
+    await scene.admin.create_topics([NewTopic("v", 6, 1)])
     settings = {"partition_assignment_strategy": strategy, "heartbeat_interval_ms": 500}
     old = [await member(scene, "classic", **settings) for _ in range(2)]
     assert await shares(scene, *old, seconds=3) == [3, 3]
@@ -73,7 +82,7 @@ async def test_a_live_group_moves_to_the_consumer_protocol_and_back(scene, strat
 
 @simulated()
 async def test_a_static_member_gets_its_partitions_back(scene):
-    await scene.admin.create_topics([NewTopic("u", 4, 1)])
+    await scene.admin.create_topics([NewTopic("v", 4, 1)])
     static, other = await member(scene, group_instance_id="x"), await member(scene)
     await shares(scene, static, other, seconds=2)
     before = static.assignment()
@@ -87,7 +96,7 @@ async def test_a_static_member_gets_its_partitions_back(scene):
 
 @simulated()
 async def test_a_member_that_does_not_poll_leaves_until_it_polls(scene):
-    await scene.admin.create_topics([NewTopic("u", 2, 1)])
+    await scene.admin.create_topics([NewTopic("v", 2, 1)])
     idle, other = await member(scene, max_poll_interval_ms=3000), await member(scene)
     await idle.getmany(timeout_ms=1)
     assert await shares(scene, idle, other, seconds=5) == [0, 2]

@@ -38,8 +38,7 @@ class ClassicMembers:
     def join(self, request: messages.JoinGroupRequest, client: Client, reply: JoinReply) -> None:
         """Add a member, or move it towards its target. No other member takes part."""
         group, instance_id = self._group, request.group_instance_id
-        member_id = request.member_id
-        member_id = member_id or f"{instance_id or client.client_id}-{group.around.new_uuid()}"
+        member_id = request.member_id or group.around.new_uuid()
         try:
             check_room(group, member_id, instance_id)
             subscription = self._subscription(request)
@@ -55,8 +54,12 @@ class ClassicMembers:
             return
         timeout_ms = request.rebalance_timeout_ms
         profile = Profile(
-            *(instance_id or member.profile.instance_id, subscription.rack_id or None),
-            *(client.client_id, client.host, frozenset(subscription.topics), ""),
+            instance_id or member.profile.instance_id,
+            subscription.rack_id or None,
+            client.client_id,
+            client.host,
+            frozenset(subscription.topics),
+            "",
             request.session_timeout_ms if timeout_ms < 0 else timeout_ms,
             classic=Classic(request.session_timeout_ms, request.protocols),
         )

@@ -409,8 +409,8 @@ def _groups(broker: BrokerView) -> Iterator[Row]:
     kinds.update([each.group_type for each in groups])
     counts = [(labels(protocol=kind), count) for kind, count in kinds.items()]
     yield f"{prefix}_group_count", "Groups of each kind", "gauge", counts
-    states = Counter([each.state for each in consumers])
-    counts = [(labels(state=state.lower()), states[state]) for state in CONSUMER_STATES]
+    found = Counter([each.state for each in consumers])
+    counts = [(labels(state=state.lower()), found[state]) for state in CONSUMER_STATES]
     yield f"{prefix}_consumer_group_count", "Consumer groups in each state", "gauge", counts
     epochs = [(labels(consumergroup=each.group_id), each.epoch) for each in consumers]
     yield "kafka_consumergroup_epoch", "Epoch of a consumer group", "gauge", epochs
