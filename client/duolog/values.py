@@ -265,8 +265,8 @@ class GroupDescription(NamedTuple):
 
     @property
     def group_type(self) -> str:
-        """`classic`, or `consumer` for a group whose partitions the broker assigns."""
-        return "classic"
+        """`classic`, `share`, or `consumer` for a group with the consumer protocol."""
+        return "share" if self.protocol_type == "share" else "classic"
 
 
 class ConsumerProtocolGroup(GroupDescription):

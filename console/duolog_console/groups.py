@@ -23,6 +23,7 @@ async def _groups(call: Call) -> Any:
         {
             "name": name,
             "state": group.state,
+            "kind": group.kind,
             "topics": sorted({tp.topic for tp in group.offsets}),
             "lag": sum(monitor.lags(group).values()),
             "trend": [value for _, value in monitor.lag.points(name)[-30:]],
@@ -45,6 +46,7 @@ async def _group(call: Call) -> Any:
         rebalance = None if found.error_code else found.result._asdict()
     return {
         **described._asdict(),
+        "kind": described.group_type,
         "rebalance": rebalance,
         "members": [each._asdict() for each in described.members],
         "lag": sum(lags.values()),

@@ -39,6 +39,7 @@ class Group(NamedTuple):
 
     state: str
     offsets: Offsets
+    kind: str = ""
 
 
 async def read_layout(brokers: Brokers, cluster: ClusterDescription) -> Layout:
@@ -74,6 +75,8 @@ async def read_groups(brokers: Brokers, known: dict[str, Group]) -> dict[str, Gr
     """
     listed = await brokers.list_consumer_groups(timeout=ANSWER_SECONDS)
     states = {each.group_id: each.state for each in listed}
+    kinds = {name: each.kind for name, each in known.items()}
+    kinds |= {each.group_id: each.group_type for each in listed}
     unlisted = {name: each.state for name, each in known.items() if name not in states}
     states = dict(sorted((states | unlisted).items()))
     found = await Coordinators(brokers.cluster).ask(
@@ -90,7 +93,7 @@ async def read_groups(brokers: Brokers, known: dict[str, Group]) -> dict[str, Gr
         stored = () if found[name].error_code else found[name].result.partitions
         offsets = {TopicPartition(p.topic, p.partition): p.offset for p in stored if p.offset >= 0}
         if offsets or name not in unlisted:
-            groups[name] = Group(state, offsets)
+            groups[name] = Group(state, offsets, kinds[name])
     return groups
 
 

@@ -14,6 +14,7 @@ faults, which overlap. The round fails unless:
 - during each of the first faults, the groups commit new records of every producer and partition;
 - every producer gets acknowledgements during the random faults, and in the end for all records;
 - all ISRs become complete, and the groups commit all records;
+- no partition has two owners in a group whose members come and go, with both protocols;
 - the checks of `broker_history` pass, and find faults that are planted in the history;
 - every record that a consumer has received is still at its offset, and every commit is stored;
 - the files of all replicas are equal below the high watermark, including `__consumer_offsets`;
@@ -74,6 +75,8 @@ from .cluster_network import ClusterNetwork, listener_flags
 from .cluster_replicas import differences, read_replica
 from .combined_cluster import combine
 from .nemesis import Nemesis
+from .owner_clients import FLAGS as OWNER_FLAGS
+from .owner_clients import ChangingGroup
 
 ROUND_S: Final = 60.0
 HEAL_S: Final = 60.0
@@ -94,6 +97,7 @@ FLAGS: Final = (
     *("--log-segment-bytes", "32768"),
     *("--log-flush-offset-checkpoint-interval-ms", "2000"),
     *("--group-min-session-timeout-ms", str(SESSION_MS)),
+    *OWNER_FLAGS,
     # The longer faults must exceed these timeouts.
     *("--broker-session-timeout-ms", "1500"),
     *("--replica-lag-time-max-ms", "2000"),
@@ -140,6 +144,7 @@ class Round:
         self._nemesis = Nemesis(cluster.servers, network, None, rng, pause_s=PAUSE_S)
         self._writers: list[SteadyWriter] = []
         self._groups = [NativeGroup(topic, PARTITIONS) for topic in TOPICS]
+        self._changing = ChangingGroup(TOPICS[1], PARTITIONS, rng.getrandbits(32))
         self._history = History()
         self._stored_commits: list[Commit] = []
         self._high_watermarks: dict[str, int] = {}
@@ -185,7 +190,11 @@ class Round:
                 for name in TOPICS
             )
             await admin.alter_consumer_group_offsets(IDLE_GROUP, {IDLE_PARTITION: 1})
-        user = await create_user(self._settings, TOPICS) if self._is_secure else self._settings
+        user = (
+            await create_user(self._settings, (*TOPICS, self._changing.name))
+            if self._is_secure
+            else self._settings
+        )
         native = Producer(**arguments_of(user), request_timeout_ms=REQUEST_MS)
         confluent = ConfluentProducer(user)
         members = {group.new_member(user): group for group in self._groups for _ in range(2)}
@@ -200,8 +209,11 @@ class Round:
                     await client.start(timeout=HEAL_S)
                     stack.push_async_callback(stop_client, client)
                 endless = [group.read_and_commit(member) for member, group in members.items()]
+                endless.append(self._changing.work(user))
                 background = [tasks.create_task(each) for each in (*endless, confluent.poll())]
                 await self._write_during_faults(tasks, seconds)
+                await self._changing.check(HEAL_S)
+                self.counts += self._changing.counts
                 for each in background:
                     each.cancel()
         except ExceptionGroup as group:

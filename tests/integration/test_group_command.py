@@ -53,7 +53,10 @@ async def test_a_group_continues_where_it_has_stopped(duolog: Shell) -> None:
 async def test_groups_are_listed_described_and_deleted(duolog: Shell) -> None:
     await produce(duolog, 6)
     await duolog("consume", "t", "-g", "g", "-c", "6")
-    assert await duolog("group", "list") == "group  state  type\ng      Empty  consumer\n"
+    assert (
+        await duolog("group", "list")
+        == "group  state  type      kind\ng      Empty  consumer  classic\n"
+    )
     assert await duolog("group", "describe", "g") == (
         "group g  state Empty\n"
         "topic  partition  committed  end  lag  member\n"

@@ -39,7 +39,7 @@ MUTANTS: Final = (
     _mutant(
         "answered_before_stored",
         "A member gets partitions that the next coordinator does not know about.",
-        *(GroupStore, "when_stored", "if self._ends:", "if False:"),
+        *(GroupStore, "when_stored", "if self._ends:", "if self._ends and self.error:"),
     ),
     _mutant(
         "replay_forgets_revocations",

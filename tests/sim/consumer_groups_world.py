@@ -269,6 +269,7 @@ class ConsumerGroupWorld:
 
     def _round(self) -> None:
         self._wait(500)
+        self._write()
         for each in self.processes:
             each.is_stuck = False
             if each.sent_ms is None:

@@ -64,8 +64,8 @@ async def _list(options: argparse.Namespace) -> None:
     if options.json:
         print(json.dumps([each._asdict() for each in groups]))
     else:
-        rows = [(each.group_id, each.state, each.protocol_type) for each in groups]
-        print(table(["group", "state", "type"], rows))
+        rows = [(each.group_id, each.state, each.protocol_type, each.group_type) for each in groups]
+        print(table(["group", "state", "type", "kind"], rows))
 
 
 async def _describe(options: argparse.Namespace) -> None:
@@ -86,10 +86,11 @@ async def _describe(options: argparse.Namespace) -> None:
             {**each._asdict(), "assignment": [tp._asdict() for tp in each.assignment]}
             for each in group.members
         ]
-        print(json.dumps({**group._asdict(), "members": members, "partitions": partitions}))
+        found = {"group_type": group.group_type, "members": members, "partitions": partitions}
+        print(json.dumps(group._asdict() | found))
         return
     assignor = f"  assignor {group.assignor}" if group.assignor else ""
-    print(f"group {group.group_id}  state {group.state}{assignor}")
+    print(f"group {group.group_id}  state {group.state}{assignor}  kind {group.group_type}")
     rows = [
         (
             *tp,

@@ -18,7 +18,7 @@ from duolog.values import (
 )
 
 MIN_NAME_WIDTH: Final = 12
-TEXTS: Final = ("address", "group", "role", "state", "topic")
+TEXTS: Final = ("address", "group", "kind", "role", "state", "topic")
 """Columns that are aligned to the left."""
 _GAP: Final = "  "
 Rows = list[dict[str, Any]]
@@ -80,6 +80,7 @@ GROUPS: Final = (
     Column("group", "group"),
     Column("topic", "topic", 1),
     Column("state", "state", 3),
+    Column("kind", "kind", 5),
     Column("members", "members", 4),
     Column("records_per_s", "records/s", 2),
     Column("lag", "lag"),
@@ -163,6 +164,7 @@ def _groups(sample: Sample, before: Sample | None) -> Rows:
                     "group": group.group_id,
                     "topic": topic,
                     "state": group.state,
+                    "kind": group.group_type,
                     "members": len(group.members),
                     "records_per_s": None if rates is None or topic is None else rates[topic],
                     "lag": lag,

@@ -362,10 +362,17 @@ class PartitionCoordinator:
         With a producer id and its epoch, the offsets stay pending until its transaction ends.
         """
         group = self.groups.get(request.group_id)
+        accepted = [
+            each
+            for each in request.partitions
+            if not each.metadata or self._has_valid_metadata(each)
+        ]
         if group is not None and isinstance(group.kind, ConsumerGroup):
             is_transactional = producer is not None
             problem = heartbeats.commit_problem(
-                group.kind, request, is_transactional=is_transactional
+                group.kind,
+                request._replace(partitions=tuple(accepted)),
+                is_transactional=is_transactional,
             )
         elif group is not None and group.kind is not None:
             problem = KafkaErrorCode.GROUP_ID_NOT_FOUND
@@ -382,11 +389,6 @@ class PartitionCoordinator:
         else:
             reply(UnknownGroupCommit(*self._committed(request, KafkaErrorCode.ILLEGAL_GENERATION)))
             return
-        accepted = [
-            each
-            for each in request.partitions
-            if not each.metadata or self._has_valid_metadata(each)
-        ]
         if problem is not OK or not accepted:
             reply(self._committed(request, problem))
             return

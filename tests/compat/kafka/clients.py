@@ -112,6 +112,7 @@ def java(version: str) -> Callable[[], list[str]]:
     """Run the program for Java with this version of kafka-clients."""
     names = ("Scenarios.java", "Transactions.java", "Security.java")
     sources = [PROGRAMS / "java" / name for name in names]
+    sources += [PROGRAMS / "java/ConsumerProtocol.java"] * (version == JAVA_4)
     return lambda: java_program("java", "kafka-clients", version, *sources)
 
 

@@ -38,6 +38,13 @@ SECTIONS: Final = {
         Scenario("manual-commit", "Committed offsets survive a restart of the broker"),
         Scenario("auto-commit", "The same with automatic commits"),
     ),
+    "Consumer protocol": (
+        Scenario("consumer-rebalance", "A second member joins; only its partitions move (KIP-848)"),
+        Scenario("consumer-migration", "The same in a classic group, which changes its kind twice"),
+        Scenario("consumer-static", "A static member restarts and keeps its partitions"),
+        Scenario("consumer-commit", "Committed offsets survive a restart of the broker"),
+        Scenario("consumer-pattern", "A regular expression matches a topic that is created later"),
+    ),
     "Transactions": (
         Scenario("transaction-abort", "Commit and abort; `read_committed` skips aborted records"),
         Scenario("transaction-restart", "An open transaction survives a restart of the broker"),

@@ -141,6 +141,11 @@ ONLINE: Final = (
                 f"{_BROKER} --topic {TOPIC} --group {GROUP} --from-beginning --max-messages 20",
                 r"(?m)^0\n(\d+\n)+19\n",
             ),
+            Step(
+                f"{_BROKER} --topic {TOPIC} --group {GROUP}-new --from-beginning --max-messages 20 "
+                "--command-property group.protocol=consumer",
+                r"(?m)^0\n(\d+\n)+19\n",
+            ),
         ),
     ),
     Tool(
@@ -152,6 +157,11 @@ ONLINE: Final = (
             Step(f"{_GROUP} --reset-offsets --to-earliest --topic {TOPIC} --execute", "NEW-OFFSET"),
             Step(f"{_GROUP} --describe", rf"{GROUP} +{TOPIC} +\d +0 +20 +20 "),
             Step(f"{_GROUP} --delete", "was successful"),
+            Step(f"{_BROKER} --timeout 60000 --list --type", rf"{GROUP}-new +Consumer"),
+            Step(f"{_GROUP}-new --describe", rf"{GROUP}-new +{TOPIC} +\d +20 +20 +0 "),
+            Step(f"{_GROUP}-new --describe --state --verbose", r"uniform +Empty +3 +3 +0"),
+            Step(f"{_GROUP}-new --reset-offsets --to-earliest --topic {TOPIC} --execute", "NEW-"),
+            Step(f"{_GROUP}-new --delete", "was successful"),
         ),
     ),
     Tool(

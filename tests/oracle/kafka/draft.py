@@ -17,6 +17,8 @@ WAIT_MS = 60_000
 MAKERS: dict[str, Callable[[Draft, Step], dict]] = {}
 WEIGHTS: dict[str, dict[str, float]] = defaultdict(dict)
 """Subject of a program -> API -> frequency."""
+SET_UPS: dict[str, Callable[[Draft], None]] = {}
+"""Subject of a program -> function that adds its first steps, after the creation of the topics."""
 
 
 def request(api: str, **weights: float) -> Callable:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from duolog_protocol.kafka.layouts import KAFKA_APIS
 
-from .draft import WEIGHTS, Draft
+from .draft import SET_UPS, WEIGHTS, Draft
 from .security_requests import acl
 from .steps import HOUR_MS, INT64_MAX, Step
 from .stories import STORIES
@@ -45,7 +45,7 @@ OLD_ENDS = {
 }
 """Kafka 3.9 has only the versions below these."""
 OLD_APIS = {each.name for key, each in KAFKA_APIS.items() if key <= 66} - {"UpdateFeatures"}
-LENGTHS = {"records": 600, "groups": 500, "transactions": 500, "topics": 200}
+LENGTHS = {"records": 600, "groups": 500, "transactions": 500, "topics": 200, "shares": 300}
 """Number of steps by subject; 100 for other subjects."""
 SUBJECTS = [
     *("story", "records", "groups", "transactions", "topics", "settings"),
@@ -114,6 +114,8 @@ def _set_up(d: Draft) -> None:
         name = f"@{actor}" if d.subject == "transactions" else None
         fields = {"transactional_id": name, "transaction_timeout_ms": TIMEOUT_MS}
         d.add("InitProducerId", fields, actor=actor)
+    if d.subject in SET_UPS:
+        SET_UPS[d.subject](d)
 
 
 def _add_requests(d: Draft, is_old: bool) -> None:

@@ -25,14 +25,14 @@ export const groups = () => ({
   title: "Groups",
   load: () => api("groups"),
   render(rows) {
-    const count = (ending) => number(rows.filter((each) => each.state.endsWith(ending)).length);
+    const count = (pattern) => number(rows.filter((each) => pattern.test(each.state)).length);
     const columns = [
-      column("Name", "name", groupLink), column("State", "state", stateBadge), column("Topics", "topics", some),
-      numeric("Trend", "trend", sparkline), numeric("Lag", "lag"),
+      column("Name", "name", groupLink), column("State", "state", stateBadge), column("Kind", "kind"),
+      column("Topics", "topics", some), numeric("Trend", "trend", sparkline), numeric("Lag", "lag"),
     ];
     return [
       stats({
-        Stable: count("Stable"), Rebalancing: count("Rebalance"), Empty: count("Empty"),
+        Stable: count(/Stable/), Rebalancing: count(/Rebalance|Assigning|Reconciling/), Empty: count(/Empty/),
         "Total lag": number(rows.reduce((sum, each) => sum + each.lag, 0)),
       }),
       card(null, filterBox("Filter groups"),
@@ -59,7 +59,7 @@ export const group = ({ name = "" }) => ({
     const last = data.rebalance;
     const reason = last?.reason && h("small", `Last rebalance ${time(last.time_ms)} · `, sentence(last.reason));
     return [
-      stats({ State: stateBadge(data.state), Lag: number(data.lag), Members: data.members.length, Assignor: data.assignor || "–" }),
+      stats({ State: stateBadge(data.state), Kind: data.kind, Lag: number(data.lag), Members: data.members.length, Assignor: data.assignor || "–" }),
       chart("Lag", "records", data.history, "amber"),
       card("Members", reason, table(members, data.members, h("p.body.muted", "No consumer is connected."), "member")),
       card("Partitions", null, table(partitions, data.partitions, empty("No offsets", "The group has committed nothing."))),

@@ -50,7 +50,7 @@ class ClassicMembers:
             else:
                 member = admit(group, member_id, instance_id, may_replace=True)
         except BrokerError as error:
-            reply(join_error(Code(error.code), request.member_id))
+            reply(join_error(Code(error.code)))
             return
         timeout_ms = request.rebalance_timeout_ms
         profile = Profile(

@@ -212,9 +212,10 @@ def commit_problem(
     def is_owned_since_epoch(topic: str, number: int) -> bool:
         key = (topics[topic].topic_id if topic in topics else "", number)
         since = now.assigned.get(key, now.revoking.get(key))
-        return since is not None and since <= epoch < now.epoch
+        return since is not None and since <= epoch
 
-    if epoch == now.epoch or all(is_owned_since_epoch(*each[:2]) for each in request.partitions):
+    owned = (is_owned_since_epoch(*each[:2]) for each in request.partitions)
+    if epoch == now.epoch or (epoch < now.epoch and all(owned)):
         return Code.NONE
     return _stale(member)
 

@@ -20,7 +20,7 @@ from aiokafka.abc import AbstractTokenProvider
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic, RecordsToDelete
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.errors import MessageSizeTooLargeError, UnknownMemberIdError, for_code
-from harness import RECORDS, Broker, Login, Scenarios, same, unique
+from harness import CONSUMER_PROTOCOL, RECORDS, Broker, Login, Scenarios, same, unique
 
 scenario = Scenarios()
 
@@ -582,6 +582,7 @@ scenario.absent(
     *("alter-group-offsets", "delete-group-offsets", "delete-group"),
     *("elect-leaders", "describe-log-dirs", "transaction-admin"),
 )
+scenario.absent("only the classic protocol", *CONSUMER_PROTOCOL)
 scenario.absent("only version 1 of transactions", "transaction-epochs", "transaction-recovery")
 
 if __name__ == "__main__":

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import functools
+import sys
 import time
 from typing import Any
 
 import confluent_kafka
+from confluent_groups import add_group_scenarios
 from confluent_kafka import (
     OFFSET_BEGINNING,
     OFFSET_END,
@@ -42,13 +44,14 @@ def producer(broker: Broker, **settings: Any) -> Producer:
 
 
 def consumer(broker: Broker, group: str | None = None, **settings: Any) -> Consumer:
+    is_classic = "group.protocol" not in settings
     return Consumer(
         {
             **connection(broker),
             "group.id": group or unique("group"),
             "auto.offset.reset": "earliest",
             "enable.auto.commit": False,
-            "heartbeat.interval.ms": 200,
+            **({"heartbeat.interval.ms": 200} if is_classic else {}),
             **settings,
         }
     )
@@ -286,15 +289,15 @@ def cooperative_rebalance(broker: Broker) -> None:
 
 
 @scenario
-def static_membership(broker: Broker) -> None:
+def static_membership(broker: Broker, **settings: Any) -> None:
     topic, group = new_topic(broker, 4), unique("group")
-    one = Joined(broker, group, topic, **{"group.instance.id": "one"})
-    two = Joined(broker, group, topic, **{"group.instance.id": "two"})
+    one = Joined(broker, group, topic, **{"group.instance.id": "one"}, **settings)
+    two = Joined(broker, group, topic, **{"group.instance.id": "two"}, **settings)
     until_owned(one, two, each=2, of=4)
     owned = two.partitions
     one.revoked.clear()
     two.leave()
-    two = Joined(broker, group, topic, **{"group.instance.id": "two"})
+    two = Joined(broker, group, topic, **{"group.instance.id": "two"}, **settings)
     until_owned(one, two, each=2, of=4)
     same(two.partitions, owned, "partitions after the restart")
     same(one.revoked, [], "partitions revoked from the other member")
@@ -310,7 +313,7 @@ def restart(broker: Broker, **settings: Any) -> None:
     reader = consumer(broker, group, **settings)
     reader.subscribe([topic])
     receive(reader, 10)
-    if not settings:
+    if "enable.auto.commit" not in settings:
         reader.commit(asynchronous=False)
     partition = TopicPartition(topic, 0)
     until(lambda: reader.committed([partition], 10)[0].offset == 10, "the committed offset")
@@ -624,6 +627,7 @@ def secured(login: Login) -> None:
     reader.close()
 
 
+add_group_scenarios(sys.modules[__name__])
 scenario.absent("no such call", "delete-group-offsets", "describe-log-dirs", "transaction-admin")
 scenario.absent("only version 1 of transactions", "transaction-epochs", "transaction-recovery")
 

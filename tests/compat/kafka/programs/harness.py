@@ -25,6 +25,9 @@ from typing import Any
 SECONDS = 30.0
 """Time limit of a scenario."""
 RECORDS = 100
+CONSUMER_PROTOCOL = [
+    f"consumer-{x}" for x in ("rebalance", "migration", "static", "commit", "pattern")
+]
 _NEVER = threading.Event()
 
 

@@ -11,6 +11,7 @@ from typing import Any
 
 import kafka
 from harness import (
+    CONSUMER_PROTOCOL,
     RECORDS,
     Absent,
     Broker,
@@ -627,6 +628,7 @@ def secured(login: Login) -> None:
         same(values(receive(reader, 3)), [0, 1, 2], "records")
 
 
+scenario.absent("only the classic protocol", *CONSUMER_PROTOCOL)
 scenario.absent("only version 1 of transactions", "transaction-epochs", "transaction-recovery")
 
 if __name__ == "__main__":

@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from confluent_kafka.admin import AdminClient, NewTopic
-from harness import RECORDS, Broker, Login, Scenarios, same, unique, until
+from harness import CONSUMER_PROTOCOL, RECORDS, Broker, Login, Scenarios, same, unique, until
 
 scenario = Scenarios()
 RUN_SECONDS = 25
@@ -338,6 +338,7 @@ scenario.absent(
     *("alter-group-offsets", "delete-group-offsets", "delete-group", "elect-leaders"),
     *("describe-log-dirs", "unknown-topic", "topic-exists", "invalid-config", "transaction-admin"),
 )
+scenario.absent("only the classic protocol", *CONSUMER_PROTOCOL)
 scenario.absent("only version 1 of transactions", "transaction-epochs", "transaction-recovery")
 
 if __name__ == "__main__":

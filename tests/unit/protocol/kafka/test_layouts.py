@@ -208,6 +208,8 @@ def sample_response(kind: Any, values: count[int], elements: int, name: str = ""
     if kind is bool:
         return True
     value = next(values)
+    if name == "member_type":  # one byte, late in a large message
+        return -(value % 127) - 2
     if name == "topic_id":
         return topic_id_text(value.to_bytes(16, "big"))
     return f"text {value}" if kind is str else b"data %d" % value if kind is bytes else value

@@ -58,7 +58,7 @@ var scenarios = []scenario{
 	{"cooperative-rebalance", func(ctx context.Context) {
 		same(len(rebalance(ctx, kgo.CooperativeStickyBalancer())), 2, "number of revoked partitions")
 	}},
-	{"static-membership", staticMembership},
+	{"static-membership", func(ctx context.Context) { restartStatic(ctx) }},
 	{"manual-commit", func(ctx context.Context) { restart(ctx, true) }},
 	{"auto-commit", func(ctx context.Context) { restart(ctx, false) }},
 	{"transaction-abort", transactionAbort},
@@ -455,16 +455,16 @@ func rebalance(ctx context.Context, balancer kgo.GroupBalancer) []int32 {
 	return revoked
 }
 
-func staticMembership(ctx context.Context) {
+func restartStatic(ctx context.Context, options ...kgo.Opt) {
 	topic, group := newTopic(ctx, 4, nil), unique("group")
-	one := join(ctx, group, topic, kgo.InstanceID("one"))
+	one := join(ctx, group, topic, append(options, kgo.InstanceID("one"))...)
 	defer one.leave()
-	two := join(ctx, group, topic, kgo.InstanceID("two"))
+	two := join(ctx, group, topic, append(options, kgo.InstanceID("two"))...)
 	untilOwned(2, 4, one, two)
 	owned := two.partitions()
 	one.takeRevoked()
 	two.leave()
-	two = join(ctx, group, topic, kgo.InstanceID("two"))
+	two = join(ctx, group, topic, append(options, kgo.InstanceID("two"))...)
 	defer two.leave()
 	untilOwned(2, 4, one, two)
 	same(two.partitions(), owned, "partitions after the restart")
@@ -481,7 +481,7 @@ func committed(ctx context.Context, group, topic string) int64 {
 }
 
 // restart commits ten of twenty records, restarts the broker, and reads on.
-func restart(ctx context.Context, isManual bool) {
+func restart(ctx context.Context, isManual bool, options ...kgo.Opt) {
 	topic, group := newTopic(ctx, 1, nil), unique("group")
 	sender := client()
 	defer sender.Close()
@@ -490,7 +490,7 @@ func restart(ctx context.Context, isManual bool) {
 	if isManual {
 		commits = kgo.DisableAutoCommit()
 	}
-	reader := member(group, topic, commits)
+	reader := member(group, topic, append(options, commits)...)
 	receive(ctx, reader, 10)
 	if isManual {
 		check(reader.CommitUncommittedOffsets(ctx))

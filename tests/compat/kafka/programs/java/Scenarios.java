@@ -95,7 +95,7 @@ public final class Scenarios {
     all.put(
         "cooperative-rebalance",
         () -> same(rebalance(CooperativeStickyAssignor.class).size(), 2, "number of revoked"));
-    all.put("static-membership", Scenarios::staticMembership);
+    all.put("static-membership", () -> staticMembership(Map.of()));
     all.put("manual-commit", () -> restart(Map.of()));
     all.put(
         "auto-commit",
@@ -126,8 +126,26 @@ public final class Scenarios {
         () -> create(unique("topic"), 1, Map.of("retention.ms", "soon"))));
     all.put("message-too-large", Scenarios::messageTooLarge);
     all.put("unknown-member", Scenarios::unknownMember);
+    all.putAll(ofVersion4("ConsumerProtocol", "consumer-", "rebalance migration static commit pattern"));
     all.putAll(Transactions.SCENARIOS);
     return all;
+  }
+
+  /** Return the scenarios of a class that is compiled only with version 4 of the client. */
+  @SuppressWarnings("unchecked")
+  private static Map<String, Scenario> ofVersion4(String type, String prefix, String names) {
+    try {
+      Object found = Class.forName(type).getConstructor().newInstance();
+      return ((java.util.function.Supplier<Map<String, Scenario>>) found).get();
+    } catch (ReflectiveOperationException error) {
+      Map<String, Scenario> absent = new LinkedHashMap<>();
+      for (String name : names.split(" ")) {
+        absent.put(prefix + name, () -> {
+          throw new Absent("needs version 4 of the client");
+        });
+      }
+      return absent;
+    }
   }
 
   public static void main(String[] arguments) throws Exception {
@@ -210,7 +228,7 @@ public final class Scenarios {
     throw new AssertionError("no " + expected);
   }
 
-  private static void create(String topic, int partitions, Map<String, String> configs)
+  static void create(String topic, int partitions, Map<String, String> configs)
       throws Exception {
     NewTopic wanted = new NewTopic(topic, partitions, (short) 1).configs(configs);
     admin.createTopics(List.of(wanted)).all().get();
@@ -238,7 +256,9 @@ public final class Scenarios {
     all.put("bootstrap.servers", bootstrapServers);
     all.put("auto.offset.reset", "earliest");
     all.put("enable.auto.commit", false);
-    all.put("heartbeat.interval.ms", 200);
+    if (!settings.containsKey("group.protocol")) {
+      all.put("heartbeat.interval.ms", 200);
+    }
     all.put("max.poll.records", 10);
     all.putAll(settings);
     return new KafkaConsumer<>(all, new StringDeserializer(), new StringDeserializer());
@@ -391,7 +411,7 @@ public final class Scenarios {
   }
 
   /** A member of a group, which polls in its own thread and notes what it had to give up. */
-  private static final class Member implements ConsumerRebalanceListener, AutoCloseable {
+  static final class Member implements ConsumerRebalanceListener, AutoCloseable {
     final List<Integer> revoked = new CopyOnWriteArrayList<>();
     volatile Set<Integer> partitions = Set.of();
     private volatile boolean isLeaving;
@@ -437,7 +457,7 @@ public final class Scenarios {
     }
   }
 
-  private static void untilOwned(int each, int total, Member... members) throws Exception {
+  static void untilOwned(int each, int total, Member... members) throws Exception {
     until(
         () -> {
           Set<Integer> owned = new TreeSet<>();
@@ -469,17 +489,17 @@ public final class Scenarios {
     return revoked;
   }
 
-  private static void staticMembership() throws Exception {
+  static void staticMembership(Map<String, Object> settings) throws Exception {
     String topic = newTopic(4);
     String group = unique("group");
-    try (Member one = new Member(topic, group, Map.of("group.instance.id", "one"))) {
+    try (Member one = new Member(topic, group, instance("one", settings))) {
       Set<Integer> owned;
-      try (Member two = new Member(topic, group, Map.of("group.instance.id", "two"))) {
+      try (Member two = new Member(topic, group, instance("two", settings))) {
         untilOwned(2, 4, one, two);
         owned = two.partitions;
         one.revoked.clear();
       }
-      try (Member two = new Member(topic, group, Map.of("group.instance.id", "two"))) {
+      try (Member two = new Member(topic, group, instance("two", settings))) {
         untilOwned(2, 4, one, two);
         same(two.partitions, owned, "partitions after the restart");
       }
@@ -487,8 +507,14 @@ public final class Scenarios {
     }
   }
 
+  private static Map<String, Object> instance(String id, Map<String, Object> settings) {
+    Map<String, Object> all = new HashMap<>(settings);
+    all.put("group.instance.id", id);
+    return all;
+  }
+
   /** Commit ten of twenty records, restart the broker, and read on. */
-  private static void restart(Map<String, Object> settings) throws Exception {
+  static void restart(Map<String, Object> settings) throws Exception {
     String topic = newTopic(1);
     TopicPartition partition = new TopicPartition(topic, 0);
     Map<String, Object> all = new HashMap<>(settings);
@@ -498,7 +524,7 @@ public final class Scenarios {
       try (KafkaConsumer<String, String> reader = consumer(all)) {
         reader.subscribe(List.of(topic));
         same(receive(reader, 10).size(), 10, "number of records");
-        if (settings.isEmpty()) {
+        if (!settings.containsKey("enable.auto.commit")) {
           reader.commitSync();
         }
         reader.pause(List.of(partition));
