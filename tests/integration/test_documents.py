@@ -26,16 +26,18 @@ def programs_of(document: str) -> list[dict[str, Any]]:
 
 
 async def test_the_examples_of_consumer_groups_run(capsys: pytest.CaptureFixture[str]) -> None:
-    bill, ship, count, show_last = programs_of("docs/use/consumer-groups.md")
+    bill, ship, count, audit, show_last = programs_of("docs/use/consumer-groups.md")
     async with asyncio.timeout(60), Cluster() as cluster:
         await bill["bill"](cluster.bootstrap_servers)
         await ship["ship"](cluster.bootstrap_servers)
         await count["count"](cluster.bootstrap_servers)
+        await audit["audit"](cluster.bootstrap_servers)
         await show_last["show_last"](cluster.bootstrap_servers)
     assert capsys.readouterr().out.splitlines() == [
         "b'anna' b'2 chairs'",
         "shipped b'2 chairs'",
         "1 record",
+        "audit b'2 chairs'",
         "last b'2 chairs'",
     ]
 

@@ -23,6 +23,7 @@ from duolog_protocol.broker.group_messages import (
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
+from kbroker.controller.metadata_image import EMPTY_IMAGE, MetadataImage
 from kbroker.coordination.timers import Timers
 from kbroker.groups.coordinator import PartitionCoordinator
 from kbroker.groups.members import Client
@@ -64,7 +65,13 @@ class Groups:
     """One coordinator. Its log acknowledges at once while `is_writing`, else in `write`."""
 
     def __init__(
-        self, log: bytes = b"", *, group_id: str = "g", first_number: int = 1, **settings: int
+        self,
+        log: bytes = b"",
+        *,
+        group_id: str = "g",
+        first_number: int = 1,
+        image: MetadataImage = EMPTY_IMAGE,
+        **settings: int,
     ) -> None:
         """`first_number` is the number in the id of the first new member."""
         self.group_id = group_id
@@ -82,6 +89,7 @@ class Groups:
             new_uuid=lambda: str(next(numbers)),
             log=self.events,
             on_decided=lambda: None,
+            image=lambda: image,
         )
         replay = Replay(self.coordinator.apply)
         replay.add(log)

@@ -1,0 +1,124 @@
+"""Consumer groups (KIP-848) in one coordinator: cases that the simulation does not reach."""
+
+import pytest
+
+from duolog_protocol.broker.consumer_group_messages import ConsumerGroupHeartbeatRequest
+from duolog_protocol.error_codes import KafkaErrorCode as Code
+from duolog_protocol.errors import BrokerError, ConfigError
+from kbroker.controller.features import SUPPORTED
+from kbroker.controller.metadata_image import EMPTY_IMAGE, PartitionImage, TopicImage
+from kbroker.coordination.patterns import Pattern
+from kbroker.groups.consumers import records
+from kbroker.groups.consumers.member import MemberState, Progress
+from kbroker.groups.members import Client
+from kbroker.groups.settings import GroupSettings
+from tests.unit.kbroker.groups_support import Groups, Reply
+
+ID = "AAECAwQFBgcICQoLDA0ODw"
+PARTITIONS = dict.fromkeys(range(2), PartitionImage((1,), 1, 0, (1,), 0, 0, 0))
+IMAGE = EMPTY_IMAGE._replace(features=SUPPORTED, topics={"a": TopicImage("a", ID, PARTITIONS, {})})
+
+
+def beat(groups, member_id, epoch=0, owned=(), **fields):
+    fields.setdefault("subscribed_topic_names", ("a",))
+    request = ConsumerGroupHeartbeatRequest(
+        "g", member_id, epoch, rebalance_timeout_ms=5000, topic_partitions=((ID, owned),), **fields
+    )
+    reply = Reply()
+    groups.coordinator.consumer_heartbeat(request, Client("c", "/h"), reply)
+    groups.settle()
+    return reply
+
+
+def test_a_waiting_member_asks_sooner_and_a_slow_owner_is_removed():
+    groups = Groups(image=IMAGE)
+    assert beat(groups, "x").message[3:] == (2, 1000, (((ID, (0, 1)),),))
+    assert beat(groups, "y").message[3:] == (3, 50, ((),))
+    assert beat(groups, "x", 2, (0, 1)).message[3:] == (2, 1000, (((ID, (0,)),),))
+    groups.wait(4000)
+    assert beat(groups, "y", 3).message[3:] == (3, 500, ((),))
+    groups.wait(1000)
+    assert beat(groups, "y", 3).message[3:] == (4, 1000, (((ID, (0, 1)),),))
+    assert beat(groups, "x", 2).message.error_code == Code.UNKNOWN_MEMBER_ID
+
+
+def test_offsets_and_the_group_expire_after_the_last_member_has_left():
+    groups = Groups(image=IMAGE, offsets_retention_ms=10_000)
+    beat(groups, "x")
+    groups.commit("x", 2, a0=7)
+    groups.wait(20_000)
+    for is_leaving in (False, True):
+        beat(groups, "x", -1 if is_leaving else 2, (0, 1))
+        groups.coordinator.clean_up("g")
+        groups.settle()
+        assert groups.offsets() == {"a0": 7}
+    groups.wait(10_000)
+    for _ in range(2):
+        groups.coordinator.clean_up("g")
+        groups.settle()
+    assert not groups.coordinator.groups
+    assert not groups.restarted().coordinator.groups
+
+
+def test_a_member_whose_record_is_too_large_does_not_block_its_group():
+    groups = Groups(image=IMAGE)
+    beat(groups, "x")
+    groups.is_writing = False
+    refused, writer = beat(groups, "y", rack_id="r" * 5000), groups.coordinator.writer
+    while (batch := writer.take_batch(0)) is not None:
+        writer.on_appended(batch, Code.MESSAGE_TOO_LARGE if len(batch.encoded) > 999 else Code.NONE)
+    assert refused.message.error_code == Code.UNKNOWN_SERVER_ERROR
+    groups.is_writing = True
+    assert beat(groups, "x", 2, (0, 1)).message.assignment == (((ID, (0, 1)),),)
+    assert list(groups.coordinator.groups["g"].kind.members) == ["x"]
+
+
+@pytest.mark.parametrize(
+    ("settings", "code"),
+    [
+        ({"group_consumer_migration_policy": "downgrade"}, Code.GROUP_ID_NOT_FOUND),
+        ({"group_consumer_max_size": 1}, Code.GROUP_ID_NOT_FOUND),
+        ({}, Code.NONE),
+    ],
+)
+def test_settings_limit_the_conversion_of_a_classic_group(settings, code):
+    groups = Groups(image=IMAGE, **settings)
+    groups.join()
+    assert beat(groups, "x").message.error_code == code
+
+
+def test_nothing_is_written_below_the_feature_level():
+    groups = Groups()
+    assert beat(groups, "x").message.error_code == Code.UNSUPPORTED_VERSION
+    assert (groups.log, groups.coordinator.groups) == (b"", {})
+
+
+def test_the_current_assignment_has_kafkas_layout():
+    value = Progress(5, 4, MemberState.UNREVOKED, {(ID, 1): 3}, {})
+    expected = "0000 00000005 00000004 01 02" + bytes(range(16)).hex()
+    expected += "02 00000001 01 00 05 02 00000003 01 00"
+    assert records.encode_progress(value) == bytes.fromhex(expected)
+    assert records.decode_progress(bytes.fromhex(expected)) == value
+
+
+def test_a_pattern_matches_whole_names_and_does_not_backtrack():
+    assert [Pattern(r"a\d+").matches(each) for each in ("a12", "a12b", "ba1")] == [
+        True,
+        False,
+        False,
+    ]
+    assert not Pattern("(a+)+b").matches("a" * 249)
+
+
+@pytest.mark.parametrize("text", ["(", r"(a)\1", "(?=a)", "a" * 4097, r"\pL{1000}"])
+def test_an_invalid_or_large_pattern_is_refused(text):
+    with pytest.raises(BrokerError, match="not a valid regular expression") as refused:
+        Pattern(text)
+    assert refused.value.code == Code.INVALID_REGULAR_EXPRESSION
+
+
+def test_assignors_may_have_the_names_of_kafkas_classes():
+    names = "org.apache.kafka.coordinator.group.assignor.RangeAssignor, uniform"
+    assert GroupSettings(group_consumer_assignors=names).consumer_assignors == ["range", "uniform"]
+    with pytest.raises(ConfigError, match="uniform and range"):
+        GroupSettings(group_consumer_assignors="com.example.Own")
