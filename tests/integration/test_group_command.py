@@ -58,7 +58,7 @@ async def test_groups_are_listed_described_and_deleted(duolog: Shell) -> None:
         == "group  state  type      kind\ng      Empty  consumer  classic\n"
     )
     assert await duolog("group", "describe", "g") == (
-        "group g  state Empty\n"
+        "group g  state Empty  kind classic\n"
         "topic  partition  committed  end  lag  member\n"
         "t              0          3    3    0  -\n"
         "t              1          3    3    0  -\n"

@@ -9,7 +9,7 @@ import asyncio
 import sys
 from typing import Final
 
-from kbroker.groups.consumers import group, heartbeats, migration
+from kbroker.groups.consumers import group, heartbeats
 from kbroker.groups.consumers.group import ConsumerGroup
 from kbroker.groups.group_store import GroupStore
 
@@ -56,11 +56,6 @@ MUTANTS: Final = (
         "new_partitions_unnoticed",
         "Partitions that are added to a topic get no owner.",
         *(ConsumerGroup, "refresh", "self.topics.metadata_hash() != self.metadata_hash", "False"),
-    ),
-    _mutant(
-        "upgrade_forgets_cooperative_owners",
-        "A conversion in a rebalance frees partitions that a cooperative member still reads.",
-        *(migration, "upgrade", "with_ids(group, subscription.owned)", "[]"),
     ),
 )
 

@@ -8,6 +8,8 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
 
 MAX_PATTERN_CHARS: Final = 4096
+MAX_UNICODE_CLASSES: Final = 50
+"""The parser expands each `\\p` before the limit of the memory applies."""
 _MAX_MEMORY_BYTES: Final = 256 * 1024
 
 
@@ -24,6 +26,8 @@ class Pattern:
         try:
             if len(text) > MAX_PATTERN_CHARS:
                 raise re2.error(f"it has more than {MAX_PATTERN_CHARS} characters".encode())
+            if text.lower().count("\\p") > MAX_UNICODE_CLASSES:
+                raise re2.error(f"it has more than {MAX_UNICODE_CLASSES} Unicode classes".encode())
             self._compiled = re2.compile(text.encode(), options)
         except re2.error as error:
             reason = error.args[0].decode(errors="replace")[:200]

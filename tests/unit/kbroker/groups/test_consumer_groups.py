@@ -3,8 +3,10 @@
 import pytest
 
 from duolog_protocol.broker.consumer_group_messages import ConsumerGroupHeartbeatRequest
+from duolog_protocol.broker.consumer_protocol import Subscription, encode_subscription
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import BrokerError, ConfigError
+from duolog_protocol.types import TopicPartition
 from kbroker.controller.features import SUPPORTED
 from kbroker.controller.metadata_image import EMPTY_IMAGE, PartitionImage, TopicImage
 from kbroker.coordination.patterns import Pattern
@@ -87,6 +89,26 @@ def test_settings_limit_the_conversion_of_a_classic_group(settings, code):
     assert beat(groups, "x").message.error_code == code
 
 
+def test_a_conversion_in_a_rebalance_keeps_the_partitions_of_cooperative_members():
+    groups = Groups(image=IMAGE)
+    owned = (TopicPartition("a", 0), TopicPartition("a", 1))
+    groups.join(protocols={"sticky": encode_subscription(Subscription(("a",), None, owned))})
+    assert beat(groups, "x").message.assignment == ((),)
+
+
+def test_classic_members_keep_their_generation_when_the_group_becomes_classic_again():
+    groups = Groups(image=IMAGE)
+    beat(groups, "x")
+    joined = groups.join().message
+    beat(groups, "x", -1)
+    for each in (groups, groups.restarted()):
+        assert each.coordinator.groups["g"].group_type == "classic"
+        each.wait(9000)
+        each.heartbeat(joined.member_id, joined.generation_id)
+        each.wait(1000)
+        assert each.heartbeat(joined.member_id, joined.generation_id) == Code.REBALANCE_IN_PROGRESS
+
+
 def test_nothing_is_written_below_the_feature_level():
     groups = Groups()
     assert beat(groups, "x").message.error_code == Code.UNSUPPORTED_VERSION
@@ -110,7 +132,9 @@ def test_a_pattern_matches_whole_names_and_does_not_backtrack():
     assert not Pattern("(a+)+b").matches("a" * 249)
 
 
-@pytest.mark.parametrize("text", ["(", r"(a)\1", "(?=a)", "a" * 4097, r"\pL{1000}"])
+@pytest.mark.parametrize(
+    "text", ["(", r"(a)\1", "(?=a)", "a" * 4097, r"\pL{1000}", r"\p{Thai}" * 51]
+)
 def test_an_invalid_or_large_pattern_is_refused(text):
     with pytest.raises(BrokerError, match="not a valid regular expression") as refused:
         Pattern(text)
