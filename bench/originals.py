@@ -153,6 +153,8 @@ def format_kafka(java: str, libs: str, directory: Path, count: int) -> dict[int,
             f"num.partitions=1\noffsets.topic.replication.factor={count}\n"
             f"transaction.state.log.replication.factor={count}\n"
             f"transaction.state.log.min.isr={min(count, 2)}\n"
+            f"share.coordinator.state.topic.replication.factor={count}\n"
+            f"share.coordinator.state.topic.min.isr={min(count, 2)}\n"
             "group.initial.rebalance.delay.ms=0\n"
             # Deleted topics must not use the disk during the next measurement.
             "log.segment.delete.delay.ms=500\nlog.initial.task.delay.ms=500\n"

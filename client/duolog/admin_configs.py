@@ -41,6 +41,21 @@ class ConfigOperations(AdminConnection):
         request = am.AlterConfigsRequest(tuple(resources), validate_only, False)
         _raise_first(await self._controller(am.ALTER_CONFIGS, request, timeout_ms))
 
+    async def alter_group_configs(
+        self,
+        groups: Mapping[str, Mapping[str, SettingChange]],
+        *,
+        timeout: float | None = None,
+        validate_only: bool = False,
+    ) -> None:
+        """Change settings of groups: `{"workers": {"share.auto.offset.reset": "earliest"}}`.
+
+        A group need not exist. The values are as in `alter_configs`. Raises InvalidConfigError.
+        """
+        resources = [_altered(am.ResourceType.GROUP, *each) for each in entries("groups", groups)]
+        request = am.AlterConfigsRequest(tuple(resources), validate_only, False)
+        _raise_first(await self._controller(am.ALTER_CONFIGS, request, self._timeout_ms(timeout)))
+
     async def alter_broker_configs(
         self,
         brokers: Mapping[int | None, Mapping[str, SettingChange]],

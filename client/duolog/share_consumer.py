@@ -19,7 +19,7 @@ from duolog_protocol.batches.records import CorruptBatchError, iter_headers
 from duolog_protocol.broker import share_messages as share
 from duolog_protocol.broker.catalog import ALL_APIS
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import ConfigError, ConnectionClosedError, Error
+from duolog_protocol.errors import BrokerError, ConfigError, ConnectionClosedError, Error
 from duolog_protocol.types import TopicPartition
 
 from .arguments import Names, names
@@ -55,6 +55,7 @@ _REFETCH: Final = {
     KafkaErrorCode.SHARE_SESSION_NOT_FOUND,
     KafkaErrorCode.INVALID_SHARE_SESSION_EPOCH,
 }
+START_ATTEMPTS: Final = 5
 LEAVE_SECONDS: Final = 5.0
 
 
@@ -159,7 +160,7 @@ class ShareConsumer:
         self._failures: dict[TopicPartition, Error] = {}
         self._problem: Error | None = None
         self._changed = asyncio.Event()
-        self._is_started = self._is_stopped = False
+        self._is_started = self._is_stopped = self._has_errors = False
 
     async def start(self, timeout: float | None = None) -> None:
         """Join the group. `timeout` is in seconds; the default is `request_timeout_ms`.
@@ -188,14 +189,22 @@ class ShareConsumer:
                 await cluster.topic(name, timeout_ms)
             interval_ms = await self._heartbeat(timeout_ms)
             self._heartbeats = cluster.tasks.spawn("heartbeats", self._keep_member(interval_ms))
+            await self._open_sessions()
+        except (Exception, asyncio.CancelledError, KeyboardInterrupt, SystemExit):
+            self._is_stopped = True
+            await cluster.stop()
+            raise
+
+    async def _open_sessions(self) -> None:
+        """Fetch no records, which makes the leaders choose the start of a new group."""
+        for _ in range(START_ATTEMPTS):
+            self._has_errors = False
             for node_id, partitions in self._by_leader().items():
                 self._fetch_from(node_id, partitions, FetchLimits(0, 0, 0, 0, 0, 0))
             while self._fetching:
                 await self._wait()
-        except BaseException:
-            self._is_stopped = True
-            await cluster.stop()
-            raise
+            if not self._has_errors:
+                return
 
     async def stop(self) -> None:
         """Send the acknowledgements, release all other records, and leave the group. Idempotent.
@@ -364,6 +373,7 @@ class ShareConsumer:
             if not problem.retriable and getattr(problem, "code", None) not in _REFETCH:
                 self._problem = problem
         if errors:
+            self._has_errors = True
             self._changed.set()
             self._cluster.request_refresh()
             await asyncio.sleep(self._settings.retry_backoff_ms / 1000)
@@ -404,14 +414,17 @@ class ShareConsumer:
         """Send a heartbeat, and join again if necessary. Returns the time until the next one."""
         topics = self._topics if self._epoch == share.FIRST_EPOCH else None
         request = share.ShareGroupHeartbeatRequest(*self._names, self._epoch, None, topics)
-        _, code, response = await self._coordinators.ask_one(
-            share.SHARE_GROUP_HEARTBEAT, self._names[0], request, timeout_ms=timeout_ms
-        )
-        if code in _REJOIN and self._epoch > share.FIRST_EPOCH:
+        try:
+            _, code, response = await self._coordinators.ask_one(
+                share.SHARE_GROUP_HEARTBEAT, self._names[0], request, timeout_ms=timeout_ms
+            )
+            if code:
+                raise group_error(code, response.error_message or "")
+        except BrokerError as error:
+            if error.code not in _REJOIN or self._epoch <= share.FIRST_EPOCH:
+                raise
             self._epoch = share.FIRST_EPOCH
             return await self._heartbeat(timeout_ms)
-        if code:
-            raise group_error(code, response.error_message or "")
         self._epoch = response.member_epoch
         if response.assignment is not None:
             assigned = response.assignment.topics

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from duolog import AuthorizationError, Error, TopicPartition
+from duolog import AuthorizationError, Error, TopicPartition, any_group
 from duolog.admin_transactions import OPEN_STATES
 from duolog.coordinator_calls import Coordinators
 from duolog.values import OffsetSpec
@@ -34,10 +34,14 @@ async def _groups(call: Call) -> Any:
 
 async def _group(call: Call) -> Any:
     name, monitor = call.text("name"), call.monitor
-    (described,) = await call.brokers.describe_consumer_groups(name)
+    shared = await any_group.find_share_group(call.brokers, name)
+    described = shared or (await call.brokers.describe_consumer_groups(name))[0]
     group = monitor.groups.get(name, Group("", {}))
     lags = monitor.lags(group)
-    owners = {tp: each.client_id for each in described.members for tp in each.assignment}
+    owners: dict[TopicPartition, list[str]] = {}
+    for member in described.members:
+        for tp in member.assignment:
+            owners.setdefault(tp, []).append(member.client_id)
     rebalance = None
     with contextlib.suppress(Error):  # older brokers do not have this request
         found = await Coordinators(call.brokers.cluster).ask_one(
@@ -54,7 +58,7 @@ async def _group(call: Call) -> Any:
         "partitions": [
             tp._asdict()
             | {"committed": group.offsets.get(tp), "end": monitor.ends.get(tp)}
-            | {"lag": lags.get(tp), "owner": owners.get(tp)}
+            | {"lag": lags.get(tp), "owner": ", ".join(owners[tp]) if tp in owners else None}
             for tp in sorted({*group.offsets, *owners})
         ],
     }
@@ -62,8 +66,7 @@ async def _group(call: Call) -> Any:
 
 async def _preview(call: Call) -> Any:
     """Return the offsets that a reset would store."""
-    committed = await call.brokers.list_consumer_group_offsets(call.text("name"))
-    current = {tp: each.offset for tp, each in committed.items()}
+    current = await any_group.positions(call.brokers, call.text("name"))
     names = call.get("topic", str) or sorted({tp.topic for tp in current})
     topics = await call.brokers.describe_topics(names)
     partitions = [TopicPartition(t.name, each.partition) for t in topics for each in t.partitions]
@@ -95,7 +98,7 @@ async def _preview(call: Call) -> Any:
 
 async def _reset(call: Call) -> None:
     offsets = {TopicPartition(t, p): at for t, p, at in call.rows("offsets", str, int, int)}
-    await call.brokers.alter_consumer_group_offsets(call.text("name"), offsets)
+    await any_group.move(call.brokers, call.text("name"), offsets)
 
 
 async def _delete(call: Call) -> None:

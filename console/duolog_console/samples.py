@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from duolog import Error, TopicPartition
+from duolog import Error, TopicPartition, any_group
 from duolog.coordinator_calls import Coordinators, GroupResult
 from duolog.core.cluster_metadata import TopicInfo
 from duolog.offset_lookup import request_offsets
@@ -88,10 +88,13 @@ async def read_groups(brokers: Brokers, known: dict[str, Group]) -> dict[str, Gr
         lambda response: [GroupResult(g.group_id, g.error_code, g) for g in response.groups],
         timeout_ms=ANSWER_SECONDS * 1000,
     )
-    groups = {}
+    groups, shares = {}, {each.group_id for each in listed if each.group_type == any_group.SHARE}
     for name, state in states.items():
         stored = () if found[name].error_code else found[name].result.partitions
         offsets = {TopicPartition(p.topic, p.partition): p.offset for p in stored if p.offset >= 0}
+        if name in shares:
+            with contextlib.suppress(Error):  # one group must not hide the others
+                offsets = await any_group.positions(brokers, name, ANSWER_SECONDS, is_share=True)
         if offsets or name not in unlisted:
             groups[name] = Group(state, offsets, kinds[name])
     return groups

@@ -15,6 +15,7 @@ faults, which overlap. The round fails unless:
 - every producer gets acknowledgements during the random faults, and in the end for all records;
 - all ISRs become complete, and the groups commit all records;
 - no partition has two owners in a group whose members come and go, with both protocols;
+- a share group finishes all records of one topic, with the checks of `tests.share_ledger`;
 - the checks of `broker_history` pass, and find faults that are planted in the history;
 - every record that a consumer has received is still at its offset, and every commit is stored;
 - the files of all replicas are equal below the high watermark, including `__consumer_offsets`;
@@ -77,6 +78,8 @@ from .combined_cluster import combine
 from .nemesis import Nemesis
 from .owner_clients import FLAGS as OWNER_FLAGS
 from .owner_clients import ChangingGroup
+from .share_clients import FLAGS as SHARE_FLAGS
+from .share_clients import ShareWorkers
 
 ROUND_S: Final = 60.0
 HEAL_S: Final = 60.0
@@ -98,6 +101,7 @@ FLAGS: Final = (
     *("--log-flush-offset-checkpoint-interval-ms", "2000"),
     *("--group-min-session-timeout-ms", str(SESSION_MS)),
     *OWNER_FLAGS,
+    *SHARE_FLAGS,
     # The longer faults must exceed these timeouts.
     *("--broker-session-timeout-ms", "1500"),
     *("--replica-lag-time-max-ms", "2000"),
@@ -145,6 +149,7 @@ class Round:
         self._writers: list[SteadyWriter] = []
         self._groups = [NativeGroup(topic, PARTITIONS) for topic in TOPICS]
         self._changing = ChangingGroup(TOPICS[1], PARTITIONS, rng.getrandbits(32))
+        self._queue = ShareWorkers(TOPICS[0], PARTITIONS, rng.getrandbits(32))
         self._history = History()
         self._stored_commits: list[Commit] = []
         self._high_watermarks: dict[str, int] = {}
@@ -190,14 +195,16 @@ class Round:
                 for name in TOPICS
             )
             await admin.alter_consumer_group_offsets(IDLE_GROUP, {IDLE_PARTITION: 1})
+            await self._queue.create(admin)
         user = (
-            await create_user(self._settings, (*TOPICS, self._changing.name))
+            await create_user(self._settings, (*TOPICS, self._changing.name, self._queue.name))
             if self._is_secure
             else self._settings
         )
         native = Producer(**arguments_of(user), request_timeout_ms=REQUEST_MS)
         confluent = ConfluentProducer(user)
         members = {group.new_member(user): group for group in self._groups for _ in range(2)}
+        workers = [self._queue.new_member(user) for _ in range(PARTITIONS + 1)]
         self._writers = [
             SteadyWriter(name, producer, topic, PARTITIONS)
             for name, producer in zip(PRODUCERS, (native, confluent), strict=True)
@@ -205,15 +212,18 @@ class Round:
         ]
         try:
             async with AsyncExitStack() as stack, asyncio.TaskGroup() as tasks:
-                for client in (native, *members):
+                for client in (native, *members, *workers):
                     await client.start(timeout=HEAL_S)
                     stack.push_async_callback(stop_client, client)
                 endless = [group.read_and_commit(member) for member, group in members.items()]
                 endless.append(self._changing.work(user))
+                endless += map(self._queue.work, workers)
                 background = [tasks.create_task(each) for each in (*endless, confluent.poll())]
                 await self._write_during_faults(tasks, seconds)
                 await self._changing.check(HEAL_S)
                 self.counts += self._changing.counts
+                await self._queue.check(self._settings, HEAL_S)
+                self.counts.update({f"share: {k}": n for k, n in self._queue.ledger.marks.items()})
                 for each in background:
                     each.cancel()
         except ExceptionGroup as group:

@@ -65,7 +65,7 @@ def test_the_guide_of_admin_names_all_its_methods() -> None:
 async def test_the_example_of_share_groups_runs(capsys: pytest.CaptureFixture[str]) -> None:
     (work,) = programs_of("docs/use/share-groups.md")
     async with Cluster() as cluster:
-        await work(cluster.bootstrap_servers)
+        await work["work"](cluster.bootstrap_servers)
     assert capsys.readouterr().out.splitlines() == [f"b'resize photo 7' delivery {n}" for n in "12"]
 
 

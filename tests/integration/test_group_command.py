@@ -9,9 +9,11 @@ from typing import Any
 
 import pytest
 
-from duolog import Consumer, Producer
+from duolog import Consumer, Producer, ShareConsumer
 from duolog_cluster.cli.group_offsets import _timestamp_ms
 from duolog_protocol.errors import ConfigError
+from kbroker.server.metrics.endpoint import labels
+from kbroker.server.metrics.shares import share_rows
 
 from .test_command import Shell, duolog
 
@@ -33,6 +35,26 @@ async def offsets(duolog: Shell, *words: str) -> list[list[int | None]]:
     """Return the offsets of both partitions before and after `reset-offsets`."""
     found = json.loads(await duolog("group", "reset-offsets", "g", *words, "--json"))
     return [[each["committed"], each["new"]] for each in found]
+
+
+async def test_the_commands_and_metrics_show_a_share_group(duolog: Shell) -> None:
+    await duolog("topic", "create", "t", "-p", "1")
+    servers = duolog.cluster.bootstrap_servers
+    async with ShareConsumer("t", group_id="g", bootstrap_servers=servers) as member:
+        await duolog("produce", "t", "-q", given=b"a\n")
+        assert len(await member.poll(30_000)) == 1
+        assert await member.commit() == {}
+        await duolog("produce", "t", "-q", given=b"b\nc\n")
+        found = json.loads(await duolog("group", "describe", "g", "--json"))
+        assert [[*each.values()] for each in found["partitions"]] == [["t", 0, 1, 2, 1]]
+        assert "share group g  state Stable" in await duolog("group", "describe", "g")
+        rows = {name: dict(x) for name, _, _, x in share_rows(duolog.cluster.brokers[0].server)}
+        assert [*rows["kbroker_share_lag"].values()] == [2]
+        assert rows["kbroker_share_records_total"][labels(event="accept")] == 1
+    assert await offsets(duolog, "--shift-by", "1", "--execute") == [[1, 2]]
+    (row,) = json.loads(await duolog("top", "--once", "--json"))["groups"]
+    assert (row["group"], row["state"], row["lag"]) == ("g", "Empty", 1)
+    assert await duolog("group", "delete", "g") == "deleted g\n"
 
 
 async def test_a_group_continues_where_it_has_stopped(duolog: Shell) -> None:

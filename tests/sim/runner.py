@@ -21,6 +21,7 @@ from .kbroker_replicas_world import ReplicasWorld
 from .kbroker_world import BrokerWorld
 from .script import Script
 from .served_world import FiveServedWorld, ServedWorld
+from .share_world import ShareWorld
 from .transaction_world import TransactionWorld
 from .zkserver_world import ServerWorld
 
@@ -38,8 +39,9 @@ ALL_WORLDS: Final[dict[str, Callable[..., Any]]] = {
     "consumer-groups": ConsumerGroupWorld,
     "cluster": ClusterWorld,
     "transactions": TransactionWorld,
+    "shares": ShareWorld,
 }
-"""`make sim` runs them all. The last three have their own test files."""
+"""`make sim` runs them all. The last four have their own test files."""
 SHARES: Final = {
     "groups": 2,
     "replicas": 3,
@@ -48,6 +50,7 @@ SHARES: Final = {
     "served-five": 16,
     "cluster": 16,
     "transactions": 10,
+    "shares": 10,
 }
 """Simulation -> divisor of the number of seeds, for simulations with long histories."""
 SEEDS_OF_A_PART: Final = 5

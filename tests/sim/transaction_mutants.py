@@ -8,7 +8,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 from duolog.core.partition_queue import PartitionQueue
 from duolog.group_member import GroupMember
@@ -230,18 +230,20 @@ NEED_SEVERAL_BROKERS: Final = {"old_coordinator_writes", "late_marker_accepted"}
 NEED_VERSION_1: Final = {"late_end_hits_next", "old_coordinator_writes"}
 
 
-def first_seed(mutant: CoreMutant, seeds: Iterable[int]) -> tuple[int, str] | None:
+def first_seed(
+    mutant: CoreMutant, seeds: Iterable[int], world: Any = TransactionWorld
+) -> tuple[int, str] | None:
     """Return the first seed that fails with the mutant and passes without it, and the violation."""
     for seed in seeds:
         with mutant():
             try:
-                TransactionWorld(seed).simulate()
+                world(seed).simulate()
                 continue
             except (AttributeError, NameError, TypeError):
                 raise  # the mutant is outdated
             except Exception as violation:
                 found = repr(violation)
-        TransactionWorld(seed).simulate()
+        world(seed).simulate()
         return seed, found
     return None
 

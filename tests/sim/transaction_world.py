@@ -123,8 +123,8 @@ class _Positions(ConsumerRebalanceListener):
             require(offset == wanted, "Rewind", f"in-{partition} at {offset}, not {wanted}")
 
 
-class _BrokerLog(RecordingLogger):
-    def __init__(self, history: TransactionWorld, name: str) -> None:
+class BrokerLog(RecordingLogger):
+    def __init__(self, history: Any, name: str) -> None:
         super().__init__()
         self._history, self._name = history, name
 
@@ -265,7 +265,7 @@ class TransactionWorld:
         cluster.start(cluster.zk_servers[0])
         await cluster.until_zk_serves()
         for member in cluster.brokers:
-            member.log = _BrokerLog(self, member.name)
+            member.log = BrokerLog(self, member.name)
             self._start_broker(member)
         await cluster.until_registered()
         await self.world.sleep(0.05)

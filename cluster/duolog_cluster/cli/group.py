@@ -7,8 +7,11 @@ import json
 from collections.abc import Sequence
 from typing import Any
 
+from duolog.any_group import find_share_group
+
 from .common import add_bootstrap, parser, run_async, sentence, table
 from .group_offsets import add_reset, reset_offsets
+from .share_group import describe_share_group
 from .waiting import admin_of
 
 
@@ -20,7 +23,7 @@ def run(words: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser("group", "List, describe, reset and delete consumer groups.")
+    found = parser("group", "List, describe, reset and delete consumer groups and share groups.")
     verbs = found.add_subparsers(required=True, metavar="list|describe|reset-offsets|delete")
 
     def subcommand(name: str, text: str, more: str = "") -> argparse.ArgumentParser:
@@ -70,6 +73,9 @@ async def _list(options: argparse.Namespace) -> None:
 
 async def _describe(options: argparse.Namespace) -> None:
     async with admin_of(options) as admin:
+        if shared := await find_share_group(admin, options.group):
+            await describe_share_group(admin, shared, as_json=options.json)
+            return
         (group,) = await admin.describe_consumer_groups([options.group])
         lags = await admin.consumer_group_lag(options.group)
     owners = {tp: member for member in group.members for tp in member.assignment}

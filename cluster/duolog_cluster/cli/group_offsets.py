@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
-from duolog import Admin, TopicPartition
+from duolog import Admin, TopicPartition, any_group
 from duolog.values import OffsetSpec
 from duolog_protocol.errors import ConfigError, UnknownTopicOrPartitionError
 
@@ -71,10 +71,7 @@ async def reset_offsets(options: argparse.Namespace) -> None:
     """Show the new offsets of a group, and set them with `--execute`."""
     timestamp_ms = _timestamp_ms(options, datetime.now(UTC))
     async with admin_of(options) as admin:
-        committed = {
-            tp: found.offset
-            for tp, found in (await admin.list_consumer_group_offsets(options.group)).items()
-        }
+        committed = await any_group.positions(admin, options.group)
         wanted = await _wanted(admin, options.topics) if options.topics else sorted(committed)
         if not wanted:
             raise ConfigError(
@@ -83,7 +80,7 @@ async def reset_offsets(options: argparse.Namespace) -> None:
         changes = await _changes(admin, options, wanted, committed, timestamp_ms)
         if options.execute:
             offsets = {TopicPartition(each.topic, each.partition): each.new for each in changes}
-            await admin.alter_consumer_group_offsets(options.group, offsets)
+            await any_group.move(admin, options.group, offsets)
     if options.json:
         print(json.dumps([each._asdict() for each in changes]))
         return

@@ -17,8 +17,8 @@ from rich.console import Console
 from rich.live import Live
 from rich.text import Text
 
-from duolog import Admin, Error, GroupIdNotFoundError, TopicPartition
-from duolog.values import OffsetSpec
+from duolog import Admin, Error, GroupIdNotFoundError, TopicPartition, any_group
+from duolog.values import GroupListing, OffsetSpec
 from duolog_protocol.errors import ConfigError, UnknownTopicOrPartitionError
 
 from .common import add_bootstrap, parser, run_async
@@ -111,20 +111,20 @@ async def _take_sample(admin: Admin) -> Sample:
         found = await admin.list_offsets(dict.fromkeys(led, which), timeout=ANSWER_S) if led else {}
         return {tp: each.offset for tp, each in found.items()}
 
-    async def committed(group_id: str) -> dict[TopicPartition, int]:
+    async def committed(group: GroupListing) -> dict[TopicPartition, int]:
+        is_share = group.group_type == any_group.SHARE
         async with limit:
-            found = await admin.list_consumer_group_offsets(group_id, timeout=ANSWER_S)
-        return {tp: each.offset for tp, each in found.items()}
+            return await any_group.positions(admin, group.group_id, ANSWER_S, is_share=is_share)
 
     log_dirs = await admin.describe_log_dirs(timeout=ANSWER_S)
-    group_ids = [each.group_id for each in await admin.list_consumer_groups(timeout=ANSWER_S)]
-    groups = await admin.describe_consumer_groups(group_ids, timeout=ANSWER_S) if group_ids else []
+    listed = await admin.list_consumer_groups(timeout=ANSWER_S)
+    groups = await any_group.describe_listed(admin, listed, ANSWER_S)
     # The ends are read last, so that no committed offset is beyond them.
-    read = await asyncio.gather(*map(committed, group_ids))
+    read = await asyncio.gather(*map(committed, listed))
     starts = await offsets(OffsetSpec.EARLIEST)
     ends = await offsets(OffsetSpec.LATEST)
     time_s = asyncio.get_running_loop().time()
-    by_group = dict(zip(group_ids, read, strict=True))
+    by_group = {each.group_id: found for each, found in zip(listed, read, strict=True)}
     return Sample(time_s, cluster, topics, starts, ends, log_dirs, groups, by_group)
 
 

@@ -110,7 +110,7 @@ class ShareGroup:
         self.store = store
         self.epoch = 0
         self.members: dict[str, ShareMember] = {}
-        self.progress = GroupProgress(group_id, store)
+        self.progress = GroupProgress(group_id, store, around.new_uuid)
         self._subscribers: dict[str, list[str]] = {}
         """The sorted member ids, by topic."""
         self._around = around

@@ -1,6 +1,6 @@
 """The durable progress of one share group in all its partitions.
 
-The leader of a partition claims the state with a random number, and then replaces it with numbered
+The leader of a partition claims the state, gets a random number, and sends it with its numbered
 snapshots. A later claim or a reset ends the earlier claim, so a deposed leader changes nothing. The
 state belongs to the id of a topic, so a new topic with the same name starts without one.
 
@@ -9,7 +9,7 @@ Source: KIP-932, Kafka `ShareCoordinatorShard`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from struct import error as StructError
 from typing import Final
 
@@ -41,7 +41,7 @@ MAX_RANGES: Final = 40_000
 class GroupProgress:
     """The topics that the group has been assigned, and the states of their partitions."""
 
-    def __init__(self, group_id: str, store: GroupStore) -> None:
+    def __init__(self, group_id: str, store: GroupStore, new_uuid: Callable[[], str]) -> None:
         self.names: dict[str, str] = {}
         """The names of the topics, by their ids."""
         self._states: dict[str, dict[int, PartitionState]] = {}
@@ -49,6 +49,7 @@ class GroupProgress:
         """Ids that the image did not have at the last `clean_up`."""
         self._group_id = group_id
         self._store = store
+        self._new_uuid = new_uuid
 
     def restore(self, version: int, name: str, reader: FieldReader) -> None:
         """Take a record of the replay. Raises UnreadableRecordError."""
@@ -95,14 +96,16 @@ class GroupProgress:
         if topic_id not in self.names:
             return StoreShareStateResponse(KafkaErrorCode.GROUP_ID_NOT_FOUND)
         old = self.state_of(topic_id, partition)
-        if partition < 0 or not claim or len(progress.ranges) > MAX_RANGES:
+        if partition < 0 or len(progress.ranges) > MAX_RANGES:
             return StoreShareStateResponse(KafkaErrorCode.INVALID_REQUEST)
         if leader_epoch < old.leader_epoch:
             return StoreShareStateResponse(KafkaErrorCode.FENCED_LEADER_EPOCH)
-        if sequence and claim != old.claim:
+        if claim and claim != old.claim:
             return StoreShareStateResponse(KafkaErrorCode.FENCED_STATE_EPOCH)
-        if not sequence and old.progress.start_offset >= 0:
-            progress = old.progress
+        if not claim:
+            # The coordinator chooses the number, so a late claim cannot revive an earlier one.
+            claim, sequence = int(self._new_uuid().replace("-", "")[-15:], 16) + 1, 0
+            progress = old.progress if old.progress.start_offset >= 0 else progress
         if progress.start_offset < 0:
             return StoreShareStateResponse(KafkaErrorCode.OFFSET_NOT_AVAILABLE)
         if claim != old.claim or sequence > old.sequence:  # else the request is a late copy
@@ -112,7 +115,7 @@ class GroupProgress:
                 )
             except StructError:
                 return StoreShareStateResponse(KafkaErrorCode.INVALID_REQUEST)
-        return StoreShareStateResponse(0, None if sequence else progress)
+        return StoreShareStateResponse(0, claim, None if request.claim else progress)
 
     def clean_up(self, image: MetadataImage) -> None:
         """Delete the states of the topics that were missing in this call and the previous one.

@@ -513,7 +513,6 @@ class Broker:
             cold_reads=data_apis.cold_reads,
             arm_timer=self._timer.arm,
             clock=self._clock,
-            rng=self._rng,
             log=self._log,
             dialer=self._dialer,
         )

@@ -169,14 +169,14 @@ class Window:
         self, member_id: str, batches: Sequence[AcknowledgementBatch], now_ms: int
     ) -> None:
         """Apply batches that `check_batches` has accepted. Raises BrokerError and applies none."""
+        if self._ranges and batches[-1].last_offset >= self.end_offset:
+            raise InvalidRequestError(f"offset {batches[-1].last_offset} was not delivered")
         runs: list[tuple[int, int, int]] = []
         previous_end = 0
         for start, end, kind in _runs(batches):
             if end <= self.start_offset:
                 continue
             runs.append((start, end, kind))
-            if end > self.end_offset and self._ranges:
-                raise InvalidRequestError(f"offset {end - 1} was not delivered")
             owners = {each.owner for each in self._overlapping(start, end)}
             if owners != {member_id} or start < previous_end:
                 raise BrokerError(
@@ -184,7 +184,7 @@ class Window:
                     "or renew each record once, before its lock expires",
                     KafkaErrorCode.INVALID_RECORD_STATE,
                 )
-            previous_end = end
+            previous_end = start if kind == RENEW else end
         for start, end, kind in runs:
             for each in self._cut(start, end):
                 self._events[_EVENTS[kind]] += each.end - each.start

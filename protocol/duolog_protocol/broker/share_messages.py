@@ -482,17 +482,18 @@ class StoreShareStateRequest(NamedTuple):
     partition: int
     leader_epoch: int
     claim: int
-    """A random number. The coordinator refuses changes with another one than the last claim's."""
+    """0 to claim the state. A change has the number from the response to the last claim."""
     sequence: int
-    """0 for the claim; it grows with each change."""
+    """Grows with each change."""
     progress: ShareProgress
     """The new state. That of a claim applies only if the partition has no state yet."""
 
 
 class StoreShareStateResponse(NamedTuple):
-    """Without an error, the state is durable. The response to a claim contains it."""
+    """Without an error, the state is durable. The response to a claim has it, and a number."""
 
     error_code: int
+    claim: int = 0
     progress: ShareProgress | None = None
 
 

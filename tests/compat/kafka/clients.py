@@ -113,6 +113,7 @@ def java(version: str) -> Callable[[], list[str]]:
     names = ("Scenarios.java", "Transactions.java", "Security.java")
     sources = [PROGRAMS / "java" / name for name in names]
     sources += [PROGRAMS / "java/ConsumerProtocol.java"] * (version == JAVA_4)
+    sources += [PROGRAMS / "java/Shares.java"] * (version == JAVA_4)
     return lambda: java_program("java", "kafka-clients", version, *sources)
 
 

@@ -55,6 +55,13 @@ SECTIONS: Final = {
         Scenario("transaction-epochs", "Version 2 (KIP-890): each transaction has its own epoch"),
         Scenario("transaction-recovery", "Version 2: a producer continues after a timeout"),
     ),
+    "Share groups": (
+        Scenario("share-members", "Two members take records from one partition (KIP-932)"),
+        Scenario("share-outcomes", "Accept, release and reject survive a restart of the broker"),
+        Scenario("share-delivery-limit", "A released record returns until its delivery limit"),
+        Scenario("share-renew", "Renew a lock, then accept the record (KIP-1222)"),
+        Scenario("share-read-committed", "A group with `read_committed` skips aborted records"),
+    ),
     "Administer": (
         Scenario("create-topic", "Create a topic with partitions and settings"),
         Scenario("describe-topic", "List and describe topics"),

@@ -65,6 +65,7 @@ class Tool(NamedTuple):
 _TOOLS: Final = "org.apache.kafka.tools"
 _BROKER: Final = "--bootstrap-server SERVER"
 _GROUP: Final = f"{_BROKER} --timeout 60000 --group {GROUP}"
+_SHARE_GROUP: Final = f"{_BROKER} --group {GROUP}-settings"
 ONLINE: Final = (
     Tool(
         "kafka-topics",
@@ -162,6 +163,25 @@ ONLINE: Final = (
             Step(f"{_GROUP}-new --describe --state --verbose", r"uniform +Empty +3 +3 +0"),
             Step(f"{_GROUP}-new --reset-offsets --to-earliest --topic {TOPIC} --execute", "NEW-"),
             Step(f"{_GROUP}-new --delete", "was successful"),
+        ),
+    ),
+    Tool(
+        "kafka-console-share-consumer",
+        f"{_TOOLS}.consumer.ConsoleShareConsumer",
+        # The group has `share.auto.offset.reset=earliest`.
+        (Step(f"{_SHARE_GROUP} --topic {TOPIC} --max-messages 20", r"(?m)^0\n(\d+\n)+19\n"),),
+    ),
+    Tool(
+        "kafka-share-groups",
+        f"{_TOOLS}.consumer.group.ShareGroupCommand",
+        (
+            Step(f"{_BROKER} --timeout 60000 --list --state", rf"{GROUP}-settings +Empty"),
+            Step(f"{_SHARE_GROUP} --describe", rf"{TOPIC} +\d +20 +0\b"),
+            Step(f"{_SHARE_GROUP} --describe --state", r"Empty +0"),
+            Step(f"{_SHARE_GROUP} --reset-offsets --to-earliest --topic {TOPIC} --execute", "NEW-"),
+            Step(f"{_SHARE_GROUP} --describe", rf"{TOPIC} +\d +0 +20\b"),
+            Step(f"{_SHARE_GROUP} --delete-offsets --topic {TOPIC}", "Successful"),
+            Step(f"{_SHARE_GROUP} --delete", "was successful"),
         ),
     ),
     Tool(

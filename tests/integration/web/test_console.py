@@ -51,6 +51,17 @@ async def test_pages_contain_each_record_once(http, duolog_module_cluster):
     assert [each["offset"] for each in found["rows"]] == [99]
 
 
+async def test_a_share_group_is_described_and_reset(http, duolog_module_cluster):
+    async with Admin(**duolog_module_cluster.client_settings()) as admin:
+        await admin.alter_share_group_offsets("queue", {TopicPartition("wide", 0): 7})
+        assert http.post("/api/group", {"name": "queue"})["protocol_type"] == "share"
+        preview = http.post("/api/group/preview", {"name": "queue", "to": "earliest"})
+        assert (preview[0]["current"], preview[0]["new"]) == (7, 0)
+        http.post("/api/group/reset", {"name": "queue", "offsets": [["wide", 0, 0]]})
+        assert (await admin.list_share_group_offsets("queue"))["wide", 0].start_offset == 0
+        await admin.delete_consumer_groups("queue")
+
+
 async def test_records_show_their_transactions(http, duolog_module_cluster):
     async with Producer(
         **duolog_module_cluster.client_settings(), transactional_id="t"

@@ -76,6 +76,50 @@ def _(d: Difference) -> bool:
     return is_interval and 0 < d.ours < d.theirs
 
 
+@row("Assignments of share groups")
+def _(d: Difference) -> bool:
+    if d.step.api not in ("ShareGroupHeartbeat", "ShareGroupDescribe"):
+        return False
+    if d.field in ("member_epoch", "group_epoch", "assignment_epoch"):
+        return min(d.theirs, d.ours) > 0
+    return "assignment" in d.path and d.step.note != "alone"
+
+
+@row("Start offset of a share group")
+def _(d: Difference) -> bool:
+    if d.step.api != "DescribeShareGroupOffsets":
+        return False
+    if d.field == "partitions":
+        return d.theirs == ABSENT and d.ours["start_offset"] == -1
+    if d.field == "start_offset":
+        return d.theirs < d.ours
+    return d.field == "lag" and (d.their_entry["start_offset"] == -1 or d.theirs < d.ours == 0)
+
+
+@row("Acknowledgements without a lock")
+def _(d: Difference) -> bool:
+    codes = {Code.INVALID_RECORD_STATE, Code.INVALID_REQUEST}
+    return len(d.path) > 1 and set(_codes(d, "ShareFetch", "ShareAcknowledge")) == codes
+
+
+@row("Acknowledgements without a lock", ends_program=True)
+def _(d: Difference) -> bool:
+    return _codes(d, "ShareFetch", "ShareAcknowledge") == (Code.UNKNOWN_SERVER_ERROR, 0) and any(
+        each.get("acknowledge_error_code", each["error_code"]) == Code.INVALID_RECORD_STATE
+        for topic in d.our_entry["responses"].values()
+        for each in topic["partitions"].values()
+    )
+
+
+@row("Size of a repeated delivery", ends_program=True)
+def _(d: Difference) -> bool:
+    if d.step.api != "ShareFetch" or not {"acquired_records", "records"} & set(d.path):
+        return False
+    theirs, ours = [sorted(each["acquired_records"].items()) for each in d.parents[4]]
+    is_prefix = all(a == b for a, b in zip(theirs, ours, strict=False))
+    return is_prefix and bool(theirs and ours) and max(n for _, n in theirs + ours) > 1
+
+
 @row("Set of topic settings")
 def _(d: Difference) -> bool:
     ours = {"durability", "message.downconversion.enable", "message.format.version"}

@@ -18,6 +18,7 @@ from typing import Any
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from tests.support import wait
 
+from . import share_responses
 from .batches import HEADER, Header
 from .normal import Normalizer
 from .readers import read
@@ -176,6 +177,8 @@ class _Run:
             await self._begin_wait(at, step, request)
         else:
             purpose = step.actor if step.actor == "session" else ""
+            if step.api in share_responses.SESSION_APIS:  # an error with acks=0 must not end these
+                purpose = "shares"
             link = await self._link(step.user, str(at) if step.is_first else purpose)
             send = partial(link.send, request, step.actor)
             if step.is_pipelined:
@@ -235,6 +238,12 @@ class _Run:
                 partial(self._ask, "DescribeTransactions", 0, transactional_ids=ids),
                 lambda response: "Prepare" not in response.transaction_states[0].transaction_state,
             )
+        elif step.api in share_responses.SESSION_APIS and self._side.is_kafka:
+            if step.actor == "keeper" or request.share_session_epoch == -1:
+                # This read follows the load of a partition, and the release of a session's records.
+                wanted = [{"group_id": self._resolve("@q"), "topics": None}]
+                for _ in range(2):
+                    await self._ask("DescribeShareGroupOffsets", 0, groups=wanted)
         elif step.api in MAY_WAIT or step.api == "LeaveGroup":
             # The broker needs a turn to accept a connection, to read, to store and to answer.
             for turn in range(4):
@@ -259,6 +268,8 @@ class _Run:
                 result |= self._normal(step.api, response, response.API_VERSION)
                 if step.api == "Fetch" and step.version < 4:
                     self._mark_skipped(request, result["responses"])
+                elif step.api == "ShareFetch":
+                    share_responses.normalize_fetch(result)
             elif step.until and not step.until(response):
                 result["outcome"] = "condition never true"
 
@@ -271,6 +282,7 @@ class _Run:
 
     def _learn(self, step: Step, request: Any, response: Any) -> None:
         memory, actor, ids = self._memory, step.actor, self._normal.ids
+        share_responses.learn(memory, step, request, response)
         match step.api:
             case "Metadata" if step.version >= 10:
                 for topic in response.topics:

@@ -51,6 +51,8 @@ async def test_a_planted_difference_is_found_and_shrunk() -> None:
         found = (await comparison.run(made._replace(steps=steps), repeats=False)).unlisted
         assert list(found) == ["ListGroups groups"]
         shrunk, _ = await comparison.shrink(*found["ListGroups groups"], seconds=600)
-        assert [each.api for each in shrunk.steps] == ["CreateTopics", "OffsetCommit", "ListGroups"]
+        apis = [each.api for each in shrunk.steps]
+        look_up = ["Metadata"] * (shrunk.steps[-2].version >= 10)  # that version needs the topic id
+        assert apis == ["CreateTopics", *look_up, "OffsetCommit", "ListGroups"]
         wrong.close()
         right.close()

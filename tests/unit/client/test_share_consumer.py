@@ -124,3 +124,28 @@ async def test_share_groups_need_their_feature_level(scene):
 def test_a_consumer_needs_a_topic():
     with pytest.raises(ConfigError, match="at least one topic"):
         ShareConsumer(group_id="q")
+
+
+@simulated(log_cleaner_backoff_ms=200)
+async def test_a_group_finishes_the_offsets_that_compaction_has_removed(scene):
+    compacted = {"cleanup.policy": "compact", "segment.ms": 100, "min.cleanable.dirty.ratio": 0}
+    await scene.admin.alter_configs({"t": compacted})
+    await scene.admin.alter_group_configs({"q": {"share.auto.offset.reset": "earliest"}})
+    async with scene.cluster.producer() as producer:
+        for keys in ("ab", "cd", "bcd", "e"):
+            for each in keys:
+                await producer.send("t", each.encode(), each.encode())
+            await scene.world.sleep(1)
+    consumer = await member(scene, share_acknowledgement_mode="implicit")
+    assert await poll(consumer) == "a1 b1 c1 d1 e1"
+    assert await consumer.commit() == {}
+    assert await scene.admin.list_share_group_offsets("q") == {T0: (8, 0)}
+
+
+@simulated()
+async def test_a_group_can_start_at_an_age(scene):
+    await scene.admin.alter_group_configs({"q": {"share.auto.offset.reset": "by_duration:PT5S"}})
+    await scene.write("a")
+    await scene.world.sleep(10)
+    await scene.write("b")
+    assert await poll(await member(scene)) == "b1"

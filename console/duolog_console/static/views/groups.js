@@ -49,7 +49,7 @@ export const group = ({ name = "" }) => ({
   render(data) {
     const max = data.partitions.reduce((highest, each) => Math.max(highest, each.lag), 1);
     const partitions = [
-      ...place(), column("Consumer", "owner"), numeric("Committed", "committed"), numeric("End offset", "end"),
+      ...place(), column("Consumer", "owner"), numeric(data.protocol_type === "share" ? "Start offset" : "Committed", "committed"), numeric("End offset", "end"),
       numeric("Lag", "lag"), numeric("", "lag", (lag) => h("progress.amber", { max, value: lag ?? 0, "aria-hidden": "true" })),
     ];
     const members = [

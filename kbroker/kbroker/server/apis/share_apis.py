@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable
 
 from duolog_runtime.clocks import Clock
@@ -39,7 +38,6 @@ class ShareApis:
         cold_reads: ColdReads,
         arm_timer: Callable[[], None],
         clock: Clock,
-        rng: random.Random,
         log: Logger,
         dialer: Dialer,
     ) -> None:
@@ -47,7 +45,7 @@ class ShareApis:
         self._calls = BrokerCalls(timeout_ms, dialer)
         states = ShareStates(groups, replicas, self._calls, 2 * timeout_ms)
         self.partitions = SharePartitions(
-            replicas, states, purgatory, settings, clock=clock, rng=rng, log=log
+            replicas, states, purgatory, settings, clock=clock, log=log
         )
         records = ShareRecordApis(
             *(replicas, control, addresses, Sources(self.partitions, cold_reads)),

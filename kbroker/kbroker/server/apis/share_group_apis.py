@@ -33,6 +33,7 @@ from ..replication.replica_manager import ReplicaManager
 
 _UNKNOWN: Final = int(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 _NOT_FOUND: Final = KafkaErrorCode.GROUP_ID_NOT_FOUND
+_NO_GROUP: Final = {_NOT_FOUND, KafkaErrorCode.INVALID_GROUP_ID}
 _GROUP_OPERATIONS: Final = sum(1 << each for each in (3, 6, 8, 10, 11))
 """READ, DELETE, DESCRIBE, DESCRIBE_CONFIGS and ALTER_CONFIGS."""
 _Ends = dict[tuple[str, int], tuple[int, int]]
@@ -41,6 +42,8 @@ _Ends = dict[tuple[str, int], tuple[int, int]]
 
 def require_share_groups(image: MetadataImage) -> None:
     """Raise BrokerError while a broker of the cluster may not know share groups."""
+    if not image.brokers:
+        raise BrokerError("the broker starts: retry", KafkaErrorCode.COORDINATOR_NOT_AVAILABLE)
     if image.features.share_version < 1:
         text = "share groups need the feature level share.version=1: upgrade all brokers"
         raise BrokerError(text, KafkaErrorCode.UNSUPPORTED_VERSION)
@@ -155,7 +158,7 @@ class ShareGroupApis:
         self, group_id: str, topics: Iterable[share.NamedPartitions] | None
     ) -> share.GroupShareOffsets:
         group, known = self._states.find(group_id), self._image.topics
-        if isinstance(group, KafkaErrorCode) and group is not _NOT_FOUND:
+        if isinstance(group, KafkaErrorCode) and group not in _NO_GROUP:
             return share.GroupShareOffsets(group_id, (), int(group), _text_of(group, group_id))
         progress = group.progress if isinstance(group, ShareGroup) else None
         if topics is None:
@@ -232,9 +235,6 @@ class ShareGroupApis:
         self, context: RequestContext, request: share.DeleteShareGroupOffsetsRequest
     ) -> None:
         """Delete the progress of a group in topics."""
-        if not request.topics and request.group_id:
-            context.answer(share.DeleteShareGroupOffsetsResponse(0))
-            return
         group, found = self._empty_group(request.group_id), []
         for (name,) in dict.fromkeys(request.topics):
             topic = self._image.topics.get(name)

@@ -113,17 +113,19 @@ class ShareRecordApis:
         acknowledged = {key: each for key, each in batches.items() if each}
         if request.acquire_mode not in {share.BATCH_OPTIMIZED, share.RECORD_LIMIT}:
             raise InvalidRequestError(f"the acquire mode is {request.acquire_mode}, must be 0 or 1")
+        if request.is_renew and any(request[3:7]):
+            raise InvalidRequestError(
+                "a fetch that renews locks must have 0 as its wait, its sizes and max_records"
+            )
         if request.session_epoch != FIRST_EPOCH:
             session = self.sessions.resume(*names, request.session_epoch)
         elif acknowledged:
             raise InvalidRequestError("the first request of a session cannot acknowledge records")
         else:
             session = self._open(context, *names)
-        self._change_partitions(session, batches, request.forgotten)
-        if request.is_renew and any(request[3:7]):
-            raise InvalidRequestError(
-                "a fetch that renews locks must have 0 as its wait, its sizes and max_records"
-            )
+        self._change_partitions(
+            session, batches, request.forgotten if request.session_epoch else ()
+        )
         resolve = partial(self._resolve, may_read)
         results = _Results(partial(self._answer_fetch, context, session))
         self._acknowledge(session, acknowledged, resolve, results, may_renew=request.is_renew)
@@ -224,10 +226,11 @@ class ShareRecordApis:
         for key, each in batches.items():
             replica = resolve(key)
             results.acknowledged[key] = (0, None) if isinstance(replica, Replica) else replica
-            if not isinstance(replica, Replica) or not each:
-                continue
             try:
-                check_batches(each, may_renew=may_renew)
+                if results.acknowledged[key][0] != KafkaErrorCode.UNKNOWN_TOPIC_ID:
+                    check_batches(each, may_renew=may_renew)
+                if not isinstance(replica, Replica) or not each:
+                    continue
                 shared = self.partitions.find(session.group_id, replica)
                 if shared is None or shared.window is None:
                     text = "this leader has delivered no records of the partition to the group"

@@ -28,6 +28,11 @@ from .share_partitions import MOVED, SharePartition, SharePartitions
 MAX_READS: Final = 64
 """Maximum number of reads in one attempt. A long run of aborted batches takes several attempts."""
 MAX_RESPONSE_BYTES: Final = 8 * 1024 * 1024
+_LASTING: Final = {
+    KafkaErrorCode.UNKNOWN_TOPIC_ID,
+    KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+    KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED,
+}
 
 Problem = tuple[int, str | None]
 """Error code and message."""
@@ -100,7 +105,7 @@ class DelayedShareFetch:
             self._acquire()
             if self._is_reading or self._is_done:
                 return self._is_done
-            if not (self._deliveries or self._problems or self._is_expired):
+            if not (self._deliveries or self._is_expired or self._has_urgent_problem()):
                 return False
         self._is_done = True
         self._on_done(self._deliveries, self._problems)
@@ -111,10 +116,18 @@ class DelayedShareFetch:
         self._is_expired = True
         self.try_complete()
 
+    def _has_urgent_problem(self) -> bool:
+        """A lasting error must not end the wait for other partitions, or the client would spin."""
+        return len(self._problems) == len(self._keys) or any(
+            code not in _LASTING for code, _ in self._problems.values()
+        )
+
     def _acquire(self) -> None:
         ready: list[tuple[PartitionId, SharePartition, Window]] = []
         for key in self._keys:
             if isinstance(replica := self._resolve(key), Replica):
+                if self._problems.get(key, (0,))[0] in _LASTING:
+                    del self._problems[key]
                 shared = self._sources.partitions.open(self._session.group_id, replica)
                 if shared.refusal:
                     self._problems[key] = _refusal(shared)

@@ -10,7 +10,6 @@ Source: KIP-932, Kafka `SharePartitionManager`.
 from __future__ import annotations
 
 import asyncio
-import random
 from collections import Counter, deque
 from collections.abc import Callable
 from typing import Final
@@ -56,7 +55,7 @@ class SharePartition:
         """The members that fetch, each with the version that must be stored before it may."""
         self._host = host
         self._leader_epoch = replica.state.leader_epoch
-        self._claim = host.rng.getrandbits(62) + 1
+        self._claim = 0
         self._stored_version = 0
         self._waiting: deque[tuple[int, Callable[[int], None]]] = deque()
         self._changed = asyncio.Event()
@@ -143,10 +142,11 @@ class SharePartition:
         )
 
     async def _claim_state(self) -> None:
-        host = self._host
+        host, first = self._host, ShareProgress(-1)
         while self._members and not self.is_closed:
-            first = ShareProgress(await host.first_offset(self.group_id, self.replica))
-            code, progress = await host.states.store(self._request(0, first))
+            if first.start_offset < 0:  # a later `latest` would skip the records since this fetch
+                first = ShareProgress(await host.first_offset(self.group_id, self.replica))
+            code, self._claim, progress = await host.states.store(self._request(0, first))
             if code not in _TRANSIENT:
                 if progress is not None:
                     self.window = Window(progress, host.limits_of(self.group_id), host.events)
@@ -160,7 +160,7 @@ class SharePartition:
         if window is None or self.is_closed or window.version == self._stored_version:
             return
         version = window.version
-        code, _ = await host.states.store(self._request(version, window.snapshot()))
+        code, _, _ = await host.states.store(self._request(version, window.snapshot()))
         if not code:
             previous, self._stored_version = self._stored_version, version
             self._report(0)
@@ -206,13 +206,11 @@ class SharePartitions:
         settings: ShareSettings,
         *,
         clock: Clock,
-        rng: random.Random,
         log: Logger,
     ) -> None:
         self.states = states
         self.purgatory = purgatory
         self.clock = clock
-        self.rng = rng
         self.log = log
         self.events: Counter[str] = Counter()
         """Number of records, by what happened to them."""

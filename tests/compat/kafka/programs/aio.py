@@ -20,7 +20,16 @@ from aiokafka.abc import AbstractTokenProvider
 from aiokafka.admin import AIOKafkaAdminClient, NewPartitions, NewTopic, RecordsToDelete
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.errors import MessageSizeTooLargeError, UnknownMemberIdError, for_code
-from harness import CONSUMER_PROTOCOL, RECORDS, Broker, Login, Scenarios, same, unique
+from harness import (
+    CONSUMER_PROTOCOL,
+    RECORDS,
+    SHARE_SCENARIOS,
+    Broker,
+    Login,
+    Scenarios,
+    same,
+    unique,
+)
 
 scenario = Scenarios()
 
@@ -583,6 +592,7 @@ scenario.absent(
     *("elect-leaders", "describe-log-dirs", "transaction-admin"),
 )
 scenario.absent("only the classic protocol", *CONSUMER_PROTOCOL)
+scenario.absent("no share consumer", *SHARE_SCENARIOS)
 scenario.absent("only version 1 of transactions", "transaction-epochs", "transaction-recovery")
 
 if __name__ == "__main__":

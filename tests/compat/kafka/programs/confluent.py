@@ -29,6 +29,7 @@ from confluent_kafka.admin import (
     NewPartitions,
     NewTopic,
 )
+from confluent_shares import add_scenarios
 from harness import RECORDS, Broker, Login, Member, Scenarios, same, unique, until, until_owned
 
 scenario = Scenarios()
@@ -629,6 +630,7 @@ def secured(login: Login) -> None:
 
 add_group_scenarios(sys.modules[__name__])
 scenario.absent("no such call", "delete-group-offsets", "describe-log-dirs", "transaction-admin")
+add_scenarios(scenario, admin, new_topic)
 scenario.absent("only version 1 of transactions", "transaction-epochs", "transaction-recovery")
 
 if __name__ == "__main__":

@@ -28,6 +28,9 @@ RECORDS = 100
 CONSUMER_PROTOCOL = [
     f"consumer-{x}" for x in ("rebalance", "migration", "static", "commit", "pattern")
 ]
+SHARE_SCENARIOS = [
+    f"share-{each}" for each in ("members", "outcomes", "delivery-limit", "renew", "read-committed")
+]
 _NEVER = threading.Event()
 
 

@@ -13,6 +13,7 @@ import kafka
 from harness import (
     CONSUMER_PROTOCOL,
     RECORDS,
+    SHARE_SCENARIOS,
     Absent,
     Broker,
     Login,
@@ -629,6 +630,7 @@ def secured(login: Login) -> None:
 
 
 scenario.absent("only the classic protocol", *CONSUMER_PROTOCOL)
+scenario.absent("no share consumer", *SHARE_SCENARIOS)
 scenario.absent("only version 1 of transactions", "transaction-epochs", "transaction-recovery")
 
 if __name__ == "__main__":

@@ -15,7 +15,17 @@ from contextlib import contextmanager
 from typing import Any
 
 from confluent_kafka.admin import AdminClient, NewTopic
-from harness import CONSUMER_PROTOCOL, RECORDS, Broker, Login, Scenarios, same, unique, until
+from harness import (
+    CONSUMER_PROTOCOL,
+    RECORDS,
+    SHARE_SCENARIOS,
+    Broker,
+    Login,
+    Scenarios,
+    same,
+    unique,
+    until,
+)
 
 scenario = Scenarios()
 RUN_SECONDS = 25
@@ -339,6 +349,7 @@ scenario.absent(
     *("describe-log-dirs", "unknown-topic", "topic-exists", "invalid-config", "transaction-admin"),
 )
 scenario.absent("only the classic protocol", *CONSUMER_PROTOCOL)
+scenario.absent("no share consumer", *SHARE_SCENARIOS)
 scenario.absent("only version 1 of transactions", "transaction-epochs", "transaction-recovery")
 
 if __name__ == "__main__":

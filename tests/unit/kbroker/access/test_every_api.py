@@ -40,7 +40,7 @@ KAFKAS_TABLE = {
     "READ GROUP x, DESCRIBE TOPIC x": "ShareGroupHeartbeat ConsumerGroupHeartbeat",
     "READ GROUP x, READ TOPIC x": "ShareFetch OffsetCommit",
     "DESCRIBE GROUP x, DESCRIBE TOPIC x": "DescribeShareGroupOffsets OffsetFetch",
-    "DELETE GROUP x, READ TOPIC x": "OffsetDelete DeleteShareGroupOffsets",
+    "DELETE GROUP x, READ TOPIC x": "OffsetDelete",
     WRITE_ID: "InitProducerId EndTxn",
     f"{WRITE_ID}, WRITE TOPIC x": "AddPartitionsToTxn",
     f"{WRITE_ID}, READ GROUP x": "AddOffsetsToTxn",

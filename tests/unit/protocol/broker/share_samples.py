@@ -40,7 +40,7 @@ FIELDS = {
         ["workers", (m.NamedTopic("jobs"),)],
         [0, None, (m.ForgottenTopic("jobs", ID),)],
     ),
-    m.STORE_SHARE_STATE: (["workers", ID, 0, 1, 77, 0, m.ShareProgress(0)], [0, PROGRESS]),
+    m.STORE_SHARE_STATE: (["workers", ID, 0, 1, 0, 0, m.ShareProgress(0)], [0, 77, PROGRESS]),
 }
 SHARE_REQUESTS = {api.key: [api.request.cls(*each[0])] for api, each in FIELDS.items()}
 SHARE_RESPONSES = {api.key: [api.response.cls(*each[1])] for api, each in FIELDS.items()}

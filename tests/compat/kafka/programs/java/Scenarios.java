@@ -60,7 +60,7 @@ public final class Scenarios {
   private static final BufferedReader INPUT =
       new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
 
-  private static String bootstrapServers;
+  static String bootstrapServers;
   static Admin admin;
 
   /** This version of the client does not have the feature. */
@@ -127,6 +127,7 @@ public final class Scenarios {
     all.put("message-too-large", Scenarios::messageTooLarge);
     all.put("unknown-member", Scenarios::unknownMember);
     all.putAll(ofVersion4("ConsumerProtocol", "consumer-", "rebalance migration static commit pattern"));
+    all.putAll(ofVersion4("Shares", "share-", "members outcomes delivery-limit renew read-committed"));
     all.putAll(Transactions.SCENARIOS);
     return all;
   }

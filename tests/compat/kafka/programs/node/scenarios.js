@@ -394,6 +394,8 @@ const absent = {
   'consumer-pattern': 'only the classic protocol',
   'transaction-epochs': 'only version 1 of transactions',
   'transaction-recovery': 'only version 1 of transactions',
+  ...Object.fromEntries(['members', 'outcomes', 'delivery-limit', 'renew', 'read-committed']
+    .map((name) => [`share-${name}`, 'no share consumer'])),
   'elect-leaders': 'no such call',
   'describe-log-dirs': 'no such call',
   'unknown-member': 'commits only as a member, and refuses itself to alter offsets of an active group',
