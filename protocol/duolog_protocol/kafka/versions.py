@@ -109,7 +109,7 @@ def read_consumer_heartbeat(
     request: ConsumerGroupHeartbeatRequest, version: int, _topics: RequestTopics | None
 ) -> ConsumerGroupHeartbeatRequest:
     """Require a member id from version 1 on, in which the client chooses it (KIP-1082)."""
-    if version >= 1 and not request.member_id:
+    if version >= 1 and not request.member_id.strip():
         code, text = KafkaErrorCode.INVALID_REQUEST, "member_id is empty: choose a unique one"
         raise RefusedError(code, ConsumerGroupHeartbeatResponse(code, text))
     return request

@@ -68,6 +68,10 @@ def heartbeat(d: Draft, step: Step) -> dict:
         fields["member_epoch"] = d.pick(-1, -1, -2, -2, -3)
     elif d.chance(0.03):
         fields["subscribed_topic_regex"] = d.pick("(", "a**", r"(a)\1")
+    if fields["member_epoch"] == -1 and any(each.actor == "k" for each in d.steps):
+        # If the group becomes classic, Kafka shows the target assignment until this rebalance.
+        _classic(d, "Heartbeat")
+        _classic(d, "JoinGroup")
     d.choice([_commit, _commit, _fetch, _classic, *[lambda _d: None] * 2])(d)
     return fields
 
@@ -87,16 +91,17 @@ def _fetch(d: Draft) -> None:
     d.add("OffsetFetch", {"groups": [group]}, d.pick(9, 10), actor=actor)
 
 
-def _classic(d: Draft) -> None:
+def _classic(d: Draft, api: str = "") -> None:
+    api = api or d.pick("JoinGroup", "JoinGroup", "Heartbeat", "Heartbeat", "LeaveGroup")
     member = {"member_id": Learned("member_id", "k", ""), "group_instance_id": "classic"}
     fields = {"group_id": "@g", "generation_id": Learned("generation", "k", -1), **member}
-    if d.chance(0.4):
+    if api == "JoinGroup":
         protocols = [{"name": "range", "metadata": Subscription(d.mostly("@a", "@b"))}]
         join = {"session_timeout_ms": LONG_MS, "rebalance_timeout_ms": LONG_MS}
         join |= {"group_id": "@g", "protocol_type": "consumer", "protocols": protocols}
         d.add("JoinGroup", join | member, d.randint(5, 9), actor="k")
         d.add("SyncGroup", fields | {"assignments": []}, d.pick(3, 4), actor="k")
-    elif d.chance(0.7):
+    elif api == "Heartbeat":
         d.add("Heartbeat", fields, d.pick(3, 4), actor="k")
     else:
         d.add("LeaveGroup", {"group_id": "@g", "members": [member]}, d.randint(3, 5), actor="k")

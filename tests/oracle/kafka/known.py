@@ -72,6 +72,8 @@ def _(d: Difference) -> bool:
 
 @row("Heartbeats of consumer groups")
 def _(d: Difference) -> bool:
+    if d.field == "value" and "group.consumer.heartbeat.interval.ms 5" in d.path:  # the default
+        return (d.theirs, d.ours) == ("5000", "1000")
     is_interval = (d.step.api, d.field) == ("ConsumerGroupHeartbeat", "heartbeat_interval_ms")
     return is_interval and 0 < d.ours < d.theirs
 

@@ -46,7 +46,7 @@ def check_request(request: ConsumerGroupHeartbeatRequest, settings: GroupSetting
 
 def _request_problem(request: ConsumerGroupHeartbeatRequest) -> str | None:
     epoch, names = request.member_epoch, request.subscribed_topic_names
-    may_be_unnamed = epoch in (JOIN_EPOCH, STATIC_LEAVE_EPOCH) and not request.member_id
+    may_be_unnamed = (epoch == JOIN_EPOCH and not request.member_id) or epoch == STATIC_LEAVE_EPOCH
     for field in ("member_id", "group_id", "instance_id", "rack_id")[may_be_unnamed:]:
         text = getattr(request, field)
         if text is not None and not (text.strip() and len(text.encode()) <= MAX_STRING_BYTES):
