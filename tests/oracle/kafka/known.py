@@ -296,6 +296,14 @@ def _(d: Difference) -> bool:
     return is_previous and codes in product([0, Code.INVALID_TXN_STATE], [Code.PRODUCER_FENCED])
 
 
+@row("Fenced producer", ends_program=True)
+def _(d: Difference) -> bool:
+    fenced = (Code.PRODUCER_FENCED, Code.INVALID_PRODUCER_EPOCH)
+    if _codes(d, "InitProducerId") not in product([0], fenced):
+        return False
+    return getattr(d.step.fields["producer_epoch"], "delta", 0) == -1
+
+
 @row("Limits of topic settings", ends_program=True)
 def _(d: Difference) -> bool:
     is_accepted = _codes(d, "IncrementalAlterConfigs") == (Code.INVALID_CONFIG, 0)
