@@ -1,6 +1,6 @@
 """Native messages for administration. `broker_messages` has those that create and delete topics.
 
-API keys and fields are those of Kafka 3.9, newest version. Kafka groups partitions by topic; here
+API keys and fields are those of Kafka 4.4, newest version. Kafka groups partitions by topic; here
 each partition names its topic. `DESCRIBE_RESOURCES` is Kafka's DescribeConfigs with all its fields.
 It has a separate key, because the native API with key 32 supports only topics.
 """

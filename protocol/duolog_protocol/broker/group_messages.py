@@ -1,6 +1,6 @@
 """Messages of consumer groups: coordinators, membership, committed offsets.
 
-API keys and fields are those of Kafka 3.9, newest version. Kafka groups partitions by topic; here
+API keys and fields are those of Kafka 4.4, newest version. Kafka groups partitions by topic; here
 each partition names its topic. Requests in older versions of Kafka's protocol are converted to
 these messages. `error_code` fields are `KafkaErrorCode`s.
 """

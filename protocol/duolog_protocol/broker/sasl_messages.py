@@ -1,6 +1,6 @@
 """Native messages for SASL authentication of kbroker's clients.
 
-API keys and fields are those of Kafka 3.9, newest version. SaslHandshake selects a mechanism; each
+API keys and fields are those of Kafka 4.4, newest version. SaslHandshake selects a mechanism; each
 SaslAuthenticate message contains one token of that mechanism.
 """
 

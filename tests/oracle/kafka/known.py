@@ -234,6 +234,12 @@ def _(d: Difference) -> bool:
     return is_zstd and d.step.version < 7 and d.step.note == "batch cut short"
 
 
+@row("Two errors at once")
+def _(d: Difference) -> bool:
+    codes = _codes(d, "AlterConfigs", "IncrementalAlterConfigs")
+    return codes == (Code.INVALID_CONFIG, Code.INVALID_REQUEST) and d.path[1] == "32 "
+
+
 @row("Empty topic name")
 def _(d: Difference) -> bool:
     if d.step.api != "DescribeTopicPartitions" or {"name": ""} not in d.step.fields["topics"]:

@@ -77,7 +77,8 @@ def compaction(d: Draft) -> None:
             _begin(d)
         _produce(d, batch)
         if batch.is_transactional:
-            d.add("EndTxn", producer("p") | {"committed": d.chance(0.7)})
+            # After version 5, Kafka can keep an empty marker, on which the Python clients fail.
+            d.add("EndTxn", producer("p") | {"committed": d.chance(0.7)}, d.randrange(5))
     for turn in range(4):
         for key, value in ((b"turn", REPLACED), (b"turn", b"new"), (b"end %d" % turn, b"")):
             _produce(d, _one(key, LAST if key == b"end 3" else value))

@@ -103,5 +103,6 @@ def list_transactions(d: Draft, step: Step) -> dict:
     return {
         "state_filters": d.some(states, 0),
         "producer_id_filters": d.mostly(ids, []),
+        "transactional_id_pattern": d.mostly(d.pick(None, "@p", "@[pq]", ".*q", "p"), "", "("),
         "duration_filter": d.mostly(-1, -5, INT64_MAX),
     }

@@ -21,12 +21,13 @@ from duolog_protocol.broker.group_messages import (
     UnknownGroupCommit,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import InvalidRequestError, broker_error
+from duolog_protocol.errors import BrokerError, InvalidRequestError, broker_error
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
 
 from ...config import BrokerConfig
 from ...controller.topic_names import CONSUMER_OFFSETS, name_problem
+from ...coordination.patterns import Pattern
 from ...groups.coordinator import MAX_NAME_BYTES
 from ...transactions.coordinator import NO_PRODUCER
 from ...transactions.state_records import State, Transaction
@@ -44,6 +45,8 @@ from .group_apis import with_unknown
 
 NETWORK_MS: Final = 1_000
 """Time that another broker has for an answer, in addition to the timeout of its append."""
+MAX_MATCH_US: Final = 20_000
+"""Maximum time for which a regular expression occupies the event loop."""
 _STATES: Final = frozenset({"Dead", "PrepareEpochFence", *[each.label for each in State]})
 """Valid states in a filter. The first two exist only in Kafka."""
 
@@ -326,7 +329,7 @@ class TransactionApis:
 
     def on_list_transactions(
         self, context: RequestContext, request: txn.ListTransactionsRequest
-    ) -> None:
+    ) -> Awaitable[None] | None:
         """List the transactional ids that this broker coordinates."""
         states, producer_ids = set(request.states), set(request.producer_ids)
         before_ms = self._clock.wall_ms() - request.min_duration_ms
@@ -342,9 +345,30 @@ class TransactionApis:
             )
         ]
         code = int(self.coordinator.listing_problem)
-        context.answer(
-            txn.ListTransactionsResponse(code, tuple(sorted(states - _STATES)), tuple(listed))
-        )
+        found = txn.ListTransactionsResponse(code, tuple(sorted(states - _STATES)), tuple(listed))
+        if request.id_pattern:
+            return _answer_matching(context, found, Pattern(request.id_pattern))
+        context.answer(found)
+        return None
+
+
+async def _answer_matching(
+    context: RequestContext, response: txn.ListTransactionsResponse, pattern: Pattern
+) -> None:
+    """Answer with the ids that match. Other requests run between the slices of this work."""
+    kept, spent_us = [], 0
+    for each in response.transactions:
+        cost_us = pattern.cost(each.transactional_id)
+        if cost_us > MAX_MATCH_US:
+            text = f"the expression is too long for an id of {len(each.transactional_id)} chars"
+            raise BrokerError(text, KafkaErrorCode.INVALID_REGULAR_EXPRESSION)
+        spent_us += cost_us
+        if spent_us > MAX_MATCH_US:
+            spent_us = cost_us
+            await asyncio.sleep(0)
+        if pattern.matches(each.transactional_id):
+            kept.append(each)
+    context.answer(response._replace(transactions=tuple(kept)))
 
 
 def _marker_of(entry: txn.TxnMarker) -> Marker:

@@ -14,6 +14,11 @@ from duolog.zk import ZkClient
 from duolog_cluster.cluster import Cluster
 from duolog_protocol.broker import admin_messages as admin
 from duolog_protocol.broker import broker_messages as kb
+from duolog_protocol.broker.admin_messages import (
+    ALTER_REASSIGNMENTS,
+    AlterReassignmentsRequest,
+    NewReplicas,
+)
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import NotControllerError
 from kbroker.controller import znodes
@@ -225,3 +230,22 @@ async def test_topics_without_numbers_take_the_defaults_and_deletion_can_be_forb
         (refused,) = (await client.ask(kb.DELETE_TOPICS, request)).topics
         assert refused.error_code == KafkaErrorCode.TOPIC_DELETION_DISABLED
         assert len(await partitions_of(client, "t")) == 3
+
+
+@pytest.mark.one_loop
+async def test_a_reassignment_can_forbid_another_number_of_replicas() -> None:
+    async with Cluster(brokers=2, broker_settings={"default_replication_factor": 1}) as cluster:
+        controller = next(each for each in cluster.brokers if each.server.control.is_controller)
+        await controller.server.control.refresh()
+        both = tuple(controller.server.control.image.brokers)
+        async with admin_client(controller.port) as client:
+            await client.create("t")
+            for replicas, code in (
+                (both, KafkaErrorCode.INVALID_REPLICATION_FACTOR),
+                (both[:1], 0),
+            ):
+                request = AlterReassignmentsRequest(
+                    LONG_MS, (NewReplicas("t", 0, replicas),), False
+                )
+                (result,) = (await client.ask(ALTER_REASSIGNMENTS, request)).partitions
+                assert result.error_code == code, result
