@@ -96,6 +96,9 @@ def _classic(d: Draft, api: str = "") -> None:
     member = {"member_id": Learned("member_id", "k", ""), "group_instance_id": "classic"}
     fields = {"group_id": "@g", "generation_id": Learned("generation", "k", -1), **member}
     if api == "JoinGroup":
+        sent = [each.api for each in d.steps if each.api in ("JoinGroup", "LeaveGroup")]
+        if sent[-1:] == ["LeaveGroup"]:  # an old id makes Kafka forget an empty consumer group
+            member["member_id"] = ""
         protocols = [{"name": "range", "metadata": Subscription(d.mostly("@a", "@b"))}]
         join = {"session_timeout_ms": LONG_MS, "rebalance_timeout_ms": LONG_MS}
         join |= {"group_id": "@g", "protocol_type": "consumer", "protocols": protocols}
