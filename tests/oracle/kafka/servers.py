@@ -66,6 +66,8 @@ def start_kafka(stack: ExitStack, directory: Path, version: str, is_secure: bool
     path = class_path(version)
     port, config = format_kafka("java", path.removesuffix("/*"), directory / version, 1).popitem()
     text, settings = config.read_text(), SETTINGS | KAFKA_SETTINGS
+    if version == OLD:  # its preview of share groups has other limits
+        settings = {name: value for name, value in settings.items() if "share." not in name}
     if is_secure:
         (port,) = free_ports(1)
         text = text.replace("listeners=", f"listeners=SASL_PLAINTEXT://127.0.0.1:{port},")
