@@ -53,7 +53,16 @@ async def test_metrics_show_what_clients_have_sent_and_read() -> None:
         async with Admin(bootstrap_servers=servers) as admin:
             await admin.alter_consumer_group_offsets("g", {TopicPartition("t", 1): 2})
         values = await scrape(cluster)
+        async with Consumer(
+            "t", bootstrap_servers=servers, group_id="n", group_protocol="consumer"
+        ):
+            later = await scrape(cluster)
 
+    groups = "kafka_server_group_coordinator_metrics"
+    assert value(later, f"{groups}_group_count", protocol="consumer") == 1
+    assert value(later, f"{groups}_consumer_group_count", state="stable") == 1
+    assert value(later, "kafka_consumergroup_info", consumergroup="g", type="classic") == 1
+    assert value(later, "kafka_consumergroup_epoch", consumergroup="n") == 2
     topic = "kafka_server_brokertopicmetrics"
     assert value(values, f"{topic}_messagesin_total", topic="t") == 5
     assert value(values, f"{topic}_totalproducerequests_total", topic="t") == 5

@@ -7,7 +7,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from duolog import Admin, Producer, TopicPartition
+from duolog import Admin, Consumer, Producer, TopicPartition
 from duolog_cluster.blocking import BlockingCluster
 from tests.web_support import Http, console_of, record
 
@@ -49,6 +49,14 @@ async def test_pages_contain_each_record_once(http, duolog_module_cluster):
         await admin.delete_records({TopicPartition("pages", 0): 99})
     found = http.post("/api/topic/scan", {"name": "pages", "unread": [[0, 0, 100, 50]]})
     assert [each["offset"] for each in found["rows"]] == [99]
+
+
+async def test_a_group_with_the_consumer_protocol_is_described(http, duolog_module_cluster):
+    settings = duolog_module_cluster.client_settings()
+    async with Consumer("pages", **settings, group_id="new", group_protocol="consumer"):
+        found = http.post("/api/group", {"name": "new"})
+    assert (found["kind"], found["state"], len(found["partitions"])) == ("consumer", "Stable", 3)
+    assert found["rebalance"]["reason"].endswith("joined")
 
 
 async def test_a_share_group_is_described_and_reset(http, duolog_module_cluster):

@@ -64,6 +64,8 @@ def text_of(rows: Iterable[Row]) -> Iterator[str]:
         for pairs, value in samples:
             if isinstance(value, Histogram):
                 yield _histogram_text(name, pairs, value)
+            elif kind == "summary" and pairs in ("_count", "_sum"):
+                yield f"{name}{pairs} {float(value)}\n"
             elif pairs:
                 yield f"{name}{{{pairs}}} {float(value)}\n"
             else:
