@@ -31,7 +31,8 @@ IDENTIFYING = {
 """Fields that identify an entry of a list. Entries without them are compared by position."""
 _TIMES = {"timestamp", "log_append_time_ms", "last_timestamp", "transaction_start_time_ms"}
 _SIGN_ONLY = {"port", "session_id", "total_bytes", "usable_bytes"}
-_MEMBER_UUID = re.compile(r"(?:^|-)([0-9a-f-]{36}|[\w-]{22})$")
+_MEMBER_UUID = re.compile(r"(?:^|-)([0-9a-f-]{36}|[\w-]{22})(?<!AAAAAAAA)$")
+"""The random part of a member id. Ids that a program has chosen are padded with A."""
 _OF_OTHERS = re.compile(r"run[0-9a-f]{10}-|user\d{3}-|^__")
 ABSENT = "absent"
 
