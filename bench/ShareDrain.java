@@ -59,9 +59,14 @@ public final class ShareDrain {
       for (var result : threads.invokeAll(work)) {
         result.get();
       }
+      // The acknowledgements of a poll can still wait behind a fetch.
       var spec = Map.of(NAME, new org.apache.kafka.clients.admin.ListShareGroupOffsetsSpec());
-      long lag = admin.listShareGroupOffsets(spec).all().get().get(NAME).values().stream()
-          .mapToLong(each -> each.lag().orElseThrow()).sum();
+      long lag = 1;
+      for (int attempt = 0; lag > 0 && attempt < 50; attempt++) {
+        members.forEach(each -> left.addAndGet(-each.poll(Duration.ofMillis(10)).count()));
+        lag = admin.listShareGroupOffsets(spec).all().get().get(NAME).values().stream()
+            .mapToLong(each -> each.lag().orElseThrow()).sum();
+      }
       System.out.println(left.get() == 0 && lag == 0 ? (ended.get() - began) / 1e9 : "left " + left + ", lag " + lag);
     }
     System.exit(0);

@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 from duolog_protocol.broker import share_messages as share
 from duolog_protocol.broker.acl_types import AclOperation as Op
 from duolog_protocol.broker.acl_types import AclResourceType, Needs
+from duolog_protocol.errors import InvalidRequestError
 
 from .check import DENIED, Check
 
@@ -28,6 +29,11 @@ class Restricted(NamedTuple):
 def unrestricted(message: Any) -> Restricted:
     """Return a request with its restriction; without ACLs, it has none."""
     return message if isinstance(message, Restricted) else Restricted(message, lambda _topic: True)
+
+
+def _has_group(check: Check) -> None:
+    if check.request.group_id is None:
+        raise InvalidRequestError("the group id is null: give the name of the share group")
 
 
 def _session_topics(check: Check) -> None:
@@ -87,7 +93,7 @@ def _refuse_starts(topic: share.NewStarts) -> share.AlteredTopic:
 
 
 SHARE_PERMISSIONS: Final[dict[int, tuple[Any, ...]]] = {
-    api.key: (*api.needs, step)
+    api.key: (*[_has_group] * (step is _session_topics), *api.needs, step)
     for api, step in (
         (share.SHARE_GROUP_HEARTBEAT, _subscription),
         (share.SHARE_GROUP_DESCRIBE, _described_groups),

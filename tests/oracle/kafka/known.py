@@ -98,6 +98,12 @@ def _(d: Difference) -> bool:
     return d.field == "lag" and (d.their_entry["start_offset"] == -1 or d.theirs < d.ours == 0)
 
 
+@row("Start offset of a share group")
+def _(d: Difference) -> bool:
+    is_id = (d.step.api, d.field, d.ours) == ("AlterShareGroupOffsets", "topic_id", None)
+    return is_id and all(x["error_code"] in DENIED for x in d.our_entry["partitions"].values())
+
+
 @row("Acknowledgements without a lock")
 def _(d: Difference) -> bool:
     codes = {Code.INVALID_RECORD_STATE, Code.INVALID_REQUEST}

@@ -21,7 +21,12 @@ WEIGHTS["shares"].update(Produce=14, ListGroups=0.5, DeleteGroups=0.2)
 
 
 def _id_of(actor: str) -> str:
-    return actor.ljust(22, "A")
+    return f"member {actor}"
+
+
+def _unknown(d: Draft) -> tuple[str, int]:
+    """With ACLs, Kafka fails on an unknown topic id."""
+    return ("@b", 9) if d.is_secure else ("@unknown", 0)
 
 
 def _groups(d: Draft) -> str:
@@ -147,7 +152,7 @@ def fetch(d: Draft, step: Step) -> dict:
         zeros = dict.fromkeys(("max_wait_ms", "min_bytes", "max_bytes", "max_records"), 0)
         fields |= {"is_renew_ack": is_renew} | (d.mostly(zeros, {}) if is_renew else {})
     elif d.chance(0.04):
-        name, number = d.pick(("@unknown", 0), (PARTITIONS[step.actor][0], 9))
+        name, number = d.pick(_unknown(d), (PARTITIONS[step.actor][0], 9))
         own = fields["topics"][0]
         if name == "@unknown":
             fields["topics"] += _fetch("", "", [(name, number)], 0)["topics"]
@@ -163,7 +168,7 @@ def fetch(d: Draft, step: Step) -> dict:
 @request("ShareAcknowledge", shares=24)
 def acknowledge(d: Draft, step: Step) -> dict:
     step.actor = d.choice(list(PARTITIONS))
-    name, number = d.mostly(PARTITIONS[step.actor], ("@unknown", 0), ("@a", 9))
+    name, number = d.mostly(PARTITIONS[step.actor], _unknown(d), ("@a", 9))
     is_renew = step.version >= 2 and d.chance(0.2)
     types = [1, 1, 2, 2, 3, 0] + [RENEW] * (4 if is_renew else d.mostly(0, 1))
     entry = {"partition_index": number, "acknowledgement_batches": _batches(d, step, types)}

@@ -6,6 +6,7 @@ from duolog import Producer
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker import group_messages as group
 from duolog_protocol.broker import share_messages as m
+from duolog_protocol.errors import InvalidRequestError
 
 from .support import acl, ask, new_topics, secured
 from .test_enforcement import set_quotas
@@ -65,3 +66,5 @@ async def test_a_session_outlives_new_acls_and_obeys_them_and_its_quota(tmp_path
         request = m.ShareAcknowledgeRequest("g", "m", 2, False, accepted)
         found = await ask(alice, m.SHARE_ACKNOWLEDGE, request)
         assert found.topics[0].partitions[0].error_code == 0
+        with pytest.raises(InvalidRequestError, match="group id is null"):
+            await ask(alice, m.SHARE_ACKNOWLEDGE, request._replace(group_id=None))
