@@ -149,3 +149,15 @@ async def test_a_group_can_start_at_an_age(scene):
     await scene.world.sleep(10)
     await scene.write("b")
     assert await poll(await member(scene)) == "b1"
+
+
+@simulated()
+async def test_a_fetch_waits_for_its_minimum_size_until_its_timeout(scene):
+    consumer = await member(scene, share_acknowledgement_mode="implicit", fetch_max_wait_ms=5000)
+    consumer._limits = consumer._limits._replace(min_bytes=150)  # three batches
+    await scene.write("a")
+    assert await poll(consumer) == ""
+    await scene.write("bc")
+    assert await poll(consumer) == "a1 b1 c1"
+    await scene.write("d")
+    assert [await poll(consumer) for _ in range(3)] == ["", "", "d1"]
