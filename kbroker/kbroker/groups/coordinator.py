@@ -300,7 +300,9 @@ class PartitionCoordinator:
             reply(join_error(KafkaErrorCode.INVALID_REQUEST, request.member_id))
         elif group is not None and not isinstance(group.kind, ConsumerGroup | None):
             reply(join_error(KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL, request.member_id))
-        elif request.member_id and (group is None or (group.kind and group.is_empty)):
+        elif len(request.member_id.encode()) > MAX_NAME_BYTES or (
+            request.member_id and (group is None or (group.kind and group.is_empty))
+        ):
             reply(join_error(KafkaErrorCode.UNKNOWN_MEMBER_ID, request.member_id))
         else:
             self._join(group or self._create(request.group_id), request, client, reply)
@@ -543,7 +545,9 @@ class PartitionCoordinator:
         if group is None or not isinstance(group.kind, ConsumerGroup | None) or self._is_abandoned:
             return
         if group.kind is not None and group.is_empty and not (group.offsets or deleted_topics):
-            self.delete_group(group_id, lambda _: None)
+            assert group.store is not None
+            group.remove_kind()  # offsets that are committed meanwhile must stay
+            group.store.when_stored(lambda _: self._forget_if_unused(group))
             return
         retention_ms = self._around.settings.offsets_retention_ms
         partitions = group.expired_partitions(self._around.clock.wall_ms(), retention_ms)

@@ -88,9 +88,9 @@ class Group:
         self.remove_classic()
         self._around.log.info("group_converted", group_id=self.group_id, group_type="consumer")
 
-    def _downgrade_if_possible(self, epoch: int) -> None:
+    def _downgrade_if_possible(self) -> None:
         if isinstance(self.kind, ConsumerGroup) and migration.can_downgrade(self.kind):
-            migration.downgrade(self.kind, self.membership, epoch)
+            migration.downgrade(self.kind, self.membership)
             self.remove_kind()
             self._around.log.info("group_converted", group_id=self.group_id, group_type="classic")
 

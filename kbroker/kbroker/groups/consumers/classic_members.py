@@ -70,8 +70,7 @@ class ClassicMembers:
             *("", False, member_id, ()),
         )
         if instance_id is not None:
-            # It may have replaced the last member with the consumer protocol.
-            group.on_removed(group.epoch)
+            group.on_removed()  # it may have replaced the last member with the consumer protocol
         group.store.when_stored(lambda code: reply(join_error(code, member_id) if code else joined))
 
     def _subscription(self, request: messages.JoinGroupRequest) -> consumer_protocol.Subscription:

@@ -59,8 +59,8 @@ class ConsumerGroup:
         self.last_rebalance = ("", -1)
         self.classic_count = 0
         self.classic_protocols: Counter[str] = Counter()
-        self.on_removed: Callable[[int], None] = lambda _epoch: None
-        """Called with the epoch that members have left; it may change the kind of the group."""
+        self.on_removed: Callable[[], None] = lambda: None
+        """Called after members were removed; it may change the kind of the group."""
         self._votes: Counter[str | None] = Counter()
         self._assigning = Steps(around.timers)
         store.on_too_large = self._on_too_large
@@ -172,7 +172,7 @@ class ConsumerGroup:
         self.raise_epoch(f"member {members[0].member_id} was removed: {reason}")
         if not self.members:
             self.set_assignment_epoch(self.epoch)
-        self.on_removed(self.epoch - 1)
+        self.on_removed()
 
     def _expel(self, member: Consumer, reason: str) -> None:
         self.remove([member], reason)

@@ -97,8 +97,8 @@ def can_downgrade(group: ConsumerGroup) -> bool:
     )
 
 
-def downgrade(group: ConsumerGroup, classic: Membership, generation_id: int) -> None:
-    """Fill an unused classic group, and store it. Members with this epoch keep their partitions."""
+def downgrade(group: ConsumerGroup, classic: Membership) -> None:
+    """Fill an unused classic group, and store it. Its generation is the last epoch of members."""
     counts, around = group.classic_protocols, group.around
     name = next(each for each in counts if counts[each] == group.classic_count)
     stored, protocols = [], {}
@@ -122,7 +122,7 @@ def downgrade(group: ConsumerGroup, classic: Membership, generation_id: int) -> 
         for each in absent
     ]
     value = GroupValue(
-        *(CONSUMER_PROTOCOL_TYPE, generation_id, name, stored[0].member_id),
+        *(CONSUMER_PROTOCOL_TYPE, group.assignment_epoch, name, stored[0].member_id),
         *(around.clock.wall_ms(), tuple(stored)),
     )
     group.store.add([(encode_group_key(group.group_id), encode_group_value(value))])

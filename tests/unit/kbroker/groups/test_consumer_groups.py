@@ -109,6 +109,34 @@ def test_classic_members_keep_their_generation_when_the_group_becomes_classic_ag
         assert each.heartbeat(joined.member_id, joined.generation_id) == Code.REBALANCE_IN_PROGRESS
 
 
+def test_classic_members_keep_their_generation_when_several_others_leave_together():
+    groups = Groups(image=IMAGE)
+    beat(groups, "x")
+    beat(groups, "y")
+    joined = groups.join().message
+    beat(groups, "x", -1)
+    beat(groups, "y", -1)
+    assert groups.heartbeat(joined.member_id, joined.generation_id) == Code.REBALANCE_IN_PROGRESS
+
+
+def test_a_classic_member_id_that_fits_into_no_record_is_refused():
+    groups = Groups(image=IMAGE)
+    beat(groups, "x")
+    assert groups.join("m" * 40_000).message.error_code == Code.UNKNOWN_MEMBER_ID
+    assert list(groups.coordinator.groups["g"].kind.members) == ["x"]
+
+
+def test_a_commit_survives_the_removal_of_an_empty_group():
+    groups = Groups(image=IMAGE)
+    beat(groups, "x")
+    groups.is_writing = False
+    beat(groups, "x", -1)
+    groups.coordinator.clean_up("g")
+    groups.commit("", -1, a0=7)
+    groups.write()
+    assert groups.offsets() == groups.restarted().offsets() == {"a0": 7}
+
+
 def test_nothing_is_written_below_the_feature_level():
     groups = Groups()
     assert beat(groups, "x").message.error_code == Code.UNSUPPORTED_VERSION
