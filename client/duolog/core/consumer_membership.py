@@ -199,9 +199,7 @@ class ConsumerMembership:
             return []
         # Assigned partitions count as owned before they are taken, so that none is given away.
         state = self._topics, self._assigned | self._held_by_id()
-        is_news = self._confirmed is not None and (
-            state[0] != self._confirmed[0] or not state[1] >= self._confirmed[1]
-        )
+        is_news = self._confirmed not in (None, state)
         if now_ms < self._heartbeat_at_ms and not is_news:
             return []
         if not self._is_coordinator_known:

@@ -80,6 +80,12 @@ class ConsumerGroup:
         """The assignor that most members ask for, else the first one of the broker."""
         return max(self.around.settings.consumer_assignors, key=self._votes.__getitem__)
 
+    @property
+    def session_timeout_ms(self) -> int:
+        """The session timeout of members with the consumer protocol."""
+        default_ms = self.around.settings.group_consumer_session_timeout_ms
+        return self.setting("consumer.session.timeout.ms", default_ms)
+
     def setting(self, name: str, default: int) -> int:
         """Return a setting of this group, or the broker's `default`."""
         return number(self.around.image(), self.group_id, name, default)
@@ -183,11 +189,7 @@ class ConsumerGroup:
 
     def touch(self, member: Consumer) -> None:
         """Extend the session of a member."""
-        if (classic := member.profile.classic) is not None:
-            timeout_ms = classic.session_timeout_ms
-        else:
-            default_ms = self.around.settings.group_consumer_session_timeout_ms
-            timeout_ms = self.setting("consumer.session.timeout.ms", default_ms)
+        timeout_ms = (member.profile.classic or self).session_timeout_ms
         self.around.timers.arm(member.session_timer, timeout_ms)
 
     def await_rebalance(self, member: Consumer) -> None:

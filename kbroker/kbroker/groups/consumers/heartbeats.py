@@ -31,6 +31,10 @@ from .topics import names_by_id
 MAX_SUBSCRIPTION_BYTES: Final = 256 * 1024
 MIN_INTERVAL_MS: Final = 50
 """Heartbeat interval of a member that has just begun to wait for partitions."""
+TAKING_INTERVAL_MS: Final = 5_000
+"""Interval until a member confirms new partitions, which it does once it has taken them.
+
+An earlier heartbeat could revoke them first, and librdkafka never confirms such a revocation."""
 
 
 def check_request(request: ConsumerGroupHeartbeatRequest, settings: GroupSettings) -> None:
@@ -98,8 +102,13 @@ def heartbeat(
     if is_full or (assigned is not before and assigned.keys() != before.keys()):
         topics = [messages.TopicPartitions(x, tuple(n)) for x, n in by_topic(assigned).items()]
         assignment = messages.MemberAssignment(tuple(topics))
+    if owned is not None:
+        member.is_taking = not assigned.keys() <= owned
+    elif assigned is not before and not assigned.keys() <= before.keys():
+        member.is_taking = True
+    interval_ms = _interval_ms(group, member)
     return ConsumerGroupHeartbeatResponse(
-        0, None, member_id, member.progress.epoch, _interval_ms(group, member), assignment
+        0, None, member_id, member.progress.epoch, interval_ms, assignment
     )
 
 
@@ -184,6 +193,8 @@ def _interval_ms(group: ConsumerGroup, member: Consumer) -> int:
     """A member that waits for partitions asks sooner: after an eighth of its wait so far."""
     default_ms = group.around.settings.group_consumer_heartbeat_interval_ms
     interval_ms = group.setting("consumer.heartbeat.interval.ms", default_ms)
+    if member.is_taking:
+        return max(interval_ms, min(TAKING_INTERVAL_MS, group.session_timeout_ms // 3))
     is_computing = group.epoch > group.assignment_epoch or group.topics.steps.is_running
     if member.progress.state is not MemberState.UNRELEASED and not is_computing:
         member.waiting_since_ms = None

@@ -67,7 +67,7 @@ class Consumer:
 
     __slots__ = (
         *("member_id", "profile", "progress", "rebalance_timer", "session_timer", "target"),
-        "waiting_since_ms",
+        *("is_taking", "waiting_since_ms"),
     )
 
     def __init__(self, member_id: str) -> None:
@@ -78,6 +78,8 @@ class Consumer:
         self.session_timer = Timer(lambda: None)
         self.rebalance_timer = Timer(lambda: None)
         """Ends the wait for a revocation, or for a classic member's JoinGroup or SyncGroup."""
+        self.is_taking = False
+        """Whether the member has assigned partitions that it has not reported as owned."""
         self.waiting_since_ms: int | None = None
         """Time since which the member waits for partitions."""
 

@@ -34,14 +34,21 @@ def beat(groups, member_id, epoch=0, owned=(), **fields):
 
 def test_a_waiting_member_asks_sooner_and_a_slow_owner_is_removed():
     groups = Groups(image=IMAGE)
-    assert beat(groups, "x").message[3:] == (2, 1000, (((ID, (0, 1)),),))
+    assert beat(groups, "x").message[3:] == (2, 5000, (((ID, (0, 1)),),))
     assert beat(groups, "y").message[3:] == (3, 50, ((),))
     assert beat(groups, "x", 2, (0, 1)).message[3:] == (2, 1000, (((ID, (0,)),),))
     groups.wait(4000)
     assert beat(groups, "y", 3).message[3:] == (3, 500, ((),))
     groups.wait(1000)
-    assert beat(groups, "y", 3).message[3:] == (4, 1000, (((ID, (0, 1)),),))
+    assert beat(groups, "y", 3).message[3:] == (4, 5000, (((ID, (0, 1)),),))
     assert beat(groups, "x", 2).message.error_code == Code.UNKNOWN_MEMBER_ID
+
+
+def test_the_interval_is_long_until_new_partitions_are_confirmed():
+    groups = Groups(image=IMAGE)
+    beat(groups, "x")
+    intervals = [beat(groups, "x", 2, owned).message[4] for owned in ((), (0,), (0, 1))]
+    assert intervals == [5000, 5000, 1000]
 
 
 def test_offsets_and_the_group_expire_after_the_last_member_has_left():
