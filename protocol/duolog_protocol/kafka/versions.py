@@ -16,7 +16,6 @@ from ..broker import group_messages as group
 from ..broker import transaction_messages as txn
 from ..broker.consumer_group_messages import (
     ConsumerGroupHeartbeatRequest,
-    ConsumerGroupHeartbeatResponse,
 )
 from ..error_codes import KafkaErrorCode
 from .wire import UNKNOWN_ID_MARK, RequestTopics
@@ -110,8 +109,8 @@ def read_consumer_heartbeat(
 ) -> ConsumerGroupHeartbeatRequest:
     """Require a member id from version 1 on, in which the client chooses it (KIP-1082)."""
     if version >= 1 and not request.member_id.strip():
-        code, text = KafkaErrorCode.INVALID_REQUEST, "member_id is empty: choose a unique one"
-        raise RefusedError(code, ConsumerGroupHeartbeatResponse(code, text))
+        # With this epoch the handler refuses the id, after the check of the permissions.
+        return request._replace(member_epoch=-1)
     return request
 
 
