@@ -230,12 +230,12 @@ async def test_an_unsupported_version_of_api_versions_is_answered_in_version_0(
     cluster: Cluster,
 ) -> None:
     async with connection(cluster) as client:
-        for version in (5, 99, -1):
+        for version in (6, 99, -1):
             client.writer.write(framed(struct.pack(">hhih", 18, version, 0, -1) + b"\0\1\1\0"))
             client.expected.append(Codec(18, 0))
             (found,) = await client.responses()
             assert found["ErrorCode"] == KafkaErrorCode.UNSUPPORTED_VERSION
-            assert {"ApiKey": 18, "MinVersion": 0, "MaxVersion": 4} in found["ApiKeys"]
+            assert {"ApiKey": 18, "MinVersion": 0, "MaxVersion": 5} in found["ApiKeys"]
         assert (await client.ask(API_VERSIONS, HELLO))["ErrorCode"] == 0
 
 

@@ -233,7 +233,7 @@ _mutant(
     "changes_between_watches_lost",
     "A broker does not read the topics again after it had no watch.",
     scenarios.leader_loses_zkserver,
-    Edit(TopicChanges, "watch", "self._are_all_changed = True", "pass"),
+    Edit(TopicChanges, "watch", "self.mark_all()", "pass"),
 )
 _mutant(
     "serves_without_session",

@@ -27,9 +27,9 @@ class AdminClient:
     def __init__(self, link: ClientLink) -> None:
         self._link = link
 
-    async def ask(self, api: AnyApi, request: Any) -> Any:
+    async def ask(self, api: AnyApi, request: Any, version: int = 0) -> Any:
         """The response. Raises BrokerError if the request is refused as a whole."""
-        return (await self._link.call(api, request, broker_error, 0)).message
+        return (await self._link.call(api, request, broker_error, version)).message
 
     async def create(self, name: str, partitions: int = 1, **configs: str) -> CreateTopicResponse:
         """Create a topic; in names of settings, `_` stands for a dot."""

@@ -247,5 +247,5 @@ async def test_a_reassignment_can_forbid_another_number_of_replicas() -> None:
                 request = AlterReassignmentsRequest(
                     LONG_MS, (NewReplicas("t", 0, replicas),), False
                 )
-                (result,) = (await client.ask(ALTER_REASSIGNMENTS, request)).partitions
+                (result,) = (await client.ask(ALTER_REASSIGNMENTS, request, 1)).partitions
                 assert result.error_code == code, result

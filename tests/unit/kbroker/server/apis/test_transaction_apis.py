@@ -273,7 +273,7 @@ async def test_an_operator_finds_and_aborts_a_transaction() -> None:
             A, txn.LIST_TRANSACTIONS, txn.ListTransactionsRequest(("Ongoing", "Open"), (), -1)
         )
         assert listed == (0, ("Open",), (("t", producer_id, "Ongoing"),))
-        for pattern, count in (("", 1), ("[s-u]", 1), ("t.", 0)):
+        for pattern, count in (("", 2), ("[s-u]", 1), ("t.", 0)):
             request = txn.ListTransactionsRequest((), (), -1, pattern)
             assert len((await session.ask(A, txn.LIST_TRANSACTIONS, request)).transactions) == count
         with pytest.raises(BrokerError, match="not a valid regular expression"):
