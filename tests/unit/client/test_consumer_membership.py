@@ -2,11 +2,11 @@
 
 import pytest
 
-from duolog import ConfigError, NewTopic, TopicPartition
+from duolog import ConfigError, NewTopic, TopicPartition, TransactionAbortedError
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import BrokerError
 
-from .sim_support import simulated
+from .sim_support import drain, simulated
 
 
 async def member(scene, protocol="consumer", **settings):
@@ -112,3 +112,34 @@ async def test_refusals_say_what_to_do(scene):
         await member(scene, group_remote_assignor="sticky")
     with pytest.raises(ConfigError, match="group_remote_assignor"):
         await member(scene, "classic", group_remote_assignor="range")
+
+
+@simulated()
+async def test_transactions_copy_each_record_once_while_a_partition_moves(scene):
+    await scene.admin.create_topics([NewTopic("v", 2, 1)])
+    writer = await scene.producer()
+    producers = [await scene.producer(name) for name in "pq"]
+
+    async def write(*values):
+        for partition, value in enumerate(values):
+            await writer.send_and_wait("v", value, partition=partition)
+
+    async def copy(producer, consumer, values):
+        async with producer.transaction(consumer):
+            for each in values:
+                await producer.send("u", each.encode())
+
+    first = await member(scene, enable_auto_commit=False)
+    await write(b"a", b"b")
+    await copy(producers[0], first, await drain(first))
+    await write(b"c", b"d")
+    values = await drain(first)
+    second = await member(scene, enable_auto_commit=False)
+    assert await shares(scene, first, second, seconds=2) == [1, 1]
+    with pytest.raises(TransactionAbortedError, match="given up v-"):
+        await copy(producers[0], first, values)
+    for producer, consumer in zip(producers, (first, second), strict=True):
+        await copy(producer, consumer, await drain(consumer))
+    assert sorted(await scene.read("u")) == list("abcd")
+    committed = await scene.admin.list_consumer_group_offsets("g")
+    assert [each.offset for each in committed.values()] == [2, 2]
