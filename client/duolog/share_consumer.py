@@ -85,13 +85,14 @@ class ShareConsumer:
     releases it, stops, or lets its lock expire. Settings:
 
     - `group_id`: name of the share group. The group's settings on the brokers decide where it
-      starts (`share.auto.offset.reset`), and the duration of the locks.
+      starts (`share.auto.offset.reset`), its isolation level and the duration of the locks: see
+      `Admin.alter_group_configs`.
     - `share_acknowledgement_mode`: "implicit": `poll` and `commit` accept the records of the
       previous `poll`; "explicit": the program calls `acknowledge` for each record.
     - `max_poll_records`: number of records that a fetch acquires from one broker.
     - `share_acquire_mode`: "batch_optimized" exceeds that number to complete a batch;
       "record_limit" never does.
-    - The other settings are those of `Consumer`. An invalid one raises ConfigError.
+    - The other arguments mean the same as in `Consumer`. An invalid one raises ConfigError.
     """
 
     def __init__(
@@ -243,7 +244,10 @@ class ShareConsumer:
         """
         self._accept_implicitly()
         if missing := self._held.keys() - self._renewed:
-            raise IllegalOperationError(f"acknowledge {min(missing)} before the next poll")
+            raise IllegalOperationError(
+                f"acknowledge {min(missing)} (topic, partition, offset) before the next poll: "
+                "in the explicit mode, each record needs an outcome"
+            )
         for session in list(self._unconfirmed):
             if session.unsent:
                 self._cluster.tasks.spawn("acknowledge", self._confirm(session))
@@ -421,6 +425,9 @@ class ShareConsumer:
             if code:
                 raise group_error(code, response.error_message or "")
         except BrokerError as error:
+            if error.code == KafkaErrorCode.GROUP_ID_NOT_FOUND and self._epoch == share.FIRST_EPOCH:
+                text = f"{error}: use another group_id, or delete that group"
+                raise group_error(error.code, text) from error
             if error.code not in _REJOIN or self._epoch <= share.FIRST_EPOCH:
                 raise
             self._epoch = share.FIRST_EPOCH

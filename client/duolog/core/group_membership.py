@@ -587,7 +587,8 @@ def _explained(code: int, settings: GroupSettings) -> Error:
         Code.FENCED_INSTANCE_ID: f"another consumer has joined {group} with the same "
         f"group_instance_id {settings.group_instance_id!r}: give each running consumer its own",
         Code.INCONSISTENT_GROUP_PROTOCOL: f"{group} has members that support none of the assignors "
-        f"of this consumer ({assignors}): set partition_assignment_strategy to one of theirs",
+        f"of this consumer ({assignors}): set partition_assignment_strategy to one of theirs. "
+        "If it is a share group, use ShareConsumer or another group_id",
         Code.INVALID_SESSION_TIMEOUT: f"session_timeout_ms = {settings.session_timeout_ms} is "
         "outside the limits of the broker: see its settings group.min.session.timeout.ms and "
         "group.max.session.timeout.ms",

@@ -161,3 +161,13 @@ async def test_a_fetch_waits_for_its_minimum_size_until_its_timeout(scene):
     assert await poll(consumer) == "a1 b1 c1"
     await scene.write("d")
     assert [await poll(consumer) for _ in range(3)] == ["", "", "d1"]
+
+
+@simulated()
+async def test_a_member_of_the_wrong_kind_learns_what_to_do(scene):
+    await member(scene)
+    with pytest.raises(BrokerError, match="share group, use ShareConsumer"):
+        await (await scene.consumer(group_id="q")).getone()
+    await scene.admin.alter_consumer_group_offsets("g", {T0: 0})
+    with pytest.raises(GroupIdNotFoundError, match="not a share group: use another group_id"):
+        await member(scene, "g")
