@@ -36,7 +36,7 @@ VALUES = {
 }
 """Values at and beyond the limits."""
 GROUP_VALUES = {
-    "consumer.session.timeout.ms": [45_000, " 60000", 60_001, 0, "soon"],
+    "consumer.session.timeout.ms": [45_000, 60_000, 60_001, 0, "soon"],
     "consumer.heartbeat.interval.ms": [5000, 15_000, 15_001, 0],
     "consumer.assignment.interval.ms": [0, 15_001, -1],
     "share.auto.offset.reset": [

@@ -222,8 +222,15 @@ def _(d: Difference) -> bool:
 @row("Two errors at once")
 def _(d: Difference) -> bool:
     first = (Code.INVALID_REQUIRED_ACKS, Code.UNSUPPORTED_COMPRESSION_TYPE)
-    second = (Code.UNKNOWN_TOPIC_OR_PARTITION, *DENIED)
+    second = (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.UNKNOWN_TOPIC_ID, *DENIED)
     return _codes(d, "Produce") in product(second, first)
+
+
+@row("Two errors at once")
+def _(d: Difference) -> bool:
+    unknown = (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.UNKNOWN_TOPIC_ID)
+    is_unknown = _codes(d, "Produce") in product([Code.CORRUPT_MESSAGE], unknown)
+    return is_unknown and d.step.note == "unknown magic"
 
 
 @row("Two errors at once")

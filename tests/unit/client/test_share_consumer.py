@@ -64,6 +64,21 @@ async def test_an_expired_lock_goes_to_another_member_and_a_renewed_one_does_not
     assert await slow.commit() == {}
 
 
+@simulated(group_share_record_lock_duration_ms=3000)
+async def test_a_group_can_forbid_renewals_and_ignores_those_of_finished_records(scene):
+    slow, other = await member(scene), await member(scene)
+    await scene.admin.alter_group_configs({"q": {"share.renew.acknowledge.enable": "false"}})
+    await scene.write("ab")
+    finished, refused = await slow.poll()
+    slow.acknowledge(refused, "renew")
+    assert "share.renew.acknowledge.enable" in str((await slow.commit())[T0])
+    await scene.world.sleep(2)
+    assert await poll(other, ["accept", "accept"]) == "a2 b2"
+    assert await other.commit() == {}
+    slow.acknowledge(finished, "renew")
+    assert await slow.commit() == {}
+
+
 @simulated()
 async def test_a_member_that_stops_releases_its_records_and_an_empty_group_can_be_reset(scene):
     first = await member(scene, share_acquire_mode="record_limit", max_poll_records=2)

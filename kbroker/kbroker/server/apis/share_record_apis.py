@@ -235,8 +235,11 @@ class ShareRecordApis:
                 if shared is None or shared.window is None:
                     text = "this leader has delivered no records of the partition to the group"
                     raise BrokerError(text, KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
-                if may_renew:
-                    self._check_renewal(session.group_id, each)
+                if may_renew:  # acknowledgements of finished records are ignored
+                    start = shared.window.start_offset
+                    self._check_renewal(
+                        session.group_id, [x for x in each if x.last_offset >= start]
+                    )
                 shared.window.limits = self.partitions.limits_of(session.group_id)
                 shared.window.acknowledge(session.member_id, each, self.partitions.clock.now_ms())
             except BrokerError as error:
