@@ -480,6 +480,13 @@ func committed(ctx context.Context, group, topic string) int64 {
 	return found.At
 }
 
+// restartBroker asks the runner for a restart, and waits for it.
+func restartBroker() {
+	fmt.Println("restart")
+	must(input.ReadString('\n'))
+	admin = kadm.NewClient(client()) // FindCoordinator is not retried on a connection that has ended
+}
+
 // restart commits ten of twenty records, restarts the broker, and reads on.
 func restart(ctx context.Context, isManual bool, options ...kgo.Opt) {
 	topic, group := newTopic(ctx, 1, nil), unique("group")
@@ -503,9 +510,7 @@ func restart(ctx context.Context, isManual bool, options ...kgo.Opt) {
 		return committed(ctx, group, topic) == 10
 	}, "the committed offset")
 	reader.Close()
-	fmt.Println("restart")
-	must(input.ReadString('\n'))
-	admin = kadm.NewClient(client()) // FindCoordinator is not retried on a connection that has ended
+	restartBroker()
 	send(ctx, sender, topic, 1)
 	reader = member(group, topic, kgo.DisableAutoCommit())
 	defer reader.Close()

@@ -3,7 +3,6 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"strconv"
 	"time"
 
@@ -49,8 +48,7 @@ func transactionRestart(ctx context.Context) {
 	begin(ctx, sender, topic, 0)
 	check(sender.EndTransaction(ctx, kgo.TryAbort))
 	begin(ctx, sender, topic, 1)
-	fmt.Println("restart")
-	must(input.ReadString('\n'))
+	restartBroker()
 	check(sender.EndTransaction(ctx, kgo.TryCommit))
 	expect(ctx, topic, kgo.ReadCommitted(), 1)
 }
