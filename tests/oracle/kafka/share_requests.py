@@ -7,7 +7,7 @@ division of `max_records` among several is not specified. Administrators change 
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, NamedTuple
 
 from .batches import Batch
 from .data_requests import end_of
@@ -17,6 +17,7 @@ from .steps import INT32_MAX, PAST_MS, Learned, Step
 PARTITIONS = {"s1": ("@a", 0), "s2": ("@a", 0), "s3": ("@a", 1), "s4": ("@b", 0)}
 GROUP = 32
 RENEW = 4
+FIRST_WAIT_MS = 1000
 WEIGHTS["shares"].update(Produce=14, ListGroups=0.5, DeleteGroups=0.2)
 
 
@@ -38,12 +39,21 @@ def _heartbeat(group: str, actor: str, topics: list[str] | None = None) -> dict:
     return fields | {"member_epoch": Learned("share_member_epoch", (group, actor), 0)}
 
 
+class _Wait(NamedTuple):
+    """`max_wait_ms`. The first fetch of a session waits for a write of the group's state."""
+
+    session_epoch: Learned
+
+    def resolve(self, memory: dict) -> int:
+        return 100 if self.session_epoch.resolve(memory) else FIRST_WAIT_MS
+
+
 def _fetch(group: str, actor: str, keys: list[tuple[str, int]], count: int) -> dict:
     return {
         "group_id": group,
         "member_id": _id_of(actor),
         "share_session_epoch": Learned("share_session_epoch", actor, 0),
-        "max_wait_ms": 100,
+        "max_wait_ms": _Wait(Learned("share_session_epoch", actor, 0)),
         "min_bytes": 1,
         "max_bytes": 1 << 20,
         "max_records": count,
@@ -143,6 +153,8 @@ def fetch(d: Draft, step: Step) -> dict:
     step.actor = d.choice(list(PARTITIONS))
     fields = _fetch("@q", step.actor, [PARTITIONS[step.actor]], d.pick(1, 2, 3, 500))
     fields |= _session(d, step) | {"share_acquire_mode": d.pick(0, 1, 1)}
+    if fields["share_session_epoch"] == 0:
+        fields["max_wait_ms"] = FIRST_WAIT_MS
     if not (step.version >= 2 and fields["share_acquire_mode"]) and d.chance(0.9):
         fields["max_records"] = 500  # otherwise a repeated delivery would end most comparisons
     if d.chance(0.3):  # Kafka fetches while it releases, so this request releases nothing
