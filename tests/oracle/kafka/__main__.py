@@ -57,12 +57,13 @@ async def _compare(arguments: argparse.Namespace, ports: list[int]) -> Verdict:
     comparison, total = Comparison(*sides), Verdict()
     every = range(faults.PROGRAMS) if arguments.faults else itertools.count()
     numbers = iter(arguments.program or every)
+    served = await sides[0].largest_versions() if arguments.faults else None
 
     async def work() -> None:
         for number in numbers:
             if total.compared.total() >= arguments.requests:
                 return
-            made = program(arguments.seed, number, arguments.acls, arguments.subject)
+            made = program(arguments.seed, number, arguments.acls, arguments.subject, served)
             verdict = await comparison.run(made, repeats=not arguments.faults)
             for kind in () if arguments.faults else verdict.unlisted.keys() - total.unlisted.keys():
                 print(f"program {number}: {kind}", flush=True)

@@ -69,11 +69,18 @@ class Program(NamedTuple):
         return not self.is_old or step.version < DROPPED.get(step.api, 0)
 
 
-def program(seed: int, number: int, is_secure: bool = False, subject: str = "") -> Program:
-    subjects = [subject] if subject else [s for s in SUBJECTS if not is_secure or s != "story"]
+def program(
+    seed: int, number: int, is_secure: bool = False, subject: str = "", served: dict | None = None
+) -> Program:
+    """`served` has the largest version by API key of a release without Kafka 4's groups."""
+    omitted = ["story"] * is_secure + ["consumers", "shares"] * bool(served)
+    subjects = [subject] if subject else [each for each in SUBJECTS if each not in omitted]
     subject = subjects[number % len(subjects)]
     is_old = subject != "story" and number % OLD_INTERVAL == 1
     versions = {api: each[DROPPED.get(api, 0) :] for api, each in VERSIONS.items()}
+    for key, last in (served or {}).items():
+        api = KAFKA_APIS[key].name
+        versions[api] = range(versions[api].start, last + 1)
     if is_old:
         versions = {api: each for api, each in versions.items() if api in OLD_APIS}
         versions |= {api: range(end) for api, end in (DROPPED | OLD_ENDS).items()}

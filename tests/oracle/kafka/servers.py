@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
@@ -107,4 +108,6 @@ def start_kbroker(
         users.write_text("".join(f"{each}={PASSWORD}\n" for each in USERS))
         settings |= SECURITY | {"sasl.users.file": users, "sasl.inter.broker.user": ADMIN}
         settings["sasl.mechanism.inter.broker.protocol"] = "PLAIN"
-    return start("kbroker", SETTINGS | settings)
+    known = subprocess.check_output([python, "-P", "-m", "kbroker", "--help"], text=True)
+    common = {name: each for name, each in SETTINGS.items() if name.replace(".", "-") in known}
+    return start("kbroker", (common if checkout else SETTINGS) | settings)

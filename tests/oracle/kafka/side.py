@@ -82,6 +82,11 @@ class Side:
     def close(self) -> None:
         self._link.close()
 
+    async def largest_versions(self) -> dict[int, int]:
+        """Return the largest version that the broker serves, by API key."""
+        response = await self._link.ask("ApiVersions", 0)
+        return {each.api_key: each.max_version for each in response.api_keys}
+
     async def commit(self, link: Link) -> Any:
         """Commit an offset. The coordinator has then stored all its earlier records."""
         topics = [{"name": self._name, "partitions": [{"partition_index": 0}]}]
