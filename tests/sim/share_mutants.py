@@ -64,6 +64,11 @@ MUTANTS: Final = (
         (Edit(Delivery, "add", "and producer_id in aborting", "and False"),),
     ),
     CoreMutant(
+        "deposed_leader_delivers",
+        "A leader delivers records without a new snapshot.",
+        (Edit(SharePartition, "has_stored_after", "self._stored_version > sent_version", "True"),),
+    ),
+    CoreMutant(
         "deposed_leader_writes",
         "The coordinator stores the snapshots of an ended claim.",
         (
@@ -88,7 +93,7 @@ def main() -> int:
     survivors = 0
     for mutant in MUTANTS:
         if given.only is None or mutant.name in given.only:
-            step = CLUSTER_SHARE if mutant.name == "deposed_leader_writes" else 1
+            step = CLUSTER_SHARE if mutant.name.startswith("deposed") else 1
             found = first_seed(mutant, range(step - 1, given.seeds * step, step), ShareWorld)
             survivors += found is None
             result = f"seed {found[0]}, {found[1]}" if found else "not found"

@@ -29,3 +29,7 @@ def test_all_mutants_fit_the_code_and_an_endless_record_is_found() -> None:
     (endless,) = [each for each in MUTANTS if each.name == "limit_ignored"]
     found = first_seed(endless, range(20), ShareWorld)
     assert found is not None and "Limit" in found[1]
+
+
+def test_a_deposed_leader_delivers_no_record_that_its_successor_has_finished() -> None:
+    assert history(1727).marks["deposed"]

@@ -1,5 +1,8 @@
 """A share fetch that waits for records, and acquires them for its member.
 
+A fetch acquires records only after the coordinator has stored a snapshot that was sent after the
+fetch began. A deposed leader therefore cannot deliver a record that its successor has finished.
+
 Source: Kafka `DelayedShareFetch`.
 """
 
@@ -82,6 +85,11 @@ class DelayedShareFetch:
             MAX_RESPONSE_BYTES,
         )
         self._reads_left = 0
+        self._sent_versions: dict[SharePartition, int] = {}
+        """The last snapshot of each partition before this fetch."""
+        self._unconfirmed: set[SharePartition] = set()
+        """Partitions whose next snapshot was not stored."""
+        self._awaited_count = 0
         self._is_expired = self._is_reading = self._is_done = False
 
     def keys(self) -> list[Hashable]:
@@ -99,11 +107,11 @@ class DelayedShareFetch:
 
     def try_complete(self) -> bool:
         """Acquire records, and report them if there are any."""
-        if self._is_done or self._is_reading:
+        if self._is_done or self._is_reading or self._awaited_count:
             return self._is_done
         if not self._session.is_closed:
             self._acquire()
-            if self._is_reading or self._is_done:
+            if self._is_reading or self._is_done or self._awaited_count:
                 return self._is_done
             if not (self._deliveries or self._is_expired or self._has_urgent_problem()):
                 return False
@@ -112,7 +120,7 @@ class DelayedShareFetch:
         return True
 
     def on_expired(self) -> None:
-        """Report the available records. A read from the disk is completed first."""
+        """Report the available records. A read or a snapshot is completed first."""
         self._is_expired = True
         self.try_complete()
 
@@ -129,14 +137,20 @@ class DelayedShareFetch:
                 if self._problems.get(key, (0,))[0] in _LASTING:
                     del self._problems[key]
                 shared = self._sources.partitions.open(self._session.group_id, replica)
+                self._sent_versions.setdefault(shared, shared.sent_version)
                 if shared.refusal:
                     self._problems[key] = _refusal(shared)
                     shared.close(MOVED)  # the next fetch claims again
                 elif (window := shared.window_for(self._session.member_id)) is not None:
                     window.limits = self._limits
-                    ready.append((key, shared, window))
+                    if shared.has_stored_after(self._sent_versions[shared]):
+                        ready.append((key, shared, window))
+                    elif not self._deliveries and shared not in self._unconfirmed:
+                        self._confirm(shared, window)
             else:
                 self._problems[key] = replica
+        if self._awaited_count:
+            return
         self._reads_left = MAX_READS
         missing_bytes = min(self._request.min_bytes, self._room_bytes)
         counts = missing_bytes > 1 and not (self._is_expired or self._deliveries)
@@ -155,6 +169,20 @@ class DelayedShareFetch:
         if not self._reads_left and not self._deliveries:
             wake = partial(self._sources.partitions.purgatory.on_changed, self._session)
             asyncio.get_running_loop().call_soon(wake)
+
+    def _confirm(self, shared: SharePartition, window: Window) -> None:
+        """Wait for the next snapshot if there are records, so that an idle fetch writes nothing."""
+        end, available = self._end_of(shared, window), window.next_available()
+        if available is not None and available[0] < end:
+            self._awaited_count += 1
+            shared.confirm(self._sent_versions[shared], partial(self._on_confirmed, shared))
+
+    def _on_confirmed(self, shared: SharePartition, error_code: int) -> None:
+        self._awaited_count -= 1
+        if error_code:
+            self._unconfirmed.add(shared)
+        if self.try_complete():
+            self.cancel()
 
     def _end_of(self, shared: SharePartition, window: Window) -> int:
         """Return the end of the readable records, after skipping those that the log has deleted."""

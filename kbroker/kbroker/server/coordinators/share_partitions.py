@@ -1,7 +1,7 @@
 """Runs the window of each share group in each partition that this broker leads.
 
 A task claims the stored state, and then stores a snapshot after each change, one at a time. The
-window does not wait for it; only the responses to acknowledgements do. The task ends when the
+window does not wait for it; only acknowledgements and deliveries do. The task ends when the
 partition has no member, no lock and no unstored change, or when its claim has ended.
 
 Source: KIP-932, Kafka `SharePartitionManager`.
@@ -57,6 +57,8 @@ class SharePartition:
         self._leader_epoch = replica.state.leader_epoch
         self._claim = 0
         self._stored_version = 0
+        self.sent_version = 0
+        """Version of the last snapshot that was sent to the coordinator."""
         self._waiting: deque[tuple[int, Callable[[int], None]]] = deque()
         self._changed = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
@@ -112,6 +114,17 @@ class SharePartition:
         else:
             on_stored(0)
 
+    def has_stored_after(self, sent_version: int) -> bool:
+        """Return whether the coordinator has stored a snapshot that was sent after that one."""
+        return self._stored_version > sent_version
+
+    def confirm(self, sent_version: int, on_stored: Callable[[int], None]) -> None:
+        """Call `on_stored` as `when_stored` does, for a snapshot after `sent_version`."""
+        assert self.window is not None
+        self.window.version = max(self.window.version, sent_version + 1)
+        self._changed.set()
+        self.when_stored(on_stored)
+
     def close(self, error_code: int) -> None:
         """Forget the window, and refuse the waiting acknowledgements. Idempotent."""
         if not self.is_closed:
@@ -159,7 +172,7 @@ class SharePartition:
         window, host = self.window, self._host
         if window is None or self.is_closed or window.version == self._stored_version:
             return
-        version = window.version
+        version = self.sent_version = window.version
         code, _, _ = await host.states.store(self._request(version, window.snapshot()))
         if not code:
             previous, self._stored_version = self._stored_version, version
