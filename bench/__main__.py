@@ -51,7 +51,7 @@ CLAIMS: Final[dict[str, Callable[[list[str]], int]]] = {
     "security": security.main,
     "compaction": compaction.main,
     "group_assignment": group_assignment.main,
-    "group-join": group_join.main,
+    "group_join": group_join.main,
     "group_test": group_test.main,
     "transactions": transactions.main,
     "shares": shares.main,

@@ -10,6 +10,7 @@ import sys
 from typing import Final
 
 from kbroker.groups.share_progress import GroupProgress
+from kbroker.server.apis.share_record_apis import ShareRecordApis
 from kbroker.server.coordinators.share_partitions import SharePartition
 from kbroker.server.coordinators.share_states import ShareStates
 from kbroker.shares.delivery import Delivery
@@ -23,7 +24,14 @@ MUTANTS: Final = (
     CoreMutant(
         "confirmed_before_stored",
         "The leader confirms an accept before the coordinator has it.",
-        (Edit(SharePartition, "when_stored", "if self.window.version >", "if 0 >"),),
+        (
+            Edit(
+                ShareRecordApis,
+                "_acknowledge",
+                "shared.when_stored(partial(results.on_stored, key))",
+                "results.on_stored(key, 0)",
+            ),
+        ),
     ),
     CoreMutant(
         "stored_before_durable",
