@@ -36,7 +36,7 @@ from .timeline import Event, ensemble_events, layout_events
 _PULSE_SECONDS: Final = 0.3
 _FAILOVER_SECONDS: Final = 3.0
 """Time after a change of the brokers in which each pulse reads all leaders."""
-_PARTITIONS_PER_SECOND: Final = 300
+_PARTITIONS_PER_SECOND: Final = 500
 _STORAGE_INTERVALS: Final = 5
 _POINTS: Final = 300
 _EVENTS: Final = 200

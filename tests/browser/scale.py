@@ -80,6 +80,8 @@ def measure(console, broker_pid, seconds):
             page.goto(path, wait_until="commit")
             shown = f"() => document.querySelector({selector!r}) && performance.now()"
             yield report(path, page.wait_for_function(shown).json_value() / 1000, "s", 1)
+        # The broker's first checkpoint syncs all new partitions, with or without a console.
+        print(f"CPU time of the broker after the filling: {broker_percent():.2f} %")
         for path in ("/", "/topic?name=wide&from=live"):
             page.goto(path)
             page.wait_for_timeout(1000)
