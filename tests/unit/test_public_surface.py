@@ -1,15 +1,15 @@
 """Test that programs, scripts and configurations written for a release still work.
 
-`tests/golden/public-surface.txt` lists the public names of commit 54fd6df, and
-`public-surface-24301de.txt` the lines that 24301de added. This file wrote them:
+`tests/golden/public-surface.txt` lists the public names of commit 54fd6df, and each
+`public-surface-COMMIT.txt` the lines that a later release added. This file wrote them:
 
     git worktree add /tmp/released 54fd6df
     cd /tmp/released
     PYTHONPATH=protocol:runtime:client:zkserver:kbroker:cluster \
         python -P .../tests/unit/test_public_surface.py > .../tests/golden/public-surface.txt
 
-A line is an importable name, a callable with its parameters, or an argument of a command. A default
-value that is not a literal is written as `...` and matches every default.
+A line is a module, an importable name, a callable with its parameters, or an argument of a command.
+A default value that is not a literal is written as `...` and matches every default.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from unittest import mock
 
 import pytest
 
-GOLDEN = Path(__file__).parents[1] / "golden" / "public-surface.txt"
+GOLDEN = Path(__file__).parents[1] / "golden"
 PACKAGES = ("duolog", "duolog_cluster", "duolog_protocol", "duolog_runtime")
 IS_WRITING = __name__ == "__main__"
 
@@ -56,23 +56,33 @@ def python_surface() -> Iterator[str]:
     duolog = import_module("duolog")
     for name in duolog.__all__:
         yield from describe(f"duolog.{name}", getattr(duolog, name))
-    for module in public_modules(duolog):
+    for package in ("duolog_protocol", "duolog_cluster"):
+        yield from (f"import {name}" for name in public_modules(package))
+    for module_name in public_modules("duolog"):
+        yield f"import {module_name}"
+        module = import_module(module_name)
         exported = [name for name in public_names(module) if name in duolog.__all__]
-        yield from (f"{module.__name__}.{name}" for name in exported)
+        yield from (f"{module_name}.{name}" for name in exported)
     for module_name in (
         *("duolog_protocol.errors", "kbroker.config", "kbroker.server.broker"),
         *("duolog_cluster.blocking", "duolog_cluster.cluster", "duolog_cluster.sim"),
+        *("duolog_cluster.processes", "duolog_cluster.pytest_plugin"),
+        *("duolog.admin", "duolog.consumer", "duolog.producer", "duolog.zk"),
     ):
         module = import_module(module_name)
         for name in public_names(module):
             yield from describe(f"{module_name}.{name}", getattr(module, name))
 
 
-def public_modules(package: ModuleType) -> Iterator[ModuleType]:
-    """Yield the modules of the client, except the internal ones in `duolog.core`."""
-    for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
-        if not found.name.startswith("duolog.core"):
-            yield import_module(found.name)
+def public_modules(package: str) -> Iterator[str]:
+    """Yield the paths that import a module of a package, except the internal `duolog.core`."""
+    found = [
+        each.name for each in pkgutil.walk_packages(import_module(package).__path__, f"{package}.")
+    ]
+    for name in (*found, *import_module("duolog_protocol.moved").MOVED):
+        if name.startswith(f"{package}.") and not name.startswith("duolog.core"):
+            import_module(name)
+            yield name
 
 
 def public_names(module: ModuleType) -> list[str]:
@@ -302,8 +312,8 @@ def arguments_of(line: str) -> tuple[ast.arguments, dict[str, str]]:
 
 
 def test_all_released_names_still_exist() -> None:
-    released = GOLDEN.read_text().splitlines()
-    released += GOLDEN.with_stem("public-surface-24301de").read_text().splitlines()
+    files = sorted(GOLDEN.glob("public-surface*.txt"))
+    released = [line for file in files for line in file.read_text().splitlines()]
     assert len(released) > 500
     assert problems(released, [*python_surface(), *command_surface()]) == [
         # Kafka's default. It is only a maximum: the table of keys grows as they are found.
