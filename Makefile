@@ -107,19 +107,19 @@ upgrade: $(VENV)/ready
 	$(PY) -m tests.faults.rolling_upgrade $(ARGS)
 
 compose-check: $(VENV)/ready
-	$(PY) deploy/check_compose.py $(ARGS)
+	$(PY) -m tests.deploy.check_compose $(ARGS)
 
 chart-check: $(VENV)/ready
-	$(PY) deploy/check_chart.py
+	$(PY) -m tests.deploy.check_chart
 
 first-use: $(VENV)/ready
 	for check in speed leaks install forms; do $(PY) -m tests.first_use $$check || exit; done
 
 kazoo: $(VENV)/ready
-	$(PY) -m tests.compat.kazoo $(ARGS)
+	$(PY) -m tests.compat.zk.kazoo $(ARGS)
 
 compat: $(VENV)/ready
-	$(PY) -m tests.compat $(ARGS)
+	$(PY) -m tests.compat.zk $(ARGS)
 
 kafka-clients: $(VENV)/ready
 	$(PY) -m tests.compat.kafka $(ARGS)
@@ -135,10 +135,10 @@ differential-kafka: $(VENV)/ready
 	$(PY) -m tests.oracle.kafka --requests $$(($(REQUESTS) / 4)) --acls $(ARGS)
 
 differential-zk: $(VENV)/ready
-	$(PY) -m tests.oracle.differential --operations $(OPERATIONS) $(ARGS)
+	$(PY) -m tests.oracle.zk.differential --operations $(OPERATIONS) $(ARGS)
 
 history: $(VENV)/ready
-	$(PY) -m tests.oracle.recorder --prove $(ARGS)
+	$(PY) -m tests.oracle.zk.recorder --prove $(ARGS)
 
 bench: $(VENV)/ready
 	$(PY) -m bench $(ARGS)

@@ -12,7 +12,8 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
-from . import (
+from . import startup
+from .kafka import (
     access,
     batches,
     compaction,
@@ -25,18 +26,17 @@ from . import (
     replication,
     scale,
     security,
-    selftest,
     shapes,
     shares,
     stalls,
-    startup,
     transactions,
-    zk_compatible,
-    zk_ensemble,
-    zk_outage,
-    zk_scale,
-    zk_throughput,
 )
+from .zk import compatible as zk_compatible
+from .zk import ensemble as zk_ensemble
+from .zk import outage as zk_outage
+from .zk import scale as zk_scale
+from .zk import selftest
+from .zk import throughput as zk_throughput
 
 CLAIMS: Final[dict[str, Callable[[list[str]], int]]] = {
     "zk_throughput": zk_throughput.main,

@@ -24,14 +24,15 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
-from .machine import BARE_IMPORTS
-from .native import NativeClient
-from .originals import ApacheKafka, ApacheZooKeeper, missing
-from .processes import Process, StartError, kbroker, zkserver
-from .session import Figures, Session, Wanted, claim, parser
+from tests.harness.native import NativeClient
+from tests.harness.originals import ApacheKafka, ApacheZooKeeper, missing
+from tests.harness.processes import Process, StartError, kbroker, zkserver
+
+from .common.machine import BARE_IMPORTS
+from .common.session import Figures, Session, Wanted, claim, parser
 
 NAMES: Final = ["kafka_libs", "aiokafka_python", "zookeeper_classpath"]
-DRIVER: Final = str(Path(__file__).with_name("driver.py"))
+DRIVER: Final = str(Path(__file__).parent / "kafka/driver.py")
 SETTLE_S: Final = 3
 
 

@@ -25,8 +25,8 @@ import time
 from pathlib import Path
 
 from duolog import Producer, ZkClient
-from duolog_cluster.blocking import BlockingCluster
-from tests.integration.test_installation import ROOT, readme_test, run
+from duolog_cluster.testing.blocking import BlockingCluster
+from tests.integration.cli.test_installation import ROOT, readme_test, run
 
 COUNT = 100
 MAX_SECONDS = 10
@@ -128,7 +128,7 @@ def forms(directory: Path) -> bool:
         version = run(commands / "kbroker", "--version", directory=directory).strip()
         # Without the source roots in `pythonpath`, the tests import the installed packages.
         options = ("-o", "pythonpath=.", "-p", "no:cacheprovider")
-        tests = ("tests/unit/protocol/batches", "tests/integration/test_stored_records.py")
+        tests = ("tests/unit/protocol/batches", "tests/integration/kbroker/test_stored_records.py")
         printed = run(commands / "pytest", *options, *tests, directory=ROOT)
         print(f"{version}, wanted {form}: {printed.splitlines()[-1]}", flush=True)
         if form not in version:

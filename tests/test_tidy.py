@@ -39,7 +39,7 @@ IMPURE_STORAGE = {"asyncio", "selectors", "select", "socket", "subprocess", "tim
 # Pure folders receive everything that they need from outside as an argument.
 PURE = {
     *("core", "zab", "tree", "access"),  # `core` exists in client too
-    *("partitions", "groups", "transactions", "controller", "coordination", "shares"),
+    *("partitions", "groups", "transactions", "controller", "coordinator_common", "shares"),
 }
 ZKSERVER_MODULES = {"config", "metrics", "security"}
 """Modules of zkserver outside its folders that `server` may import."""
@@ -56,16 +56,17 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
     "kbroker": {
         "access": set(),
         "partitions": set(),
-        "coordination": set(),
-        "groups": {"partitions", "coordination", "controller"},
+        "coordinator_common": set(),
+        "groups": {"partitions", "coordinator_common", "controller"},
         "shares": set(),
-        "transactions": {"coordination"},
+        "transactions": {"coordinator_common"},
         "controller": {"partitions"},
         "storage": set(),
+        "settings": {"config", "access", "partitions", "controller", "groups", "oauth"},
         "server": {
-            *("partitions", "groups", "transactions", "controller", "coordination"),
+            *("partitions", "groups", "transactions", "controller", "coordinator_common"),
             *("shares", "storage"),
-            *("access", "config", "security_config", "security_files", "oauth", "kafka_settings"),
+            *("access", "config", "settings", "oauth"),
         },
     },
 }
@@ -286,7 +287,7 @@ def test_tests_do_not_sleep() -> None:
     nap = re.compile(r"\btime\.sleep\b|\basyncio\.sleep\b(?!\(0\))")
     for path in tracked():
         if path.suffix == ".py" and "tests" in path.relative_to(ROOT).parts:
-            if path == Path(__file__):
+            if path == Path(__file__) or path.parent.name in {"harness", "deploy"}:  # they poll
                 continue
             found = nap.search(path.read_text())
             assert found is None, f"{path.relative_to(ROOT)}: {found and found[0]}"

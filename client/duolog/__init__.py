@@ -33,12 +33,13 @@ if TYPE_CHECKING:
         make_digest_acl,
         make_digest_acl_credential,
     )
-    from .admin import Admin
+    from .admin.admin import Admin
     from .client_config import read_client_config
-    from .consumer import Consumer
+    from .consumer.consumer import Consumer
+    from .consumer.share_consumer import ShareConsumer, ShareRecord
     from .core.zk_session import SessionState
     from .core.zk_watches import WatchedEvent
-    from .producer import Producer
+    from .producer.producer import Producer
     from .recipes.barrier import Barrier, DoubleBarrier
     from .recipes.cache import NodeData, TreeCache, TreeEvent, TreeEventType
     from .recipes.counter import Counter
@@ -51,7 +52,6 @@ if TYPE_CHECKING:
     from .recipes.semaphore import Semaphore
     from .recipes.watchers import watch_children, watch_data
     from .retry import Retry
-    from .share_consumer import ShareConsumer, ShareRecord
     from .values import (
         ConsumerRebalanceListener,
         ConsumerRecord,
@@ -60,7 +60,7 @@ if TYPE_CHECKING:
         OffsetAndTimestamp,
         RecordMetadata,
     )
-    from .zk import MultiRead, Transaction, WatchStream, ZkClient
+    from .zk.client import MultiRead, Transaction, WatchStream, ZkClient
 
 _HOMES = {
     "Acl": "duolog_protocol.types",
@@ -101,8 +101,8 @@ _HOMES = {
     "SessionState": "duolog.core.zk_session",
     "SetPartitioner": "duolog.recipes.partitioner",
     "ShallowParty": "duolog.recipes.party",
-    "ShareConsumer": "duolog.share_consumer",
-    "ShareRecord": "duolog.share_consumer",
+    "ShareConsumer": "duolog.consumer.share_consumer",
+    "ShareRecord": "duolog.consumer.share_consumer",
     "Stat": "duolog_protocol.types",
     "TopicPartition": "duolog_protocol.types",
     "Transaction": "duolog.zk",

@@ -31,8 +31,8 @@ from duolog.values import PartitionDescription
 from duolog_protocol.errors import Error
 from duolog_runtime.tasks import loop_factory
 
-from .cli import console
-from .processes import POLL_SECONDS, Pair
+from .cli.servers import console
+from .launch.processes import POLL_SECONDS, Pair
 
 BROKERS: Final = 3
 PARTITIONS: Final = 4

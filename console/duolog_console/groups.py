@@ -7,9 +7,10 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from duolog import AuthorizationError, Error, TopicPartition, any_group
-from duolog.admin_transactions import OPEN_STATES
-from duolog.coordinator_calls import Coordinators
+from duolog import AuthorizationError, Error, TopicPartition
+from duolog.admin import any_group
+from duolog.admin.transactions import OPEN_STATES
+from duolog.brokers.coordinator_calls import Coordinators
 from duolog.values import OffsetSpec
 from duolog_protocol.broker import group_messages as gm
 

@@ -17,7 +17,7 @@ from typing import Final
 
 from duolog import AuthorizationError, Error
 from duolog.values import ClusterDescription, ConfigValue, LogDirDescription, OffsetSpec
-from duolog_cluster.cli.cluster_state import reason_of
+from duolog_cluster.operations.cluster_state import reason_of
 from duolog_registry.brokers import Brokers
 from duolog_registry.schemas import Json
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from duolog.values import PartitionDescription
-from duolog_cluster.cli.cluster_state import ClusterState, Partition, reason_of
+from duolog_cluster.operations.cluster_state import ClusterState, Partition, reason_of
 from duolog_registry.schemas import Json
 
 from .monitor import Monitor

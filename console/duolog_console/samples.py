@@ -8,10 +8,11 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from duolog import Error, TopicPartition, any_group
-from duolog.coordinator_calls import Coordinators, GroupResult
+from duolog import Error, TopicPartition
+from duolog.admin import any_group
+from duolog.brokers.coordinator_calls import Coordinators, GroupResult
+from duolog.brokers.offset_lookup import request_offsets
 from duolog.core.cluster_metadata import TopicInfo
-from duolog.offset_lookup import request_offsets
 from duolog.values import ClusterDescription, ConfigValue
 from duolog_protocol.broker import admin_messages as am
 from duolog_protocol.broker import group_messages as gm

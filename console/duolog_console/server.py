@@ -10,7 +10,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from duolog import AuthenticationFailedError
-from duolog_cluster.cli.cluster_state import reason_of
+from duolog_cluster.operations.cluster_state import reason_of
 from duolog_registry.brokers import Brokers
 from duolog_registry.rest import Api
 from duolog_registry.schemas import Json

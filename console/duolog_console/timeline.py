@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
-from duolog_cluster.cli.cluster_state import counted
+from duolog_cluster.operations.cluster_state import counted
 from duolog_registry.schemas import Json
 
 from .samples import Layout

@@ -32,7 +32,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     set_survivors_aside()  # before the large imports, which then need fewer collections
     from duolog_protocol.batches.walk_form import FORM
 
-    from .kafka_config import KafkaSettings, separate
+    from .settings.kafka_config import KafkaSettings, separate
 
     def load() -> tuple[KafkaSettings, BrokerConfig]:
         given, flags, environ = separate(

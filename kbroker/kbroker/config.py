@@ -13,11 +13,11 @@ from duolog_protocol.errors import ConfigError
 
 from .controller.listeners import ALL_INTERFACES, PLAINTEXT, Listener, parse_listeners
 from .groups.settings import GroupSettings
-from .groups.share_settings import ShareSettings
+from .groups.shares.settings import ShareSettings
 from .partitions.setting_types import INT64_MAX, InvalidSettingError, text_of
 from .partitions.topic_config import TopicConfig
-from .security_config import check_security
-from .setting_ranges import apply_ranges
+from .settings.security_config import check_security
+from .settings.setting_ranges import apply_ranges
 
 TOPIC_DEFAULTS: Final = {
     "cleanup.policy": "log.cleanup.policy",

@@ -17,7 +17,7 @@ from duolog_runtime.text_files import encoding_of
 
 from .access.sasl import LoggedIn, LoginError
 from .config import BrokerConfig
-from .security_config import split
+from .settings.security_config import split
 
 _SETTING: Final = "sasl_oauthbearer_jwks_endpoint_url"
 _ALGORITHMS: Final = {

@@ -1,4 +1,4 @@
-"""Keeps the import paths of release 24301de, whose modules were all at the top of this package."""
+"""Keeps the released import paths of modules that have moved, in all public packages."""
 
 from __future__ import annotations
 
@@ -8,18 +8,66 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any, Final, cast
 
-_FOLDERS: Final = {
-    "zk": "jute jute_codec jute_decoder jute_requests paths recent_reads txns "
-    "zk_codec zk_decoder zk_forms zk_messages zk_runs",
-    "quorum": "long_requests peer_decoder peer_handshake quorum_codec quorum_messages",
-    "broker": "admin_messages broker_messages group_messages partitioning sasl_messages "
-    "transaction_messages",
-    "batches": "batch_rewriting compression markers old_message_sets record_decoding "
-    "record_runs record_validation records varints",
+_MOVES: Final = {
+    ("duolog_protocol", "duolog_protocol.zk"): (
+        "jute jute_codec jute_decoder jute_requests paths recent_reads txns zk_codec zk_decoder "
+        "zk_forms zk_messages zk_runs"
+    ),
+    ("duolog_protocol", "duolog_protocol.quorum"): (
+        "long_requests peer_decoder peer_handshake quorum_codec quorum_messages"
+    ),
+    ("duolog_protocol", "duolog_protocol.broker"): (
+        "admin_messages broker_messages group_messages partitioning sasl_messages "
+        "transaction_messages"
+    ),
+    ("duolog_protocol", "duolog_protocol.batches"): (
+        "batch_rewriting compression markers old_message_sets record_decoding record_runs "
+        "record_validation records varints"
+    ),
+    ("duolog", "duolog.admin"): (
+        "admin_configs:configs admin_connection:connection admin_groups:groups "
+        "admin_partitions:partitions admin_security:security admin_shares:shares "
+        "admin_transactions:transactions any_group"
+    ),
+    ("duolog", "duolog.brokers"): (
+        "cluster_client connection coordinator_calls leader_calls offset_lookup security settings"
+    ),
+    ("duolog", "duolog.consumer"): (
+        "consumer_positions:positions consumer_records:records fetcher group_member "
+        "share_consumer share_session"
+    ),
+    ("duolog", "duolog.producer"): ("producer_transactions:transaction_calls sender transactions"),
+    ("duolog", "duolog.zk"): (
+        "zk_events:events zk_keeper:keeper zk_operations:operations zk_transaction:transaction"
+    ),
+    ("duolog_cluster", "duolog_cluster.testing"): (
+        "arguments blocking cluster inprocess_zk pytest_plugin registry_thread request_faults "
+        "server_thread temporary_files"
+    ),
+    ("duolog_cluster", "duolog_cluster.launch"): ("processes node image_settings zk_members"),
+    ("duolog_cluster", "duolog_cluster.operations"): ("zk_words"),
+    ("duolog_cluster.cli", "duolog_cluster.operations"): ("cluster_state balancer throttles"),
+    ("duolog_cluster.cli", "duolog_cluster.cli.servers"): (
+        "up run fault server secure start_options console registry web_servers kafka_tools"
+    ),
+    ("duolog_cluster.cli", "duolog_cluster.cli.records"): ("produce consume schema_options"),
+    ("duolog_cluster.cli", "duolog_cluster.cli.admin"): (
+        "acl balance balance_moves cluster group group_offsets layout quota reassign "
+        "reassignment_plan share_group top top_tables topic transaction user"
+    ),
+    ("duolog_cluster.cli", "duolog_cluster.cli.zk"): (
+        "zk_quota:quota zk_status:status zk_verbs:verbs held_command"
+    ),
+    ("duolog_cluster.cli", "duolog_cluster.cli.common"): ("credentials notices text_input waiting"),
+    ("duolog_protocol.kafka", "duolog_protocol.kafka"): ("layout:notation"),
+    ("duolog_protocol.broker", "duolog_protocol.broker"): (
+        "consumer_protocol:classic_subscriptions"
+    ),
 }
+"""(released package, current package) -> modules, each as `name` or `released:current`."""
 MOVED: Final = {
-    f"duolog_protocol.{name}": f"duolog_protocol.{folder}.{name}"
-    for folder, names in _FOLDERS.items()
+    f"{released}.{name.partition(':')[0]}": f"{current}.{name.rpartition(':')[2]}"
+    for (released, current), names in _MOVES.items()
     for name in names.split()
 }
 """Released name of a module -> its current name."""

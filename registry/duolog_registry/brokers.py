@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from duolog import Admin, TopicPartition
-from duolog.cluster_client import ClusterClient
-from duolog.leader_calls import ask_leaders
+from duolog.brokers.cluster_client import ClusterClient
+from duolog.brokers.leader_calls import ask_leaders
 from duolog_protocol.broker import broker_messages as kb
 
 TIMEOUT_MS: Final = 10_000

@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 from duolog import NewTopic, TopicPartition, ZkClient
-from duolog_cluster.processes import Daemon, Pair
+from duolog_cluster.launch.processes import Daemon, Pair
 from duolog_protocol.batches.records import BatchBuilder
 from duolog_registry.brokers import Brokers
 from tests.browser.chromium import chromium

@@ -15,9 +15,9 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from kazoo.client import KazooClient
 from playwright.sync_api import expect
 
-from duolog_cluster.blocking import BlockingCluster
+from duolog_cluster.testing.blocking import BlockingCluster
 from tests.browser.chromium import chromium
-from tests.web_support import Http, console_of, record
+from tests.harness.web_client import Http, console_of, record
 
 MARKUP = "\"'><img src=x onerror=alert(1)><u>&lt;#?%"
 expect.set_options(timeout=15_000)

@@ -1,1 +1,1 @@
-"""Programs written for ZooKeeper, run with Apache ZooKeeper and with zkserver; see README.md."""
+"""Run the programs of other projects with duolog."""

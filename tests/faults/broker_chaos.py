@@ -22,11 +22,13 @@ from zlib import crc32
 from aiokafka import AIOKafkaProducer
 
 from duolog import Admin, Consumer, NewTopic, Producer
-from duolog_cluster.processes import Daemon, DaemonFailedError, kbroker, zkserver
+from duolog_cluster.launch.processes import Daemon, DaemonFailedError, kbroker, zkserver
 from duolog_runtime.tasks import first_of
 from kbroker.storage.checkpoints import RECOVERY_POINT_FILE
+from tests.checkers.broker_faults import missed_faults
+from tests.checkers.broker_history import Delivery, History, LogRead, Stored, check
+from tests.harness.waits import wait
 from tests.sim.violation import Violation
-from tests.support import wait
 
 from .broker_clients import (
     Group,
@@ -38,8 +40,6 @@ from .broker_clients import (
     read_table,
     stop_client,
 )
-from .broker_faults import missed_faults
-from .broker_history import Delivery, History, LogRead, Stored, check
 
 SECONDS_BEFORE_A_KILL: Final = (0.02, 0.5)
 SECONDS_OF_A_START: Final = (0.0, 0.5)

@@ -26,9 +26,8 @@ from duolog_protocol.errors import (
     TopicAlreadyExistsError,
     UnknownTopicOrPartitionError,
 )
-from tests.support import wait
-
-from .broker_history import Commit, Sent, Stored, TableRead, TopicSeen, Write
+from tests.checkers.broker_history import Commit, Sent, Stored, TableRead, TopicSeen, Write
+from tests.harness.waits import wait
 
 BATCH: Final = 20
 KEYS: Final = 30

@@ -34,7 +34,7 @@ from typing import Any, Final
 
 from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition, ZkClient
 from duolog.zk import WatchedEvent
-from duolog_cluster.processes import Daemon, kbroker, zkserver
+from duolog_cluster.launch.processes import Daemon, kbroker, zkserver
 from duolog_protocol.errors import (
     Error,
     NodeExistsError,
@@ -43,8 +43,8 @@ from duolog_protocol.errors import (
     TransportError,
 )
 from duolog_runtime.tasks import loop_factory
+from tests.harness.waits import until, wait
 from tests.sim.violation import Violation
-from tests.support import until, wait
 
 from .broker_chaos import broker_story
 

@@ -15,7 +15,7 @@ faults, which overlap. The round fails unless:
 - every producer gets acknowledgements during the random faults, and in the end for all records;
 - all ISRs become complete, and the groups commit all records;
 - no partition has two owners in a group whose members come and go, with both protocols;
-- a share group finishes all records of one topic, with the checks of `tests.share_ledger`;
+- a share group finishes all records of one topic, with the checks of `tests.checkers.share_ledger`;
 - the checks of `broker_history` pass, and find faults that are planted in the history;
 - every record that a consumer has received is still at its offset, and every commit is stored;
 - the files of all replicas are equal below the high watermark, including `__consumer_offsets`;
@@ -45,9 +45,6 @@ from math import ceil
 from pathlib import Path
 from typing import Final
 
-from bench.clusters import SIZE, BrokerCluster
-from bench.ensembles import free_places, zkserver_maker
-from bench.processes import StartError
 from confluent_kafka import KafkaException
 
 from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition
@@ -57,12 +54,15 @@ from duolog_cluster.security.files import SecurityFiles
 from duolog_protocol.errors import Error
 from duolog_runtime.tasks import first_of
 from kbroker.storage.checkpoints import RECOVERY_POINT_FILE
+from tests.checkers.broker_faults import RECORD_FAULTS, missed_faults
+from tests.checkers.broker_history import Commit, Delivery, History, LogRead, check
+from tests.harness.clusters import SIZE, BrokerCluster
+from tests.harness.ensembles import free_places, zkserver_maker
+from tests.harness.processes import StartError
+from tests.harness.waits import wait
 from tests.sim.violation import Violation
-from tests.support import wait
 
 from .broker_clients import read_log, stop_client
-from .broker_faults import RECORD_FAULTS, missed_faults
-from .broker_history import Commit, Delivery, History, LogRead, check
 from .cluster_clients import (
     REQUEST_MS,
     SESSION_MS,

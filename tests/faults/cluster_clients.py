@@ -16,10 +16,10 @@ from duolog.client_config import arguments_of
 from duolog.errors import CommitFailedError
 from duolog_protocol.errors import Error
 from kbroker.groups.offsets_topic_records import OffsetKey, decode_key, decode_offset_value
-from tests.support import wait
+from tests.checkers.broker_history import Commit, Stored
+from tests.harness.waits import wait
 
 from .broker_clients import Group, RecordWriter, read_to_end, stored_record
-from .broker_history import Commit, Stored
 
 PAUSE_S: Final = 0.05
 REQUEST_MS: Final = 2_000

@@ -16,9 +16,8 @@ from itertools import permutations, product
 from pathlib import Path
 from typing import Final
 
-from bench.ensembles import Ensemble, Maker, Place, Server
-
-from tests.support import wait
+from tests.harness.ensembles import Ensemble, Maker, Place, Server
+from tests.harness.waits import wait
 
 from .proxies import Network, Way
 

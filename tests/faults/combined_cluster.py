@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from bench.clusters import BrokerCluster, Kbroker
-from bench.ensembles import ENSEMBLE_ID, Server, zkserver_members
+from tests.harness.clusters import BrokerCluster, Kbroker
+from tests.harness.ensembles import ENSEMBLE_ID, Server, zkserver_members
 
 
 class Combined(Kbroker):

@@ -21,7 +21,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from bench.ensembles import Server
+from tests.harness.ensembles import Server
 
 from .proxies import Network, Way
 from .small_disks import SmallDisks

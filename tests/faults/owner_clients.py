@@ -14,8 +14,8 @@ from typing import Final
 
 from duolog import Consumer, TopicPartition
 from duolog.client_config import arguments_of
-from tests.sim.transaction_ledger import require
-from tests.support import wait
+from tests.harness.waits import wait
+from tests.sim.cluster.transaction_ledger import require
 
 from .broker_clients import stop_client
 from .cluster_clients import REQUEST_MS

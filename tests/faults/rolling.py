@@ -14,9 +14,6 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Final
 
-from bench.clusters import SIZE, BrokerCluster
-from bench.ensembles import Server
-
 from duolog import (
     Admin,
     Consumer,
@@ -24,10 +21,12 @@ from duolog import (
 )
 from duolog.client_config import arguments_of
 from duolog_cluster.security.files import SecurityFiles
-from tests.support import until
+from tests.checkers.broker_history import Delivery, History, LogRead, check
+from tests.harness.clusters import SIZE, BrokerCluster
+from tests.harness.ensembles import Server
+from tests.harness.waits import until
 
 from .broker_clients import read_log, stop_client
-from .broker_history import Delivery, History, LogRead, check
 from .cluster_clients import SESSION_MS, ConfluentProducer, NativeGroup, SteadyWriter
 
 TOPIC: Final = "orders"

@@ -15,8 +15,6 @@ from pathlib import Path
 from typing import Final
 
 import pytest
-from bench.clusters import SIZE
-from bench.processes import accepts
 
 from duolog import (
     Admin,
@@ -27,6 +25,8 @@ from duolog import (
     client_tls_context,
 )
 from duolog.client_config import arguments_of
+from tests.harness.clusters import SIZE
+from tests.harness.processes import accepts
 
 from .cluster_clients import create_user
 from .rolling import TOPIC, RollingCluster, main

@@ -20,14 +20,13 @@ from collections import Counter
 from contextlib import suppress
 from typing import Final
 
-from bench.clusters import SIZE
-
 from duolog import Admin, Consumer, Error, NewTopic, Producer, TopicPartition
 from duolog.client_config import arguments_of
 from kbroker.controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from kbroker.transactions.state_records import decode_record
+from tests.harness.clusters import SIZE
+from tests.harness.waits import until, wait
 from tests.oracle.kafka.wire import Link
-from tests.support import until, wait
 
 from .broker_clients import read_to_end, stop_client
 from .cluster_clients import PAUSE_S, REQUEST_MS

@@ -1,4 +1,4 @@
-"""A share group that reads a topic of `cluster_chaos`, with the checks of `tests.share_ledger`."""
+"""A share group that reads a topic of `cluster_chaos`, with the checks of `share_ledger`."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from typing import Final
 from duolog import Admin, Error, ShareConsumer, TopicPartition
 from duolog.client_config import arguments_of
 from duolog.values import OffsetSpec
-from tests.share_ledger import ShareLedger
-from tests.sim.transaction_ledger import require
-from tests.support import wait
+from tests.checkers.share_ledger import ShareLedger
+from tests.harness.waits import wait
+from tests.sim.cluster.transaction_ledger import require
 
 from .cluster_clients import REQUEST_MS
 

@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from duolog import ZkClient
-from duolog_cluster.cluster import Cluster
 from duolog_cluster.sim.disk import DiskFaults, SimDisk
+from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.batches.records import BatchBuilder, iter_headers
 from duolog_protocol.broker.broker_messages import (
@@ -34,7 +34,7 @@ from duolog_runtime.logs import RecordingLogger
 from kbroker.config import BrokerConfig
 from kbroker.server.broker import Broker
 from kbroker.server.control import controller_link
-from tests.support import until
+from tests.harness.waits import until
 
 RECORDS = 12
 RETRIABLE = {

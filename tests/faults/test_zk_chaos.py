@@ -7,10 +7,10 @@ import sys
 from pathlib import Path
 
 import pytest
-from bench.ensembles import free_places
 
-from tests.oracle.logs import has_gap
-from tests.sim.checkers.zk_records import Logged
+from tests.checkers.zk_records import Logged
+from tests.harness.ensembles import free_places
+from tests.oracle.zk.logs import has_gap
 
 from .proxies import Network
 from .zk_chaos import Chaos, Plan, behind_proxies, plan_of, without_second_closes

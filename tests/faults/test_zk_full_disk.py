@@ -13,7 +13,7 @@ from collections import Counter
 
 import pytest
 
-from tests.sim.zkserver_world import ServerWorld
+from tests.sim.zk.zkserver_world import ServerWorld
 
 
 def live(seed: int, full_at_write: int | None, full_for_writes: int) -> ServerWorld:

@@ -28,18 +28,24 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from bench.ensembles import Ensemble, Maker, Server, apache_maker, free_places, zkserver_maker
-from bench.processes import StartError
-
-from tests import apache_support
+from tests.checkers.zk_history import MASK, check_history
+from tests.checkers.zk_history import Violation as HistoryViolation
+from tests.checkers.zk_records import History, Logged, to_lines
+from tests.harness import apache_zookeeper as apache_support
+from tests.harness.ensembles import (
+    Ensemble,
+    Maker,
+    Server,
+    apache_maker,
+    free_places,
+    zkserver_maker,
+)
+from tests.harness.processes import StartError
 from tests.jute_support import WRITES
-from tests.oracle.jute_client import Silence
-from tests.oracle.logs import apache_log, has_gap, zkserver_log
-from tests.oracle.recorder import Client, Numbers, history_of, prove, show
-from tests.oracle.settings import LONG_TIMEOUT_MS, MAX_BUFFER, MAX_TIMEOUT_MS, MIN_TIMEOUT_MS
-from tests.sim.checkers.zk_history import MASK, check_history
-from tests.sim.checkers.zk_history import Violation as HistoryViolation
-from tests.sim.checkers.zk_records import History, Logged, to_lines
+from tests.oracle.zk.jute_client import Silence
+from tests.oracle.zk.logs import apache_log, has_gap, zkserver_log
+from tests.oracle.zk.recorder import Client, Numbers, history_of, prove, show
+from tests.oracle.zk.settings import LONG_TIMEOUT_MS, MAX_BUFFER, MAX_TIMEOUT_MS, MIN_TIMEOUT_MS
 
 from .cluster_network import ClusterNetwork
 from .nemesis import Nemesis

@@ -1,1 +1,1 @@
-"""Compare zkserver with Apache ZooKeeper over ZooKeeper's own protocol, jute."""
+"""Compare both daemons with the originals."""

@@ -13,17 +13,17 @@ from typing import Any, Final, NamedTuple
 
 from duolog_cluster.sim.scheduler import Scheduler
 
-from .cluster_world import FAMILY_SIZE, ClusterWorld, run_families
-from .consumer_groups_world import ConsumerGroupWorld
-from .ensemble_world import EnsembleWorld
-from .kbroker_groups_world import GroupWorld
-from .kbroker_replicas_world import ReplicasWorld
-from .kbroker_world import BrokerWorld
+from .broker.replicas_world import ReplicasWorld
+from .broker.world import BrokerWorld
+from .cluster.share_world import ShareWorld
+from .cluster.transaction_world import TransactionWorld
+from .cluster.world import FAMILY_SIZE, ClusterWorld, run_families
+from .groups.classic_world import GroupWorld
+from .groups.consumer_world import ConsumerGroupWorld
 from .script import Script
-from .served_world import FiveServedWorld, ServedWorld
-from .share_world import ShareWorld
-from .transaction_world import TransactionWorld
-from .zkserver_world import ServerWorld
+from .zk.ensemble_world import EnsembleWorld
+from .zk.served_world import FiveServedWorld, ServedWorld
+from .zk.zkserver_world import ServerWorld
 
 WORLDS: Final[dict[str, Callable[..., Any]]] = {
     "zkserver": ServerWorld,

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.ensemble_world import EnsembleWorld
-from tests.sim.mutants import MUTANTS, shrink_mutant
 from tests.sim.script import Script
 from tests.sim.shrinking import attempt, shrink
+from tests.sim.zk.ensemble_world import EnsembleWorld
+from tests.sim.zk.mutants import MUTANTS, shrink_mutant
 
 
 def test_only_necessary_events_remain() -> None:

@@ -218,7 +218,9 @@ def settings_of(daemon: str) -> Iterator[str]:
     """Yield the settings of a daemon: flag, environment variable and choices."""
     main = import_module(f"{daemon}.__main__")
     config = import_module("duolog_runtime.config")
-    loader = main if hasattr(main, "load_config") else import_module("kbroker.kafka_config")
+    loader = (
+        main if hasattr(main, "load_config") else import_module("kbroker.settings.kafka_config")
+    )
 
     def load_config(classes: Any, _argv: object, _environ: object, prefix: str, **_: Any) -> None:
         raise CapturedError(classes, prefix)

@@ -22,7 +22,7 @@ import struct
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
-from duolog_protocol.broker.consumer_protocol import (
+from duolog_protocol.broker.classic_subscriptions import (
     NO_GENERATION,
     Reader,
     Subscription,

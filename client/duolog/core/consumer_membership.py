@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from duolog_protocol.broker.classic_subscriptions import NO_GENERATION
 from duolog_protocol.broker.consumer_group_messages import (
     JOIN_EPOCH,
     LEAVE_EPOCH,
@@ -23,7 +24,6 @@ from duolog_protocol.broker.consumer_group_messages import (
     ConsumerGroupHeartbeatRequest,
     TopicPartitions,
 )
-from duolog_protocol.broker.consumer_protocol import NO_GENERATION
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import Error
 from duolog_protocol.types import TopicPartition

@@ -26,8 +26,7 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
-from duolog_protocol.broker.consumer_group_messages import ConsumerGroupHeartbeatRequest
-from duolog_protocol.broker.consumer_protocol import (
+from duolog_protocol.broker.classic_subscriptions import (
     NO_GENERATION,
     PROTOCOL_TYPE,
     Assignment,
@@ -37,6 +36,7 @@ from duolog_protocol.broker.consumer_protocol import (
     encode_assignment,
     encode_subscription,
 )
+from duolog_protocol.broker.consumer_group_messages import ConsumerGroupHeartbeatRequest
 from duolog_protocol.broker.group_messages import (
     HeartbeatRequest,
     JoinGroupProtocol,

@@ -10,7 +10,7 @@ import os
 import socket
 from typing import Final, Self
 
-from duolog.zk import ZkClient
+from duolog.zk.client import ZkClient
 from duolog_protocol.errors import (
     BadVersionError,
     Error,

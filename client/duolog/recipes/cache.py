@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable
 from enum import Enum
 from typing import Any, Final, NamedTuple, Self, TypeVar
 
-from duolog.zk import SessionState, WatchedEvent, ZkClient
+from duolog.zk.client import SessionState, WatchedEvent, ZkClient
 from duolog_protocol.errors import (
     ConnectionClosedError,
     Error,

@@ -14,7 +14,7 @@ from typing import Final
 
 from duolog.core.backoff import Backoff
 from duolog.core.zk_watches import Watcher
-from duolog.zk import SessionState, WatchedEvent, ZkClient
+from duolog.zk.client import SessionState, WatchedEvent, ZkClient
 from duolog_protocol.errors import (
     BadVersionError,
     Error,

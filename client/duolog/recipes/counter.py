@@ -8,7 +8,7 @@ from __future__ import annotations
 import struct
 from typing import Final, Generic, Self, TypeVar
 
-from duolog.zk import ZkClient
+from duolog.zk.client import ZkClient
 from duolog_protocol.errors import BadVersionError, NoNodeError
 
 from .claims import Pauses, ensure_path

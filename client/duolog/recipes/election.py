@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
-from duolog.zk import ZkClient
+from duolog.zk.client import ZkClient
 
 from .lock import Lock
 

@@ -15,8 +15,8 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Self
 
-from duolog.zk import Transaction, ZkClient
-from duolog.zk_transaction import failure_of
+from duolog.zk.client import Transaction, ZkClient
+from duolog.zk.transaction import failure_of
 from duolog_protocol.errors import Error, NoNodeError
 
 from .claims import Pauses

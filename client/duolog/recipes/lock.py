@@ -14,7 +14,7 @@ from typing import ClassVar, Self
 
 from duolog.arguments import Names, names
 from duolog.core.zk_contenders import EXCLUSIVE, SHARED, in_order, predecessor
-from duolog.zk import Transaction, ZkClient
+from duolog.zk.client import Transaction, ZkClient
 from duolog_protocol.errors import Error, LockTimeoutError, NoNodeError
 
 from .claims import Change, Claim, Pauses, Validity, finish

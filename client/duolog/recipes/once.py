@@ -15,8 +15,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Final
 
-from duolog.zk import Transaction, ZkClient
-from duolog.zk_transaction import failure_of
+from duolog.zk.client import Transaction, ZkClient
+from duolog.zk.transaction import failure_of
 from duolog_protocol.errors import Error, NoNodeError, SessionExpiredError
 
 from .claims import Claim, Pauses, session_of

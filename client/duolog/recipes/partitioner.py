@@ -24,7 +24,7 @@ from typing import Any, Final, Self
 
 from duolog.arguments import Names, names
 from duolog.core.zk_contenders import divide
-from duolog.zk import SessionState, ZkClient
+from duolog.zk.client import SessionState, ZkClient
 from duolog_protocol.errors import Error, LockTimeoutError
 
 from .claims import Change, Pauses

@@ -9,7 +9,7 @@ import asyncio
 from typing import ClassVar, Self
 
 from duolog.core.zk_watches import Watcher
-from duolog.zk import SessionState, ZkClient
+from duolog.zk.client import SessionState, ZkClient
 from duolog_protocol.errors import Error, NoNodeError
 
 from .claims import Claim, Pauses, ensure_path, finish

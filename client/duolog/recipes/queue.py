@@ -18,7 +18,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, NamedTuple, Self, TypeVar
 
-from duolog.zk import Transaction, ZkClient
+from duolog.zk.client import Transaction, ZkClient
 from duolog_protocol.errors import (
     Error,
     NodeExistsError,

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from typing import Self
 
-from duolog.zk import ZkClient
+from duolog.zk.client import ZkClient
 from duolog_protocol.errors import (
     BadVersionError,
     Error,

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from typing import Any, Generic, Self, TypeVar
 
-from duolog.zk import ZkClient
+from duolog.zk.client import ZkClient
 from duolog_protocol.errors import ConnectionClosedError, Error, NoNodeError
 from duolog_protocol.types import Stat
 

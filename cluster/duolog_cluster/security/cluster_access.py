@@ -8,9 +8,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from duolog import AclBinding, Admin
+from duolog.brokers.security import PROTOCOLS
+from duolog.brokers.settings import one_of
 from duolog.client_config import arguments_of
-from duolog.security import PROTOCOLS
-from duolog.settings import one_of
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.sasl_client import MECHANISMS
 

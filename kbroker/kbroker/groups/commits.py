@@ -18,7 +18,7 @@ from duolog_protocol.broker.group_messages import (
     PartitionResult,
 )
 
-from ..coordination.record_batches import record_ends
+from ..coordinator_common.record_batches import record_ends
 from .committed_offsets import PartitionName, TopicIds
 from .offsets_topic_records import (
     NO_TIMESTAMP,

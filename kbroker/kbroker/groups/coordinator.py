@@ -43,22 +43,23 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
 
 from ..controller.metadata_image import EMPTY_IMAGE, MetadataImage
-from ..coordination.append_errors import commit_error
-from ..coordination.event_log import EventLog
-from ..coordination.record_fields import UnreadableRecordError
-from ..coordination.record_writer import InTransaction, RecordWriter
-from ..coordination.timers import Clock, Timers
-from .arrivals import Arrivals
+from ..coordinator_common.append_errors import commit_error
+from ..coordinator_common.event_log import EventLog
+from ..coordinator_common.record_fields import UnreadableRecordError
+from ..coordinator_common.record_writer import InTransaction, RecordWriter
+from ..coordinator_common.timers import Clock, Timers
+from .classic.arrivals import Arrivals
+from .classic.errors import join_error, sync_error
+from .classic.members import Client, JoinReply, SyncReply
+from .classic.membership import GroupState
+from .classic.subscriptions import CONSUMER_PROTOCOL_TYPE
 from .commits import Commit, prepare_commit
 from .committed_offsets import PartitionName, TopicIds, is_orphan, no_offset
 from .consumers import heartbeats
 from .consumers.group import ConsumerGroup
-from .errors import join_error, sync_error
 from .group import Group
 from .hashing import utf16_length
 from .kinds import KINDS, Kind
-from .members import Client, JoinReply, SyncReply
-from .membership import GroupState
 from .offsets_topic_records import (
     NO_TIMESTAMP,
     NO_TOPIC_ID,
@@ -71,8 +72,7 @@ from .offsets_topic_records import (
 )
 from .pending_values import PendingValues
 from .settings import MAX_TIMEOUT_MS, GroupSettings
-from .share_group import ShareGroup
-from .subscriptions import CONSUMER_PROTOCOL_TYPE
+from .shares.group import ShareGroup
 from .surroundings import Surroundings
 
 MAX_NAME_BYTES: Final = 0x7FFF

@@ -10,13 +10,14 @@ from collections.abc import Sequence
 from duolog_protocol.broker.group_messages import DescribedGroup, DescribedMember, ListedGroup
 from duolog_protocol.error_codes import KafkaErrorCode
 
+from .classic.membership import GroupState, Membership
+from .classic.subscriptions import CONSUMER_PROTOCOL_TYPE
 from .committed_offsets import CommittedOffsets, PartitionName
 from .consumers import migration
 from .consumers.classic_members import ClassicMembers
 from .consumers.group import ConsumerGroup
 from .group_store import GroupStore
 from .kinds import KINDS, Kind
-from .membership import GroupState, Membership
 from .offsets_topic_records import (
     NO_TIMESTAMP,
     GroupKey,
@@ -25,7 +26,6 @@ from .offsets_topic_records import (
     Record,
     encode_group_key,
 )
-from .subscriptions import CONSUMER_PROTOCOL_TYPE
 from .surroundings import Surroundings
 
 

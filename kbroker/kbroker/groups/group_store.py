@@ -13,9 +13,9 @@ from typing import Final
 
 from duolog_protocol.error_codes import KafkaErrorCode
 
-from ..coordination.append_errors import commit_error
-from ..coordination.record_batches import record_ends
-from ..coordination.timers import Timer
+from ..coordinator_common.append_errors import commit_error
+from ..coordinator_common.record_batches import record_ends
+from ..coordinator_common.timers import Timer
 from .offsets_topic_records import KindKey, decode_key
 from .surroundings import Surroundings
 

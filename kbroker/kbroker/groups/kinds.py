@@ -13,8 +13,8 @@ from .consumers.group import ConsumerGroup
 from .consumers.records import Key as ConsumerKey
 from .group_store import GroupStore
 from .offsets_topic_records import KindKey
-from .share_group import ShareGroup
-from .share_records import KEY_VERSIONS as SHARE_KEYS
+from .shares.group import ShareGroup
+from .shares.records import KEY_VERSIONS as SHARE_KEYS
 from .surroundings import Surroundings
 
 

@@ -32,7 +32,7 @@ from typing import Final, NamedTuple
 
 from duolog_protocol.kafka.wire import LENGTHS
 
-from ..coordination.record_fields import FieldReader, encode_string
+from ..coordinator_common.record_fields import FieldReader, encode_string
 
 NO_TIMESTAMP: Final = -1
 NO_LEADER_EPOCH: Final = -1

@@ -21,8 +21,8 @@ from duolog_protocol.batches.markers import decode_marker
 from duolog_protocol.batches.record_decoding import decode_columns
 from duolog_protocol.batches.records import NO_PRODUCER_ID, iter_headers
 
-from ..coordination.record_fields import UnreadableRecordError
-from ..coordination.record_writer import InTransaction
+from ..coordinator_common.record_fields import UnreadableRecordError
+from ..coordinator_common.record_writer import InTransaction
 from .offsets_topic_records import decode_record
 from .pending_values import PendingValues
 

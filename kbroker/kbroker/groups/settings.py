@@ -7,9 +7,9 @@ from typing import Final
 
 from duolog_protocol.errors import ConfigError
 
-from ..coordination.record_fields import MAX_STRING_BYTES
+from ..coordinator_common.record_fields import MAX_STRING_BYTES
 from .consumers.assignors import ASSIGNORS
-from .share_settings import ShareSettings
+from .shares.settings import ShareSettings
 
 MAX_METADATA_LIMIT: Final = MAX_STRING_BYTES // 3
 """A UTF-16 unit takes up to three bytes of UTF-8."""

@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ..controller.metadata_image import MetadataImage
-from ..coordination.event_log import EventLog
-from ..coordination.record_writer import RecordWriter
-from ..coordination.timers import Clock, Timers
-from .arrivals import Arrivals
+from ..coordinator_common.event_log import EventLog
+from ..coordinator_common.record_writer import RecordWriter
+from ..coordinator_common.timers import Clock, Timers
+from .classic.arrivals import Arrivals
 from .offsets_topic_records import Record
 from .settings import GroupSettings
 

@@ -42,7 +42,7 @@ from ..config import BrokerConfig
 from ..controller.listeners import Listener
 from ..controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from ..partitions.purgatory import Purgatory
-from ..security_config import address_limits, listener_security
+from ..settings.security_config import address_limits, listener_security
 from ..storage.checkpoints import MetaProperties
 from ..storage.continuity import Continuity
 from ..storage.log_types import NO_ROOM

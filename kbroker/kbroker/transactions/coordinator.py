@@ -22,10 +22,10 @@ from duolog_protocol.broker.broker_messages import InitProducerIdRequest
 from duolog_protocol.broker.group_messages import TopicPartitionName
 from duolog_protocol.error_codes import KafkaErrorCode
 
-from ..coordination.append_errors import store_error
-from ..coordination.event_log import EventLog
-from ..coordination.record_writer import RecordWriter
-from ..coordination.timers import Clock, Timer, Timers
+from ..coordinator_common.append_errors import store_error
+from ..coordinator_common.event_log import EventLog
+from ..coordinator_common.record_writer import RecordWriter
+from ..coordinator_common.timers import Clock, Timer, Timers
 from . import transitions
 from .state_records import Record, State, Transaction, encode_record
 from .transitions import OK, OPEN, PREPARED, VERSION_2, Producer

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 from duolog_protocol.broker.group_messages import TopicPartitionName
 from duolog_protocol.kafka.wire import LENGTHS, pack_integers, tagged
 
-from ..coordination.record_fields import FieldReader, UnreadableRecordError, encode_string
+from ..coordinator_common.record_fields import FieldReader, UnreadableRecordError, encode_string
 
 _START: Final = Struct(">hqhib")
 _END: Final = Struct(">qq")

@@ -38,8 +38,8 @@ from .conversions import (
     with_batch,
 )
 from .error_responses import ERROR_RESPONSES, retriable_code
-from .layout import parse
 from .layouts import KAFKA_APIS, Layout
+from .notation import parse
 from .request_compiler import ReadRequest, RequestCompiler
 from .response_compiler import ResponseCompiler, WriteResponse
 from .stream import KafkaFrame

@@ -22,7 +22,7 @@ from ..errors import BrokerError, DecodeError
 from . import api_versions, versions
 from .api_versions import KafkaApiVersionsResponse as KafkaApiVersionsResponse  # noqa: PLC0414
 from .error_responses import retriable_code
-from .layout import LAST_VERSION
+from .notation import LAST_VERSION
 from .versions import RefusedError as RefusedError  # noqa: PLC0414
 from .versions import old_fencing_code as old_fencing_code  # noqa: PLC0414
 from .wire import UNKNOWN_ID_MARK, RequestTopics, topic_id_bytes

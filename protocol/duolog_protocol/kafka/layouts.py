@@ -13,7 +13,7 @@ import re
 from typing import Final, NamedTuple
 
 from ..broker.catalog import DECLARED_APIS
-from .layout import layout_of
+from .notation import layout_of
 
 LAYOUTS: Final = """
 0 Produce 0-13 flexible 9

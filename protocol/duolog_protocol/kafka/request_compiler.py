@@ -12,7 +12,7 @@ from struct import Struct, unpack_from
 from types import NoneType
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
 
-from .layout import ABSENT, EMPTY_LIST, INLINE, LIST, NESTED, STRUCTURE, TRUE, Field, in_version
+from .notation import ABSENT, EMPTY_LIST, INLINE, LIST, NESTED, STRUCTURE, TRUE, Field, in_version
 from .repeats import MAX_NAME_LENGTH, RepeatedPositions
 from .wire import (
     MAX_LIST_ELEMENTS,

@@ -12,7 +12,7 @@ from struct import Struct
 from typing import Any, Final
 
 from ..codec import Piece
-from .layout import (
+from .notation import (
     ABSENT,
     EMPTY_LIST,
     INLINE,

@@ -8,7 +8,6 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from bench.processes import Process
 from confluent_kafka.admin import (
     AdminClient,
     AlterConfigOpType,
@@ -18,6 +17,7 @@ from confluent_kafka.admin import (
 )
 
 from tests.compat.kafka.clients import ROOT
+from tests.harness.processes import Process
 from tests.oracle.kafka.servers import CURRENT, start_kafka, start_kbroker
 
 from .applications import PARTITIONS, QUIET, TOPIC, Group, Orders, committed_offsets, end_offsets

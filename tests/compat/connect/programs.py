@@ -9,9 +9,8 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TypeVar
 
-from bench.processes import Process
-
 from tests.compat.kafka.clients import JVM, prepared, run
+from tests.harness.processes import Process
 from tests.sim.violation import Violation
 
 T = TypeVar("T")

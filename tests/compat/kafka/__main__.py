@@ -21,7 +21,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from duolog_cluster.processes import Pair
+from duolog_cluster.launch.processes import Pair
 
 from .clients import CLIENTS, ROOT, Client, NotRunError
 from .runs import Outcome, Run, run_client

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from duolog_cluster.processes import Pair
+from duolog_cluster.launch.processes import Pair
 
 LINE_SECONDS: Final = 100.0
 """Maximum time between two lines of the program; each scenario has its own, shorter limit."""

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Final
 
 from duolog import AclBinding, Admin
-from duolog_cluster.processes import Pair
+from duolog_cluster.launch.processes import Pair
+from duolog_cluster.launch.zk_members import free_ports
 from duolog_cluster.security.tokens import TokenIssuer
-from duolog_cluster.zk_members import free_ports
 
 from .runs import Outcome
 from .tools import Step, Tool, class_path, outcome_of

@@ -16,7 +16,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from duolog import Admin, Consumer, NewTopic, Producer
-from duolog_cluster.processes import Pair
+from duolog_cluster.launch.processes import Pair
 from tests.sim.violation import Violation
 
 from .clients import JAVA_3, JAVA_4, PROGRAMS, java_program

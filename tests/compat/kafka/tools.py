@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from confluent_kafka import Producer
 
-from duolog_cluster.processes import Pair, kbroker
+from duolog_cluster.launch.processes import Pair, kbroker
 
 from .clients import JVM, prepared, run
 from .runs import Outcome

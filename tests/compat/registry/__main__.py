@@ -16,10 +16,10 @@ from urllib.request import urlopen
 
 import aiohttp
 
-from duolog_cluster.blocking import BlockingCluster
-from duolog_cluster.processes import Daemon, Pair
-from tests.support import until, wait
-from tests.web_support import Http, record
+from duolog_cluster.launch.processes import Daemon, Pair
+from duolog_cluster.testing.blocking import BlockingCluster
+from tests.harness.waits import until, wait
+from tests.harness.web_client import Http, record
 
 HERE = Path(__file__).resolve().parent
 KILLS = 16

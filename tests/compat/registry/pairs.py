@@ -10,8 +10,8 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-from duolog_cluster.blocking import BlockingCluster
-from tests.web_support import Http
+from duolog_cluster.testing.blocking import BlockingCluster
+from tests.harness.web_client import Http
 
 KARAPACE_DIFFERS = {
     *(f"{each} reads FALSE" for each in ("A_INT_OBJECT", "A_INT_B_INT_REQUIRED_OBJECT")),

@@ -21,12 +21,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from bench.ensembles import Ensemble, apache_maker, ask, free_places
-from bench.originals import ApacheZooKeeper
-from tests import apache_support
+from tests.harness import apache_zookeeper as apache_support
+from tests.harness.ensembles import Ensemble, apache_maker, ask, free_places
+from tests.harness.originals import ApacheZooKeeper
 from tests.jute_support import OPEN_ACL, Acl
-from tests.oracle.apache import serves
-from tests.oracle.jute_client import JuteConnection
+from tests.oracle.zk.apache import serves
+from tests.oracle.zk.jute_client import JuteConnection
 
 HERE = Path(__file__).resolve().parent
 SUPER = "super:secret"

@@ -13,7 +13,7 @@ from duolog import (
     RequestTimeoutError,
     TransactionAbortedError,
 )
-from tests.support import wait
+from tests.harness.waits import wait
 
 from . import (
     ABORT_EVERY,

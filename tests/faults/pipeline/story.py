@@ -21,9 +21,9 @@ from typing import Final
 import confluent_kafka
 
 from duolog import Admin, Consumer, NewTopic, Producer
-from duolog_cluster.processes import Daemon, kbroker, zkserver
+from duolog_cluster.launch.processes import Daemon, kbroker, zkserver
+from tests.harness.waits import wait
 from tests.sim.violation import Violation
-from tests.support import wait
 
 from . import GROUP, INPUT, OUTPUT, SESSION_TIMEOUT_MS, TRANSACTION_TIMEOUT_MS
 from .checks import Checker, Output, check, missed, planted_faults

@@ -8,8 +8,8 @@ from urllib.request import urlopen
 import pytest
 
 from duolog import Admin, Consumer, Producer, TopicPartition
-from duolog_cluster.blocking import BlockingCluster
-from tests.web_support import Http, console_of, record
+from duolog_cluster.testing.blocking import BlockingCluster
+from tests.harness.web_client import Http, console_of, record
 
 pytestmark = [pytest.mark.one_loop, pytest.mark.duolog(topics={"pages": 3, "wide": 40})]
 

@@ -9,7 +9,7 @@ import pytest
 from duolog_registry.errors import RegistryError
 from duolog_registry.schemas import Schema
 from duolog_registry.worker import Worker
-from tests.web_support import record
+from tests.harness.web_client import record
 
 INTEGER, NUMBER, CLOSED = {"type": "integer"}, {"type": "number"}, {"additionalProperties": False}
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from duolog_cluster.__main__ import main
-from tests.web_support import Http, record
+from tests.harness.web_client import Http, record
 
 V1, V2, V3 = record(a="int"), record(a="int", b=("int", 0)), record(a="int", b="int")
 

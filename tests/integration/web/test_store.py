@@ -7,7 +7,7 @@ from contextlib import aclosing
 import pytest
 
 from duolog import Error, Producer, TopicPartition
-from duolog_cluster.cluster import Cluster
+from duolog_cluster.testing.cluster import Cluster
 from duolog_registry import changes, rest
 from duolog_registry.brokers import Brokers
 from duolog_registry.registration import Registrar

@@ -17,9 +17,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import uvloop
-from bench.processes import StartError
 
 from tests.compat.kafka.clients import NotRunError
+from tests.harness.processes import StartError
 
 from . import faults
 from .comparison import Comparison, Verdict

@@ -8,10 +8,9 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-from bench.originals import format_kafka
-from bench.processes import Process, accepts, free_ports
-
 from tests.compat.kafka.tools import class_path
+from tests.harness.originals import format_kafka
+from tests.harness.processes import Process, accepts, free_ports
 
 from .wire import PASSWORD
 

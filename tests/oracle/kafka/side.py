@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any
 
 from duolog_protocol.error_codes import KafkaErrorCode as Code
-from tests.support import wait
+from tests.harness.waits import wait
 
 from . import share_responses
 from .batches import HEADER, Header

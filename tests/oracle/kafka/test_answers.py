@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
-from duolog_cluster.blocking import BlockingCluster
+from duolog_cluster.testing.blocking import BlockingCluster
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 
 from .batches import Batch

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from duolog_cluster.cluster import Cluster
+from duolog_cluster.testing.cluster import Cluster
 
 from .comparison import Comparison
 from .draft import MAKERS

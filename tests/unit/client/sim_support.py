@@ -7,7 +7,7 @@ from typing import Any
 
 from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition
 from duolog_cluster.sim import SimCluster, SimWorld
-from tests.sim.transaction_wire import Fate, Request, Wire
+from tests.sim.cluster.transaction_wire import Fate, Request, Wire
 
 T0 = TopicPartition("t", 0)
 

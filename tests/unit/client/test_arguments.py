@@ -22,7 +22,7 @@ from duolog import (
 )
 from duolog.core import delivery_errors
 from duolog.core.zk_session import parse_hosts
-from duolog_cluster.cluster import Cluster
+from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol import errors as protocol_errors
 
 J = TopicPartition("j", 0)

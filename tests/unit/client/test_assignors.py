@@ -12,7 +12,7 @@ from aiokafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssigno
 from aiokafka.coordinator.protocol import ConsumerProtocol
 
 from duolog.core.assignors import ASSIGNORS, Assignments, GroupMember, Owned
-from duolog_protocol.broker.consumer_protocol import NO_GENERATION, Subscription
+from duolog_protocol.broker.classic_subscriptions import NO_GENERATION, Subscription
 from duolog_protocol.types import TopicPartition
 
 STICKY = ASSIGNORS["sticky"]

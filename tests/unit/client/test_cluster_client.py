@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator
 import pytest
 
 from duolog import WrongServerError
+from duolog.brokers.cluster_client import ClusterClient, ClusterSettings
+from duolog.brokers.connection import parse_servers
 from duolog.clock import SystemClock
-from duolog.cluster_client import ClusterClient, ClusterSettings
-from duolog.connection import parse_servers
 from duolog_protocol.apis import API_VERSIONS, ApiVersionsResponse
 from duolog_protocol.broker import broker_messages as m
 from duolog_protocol.error_codes import KafkaErrorCode as Code
@@ -21,7 +21,7 @@ from duolog_protocol.errors import (
     InvalidTopicError,
     RequestTimeoutError,
 )
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.client.fake_broker import Call, FakeCluster
 
 SETTINGS = ClusterSettings("test", 5_000, 1, 5, 300_000, 5_000, 1, 5)

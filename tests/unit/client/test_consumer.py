@@ -25,7 +25,7 @@ from duolog_protocol.errors import (
     UnknownTopicOrPartitionError,
 )
 from duolog_protocol.types import TopicPartition
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.client.fake_broker import Call, FakeCluster, FakePartition
 from tests.unit.client.test_producer import QUICK
 

@@ -7,7 +7,7 @@ import random
 import pytest
 from aiokafka.coordinator.protocol import ConsumerProtocol
 
-from duolog_protocol.broker.consumer_protocol import (
+from duolog_protocol.broker.classic_subscriptions import (
     Assignment,
     Subscription,
     decode_assignment,

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from duolog.coordinator_calls import Coordinators
+from duolog.brokers.coordinator_calls import Coordinators
 from duolog.errors import CoordinatorNotAvailableError
 from duolog_protocol.broker.group_messages import HEARTBEAT, Coordinator, FindCoordinatorResponse
 

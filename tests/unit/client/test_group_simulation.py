@@ -21,7 +21,7 @@ from duolog.core import group_membership as core
 from duolog.core.backoff import Backoff
 from duolog.core.group_membership import GroupMembership, GroupSettings, Phase
 from duolog_protocol.broker import group_messages as gm
-from kbroker.groups.members import Client
+from kbroker.groups.classic.members import Client
 from tests.unit.kbroker.groups_support import Groups
 
 SEEDS = 12

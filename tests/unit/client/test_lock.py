@@ -12,7 +12,7 @@ from duolog import SessionState, ZkClient
 from duolog.recipes.lock import Lock, ReadLock, WriteLock
 from duolog_protocol.errors import Error, LockTimeoutError, NoNodeError
 from duolog_protocol.types import EventType
-from tests.support import until
+from tests.harness.waits import until
 
 from .zk_support import FaultyConnect, Zk, fault_at, no_faults
 

@@ -23,7 +23,7 @@ from duolog_protocol.errors import (
     TransportError,
     UnknownTopicOrPartitionError,
 )
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.client.fake_broker import Call, FakeCluster
 
 QUICK: dict[str, Any] = {

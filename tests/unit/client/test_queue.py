@@ -10,7 +10,7 @@ from duolog import LockingQueue, Queue, ZkClient
 from duolog.recipes.claims import Change
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.zk import zk_messages as zkm
-from tests.support import until
+from tests.harness.waits import until
 
 from .test_recipes import KINDS, at_every_step, eventually, no_children
 from .zk_support import FaultyConnect, Zk, fault_at, no_faults

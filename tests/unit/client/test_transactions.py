@@ -15,7 +15,7 @@ from duolog import (
     RequestTimeoutError,
     TransactionAbortedError,
 )
-from tests.sim.transaction_wire import Fate, Request
+from tests.sim.cluster.transaction_wire import Fate, Request
 
 from .sim_support import T0, Scene, drain, simulated
 

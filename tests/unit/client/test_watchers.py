@@ -17,7 +17,7 @@ from duolog import (
     watch_children,
     watch_data,
 )
-from tests.support import until
+from tests.harness.waits import until
 
 from .zk_support import FaultyConnect, Zk, no_faults
 
@@ -229,7 +229,7 @@ async def test_a_cache_equals_the_tree_after_random_changes_and_lost_connections
 async def test_a_cache_keeps_its_watch_if_the_tree_changes_faster_than_it_reads(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("duolog.zk_events.MAX_BUFFERED_EVENTS", 30)
+    monkeypatch.setattr("duolog.zk.events.MAX_BUFFERED_EVENTS", 30)
     async with asyncio.timeout(10), Zk() as server:
         faults = FaultyConnect(no_faults)
         zk, other = await server.client(connect=faults), await server.client()

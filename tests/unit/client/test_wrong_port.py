@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from duolog import Admin, Consumer, Producer, WrongServerError, ZkClient
-from duolog_cluster.cluster import Cluster
+from duolog_cluster.testing.cluster import Cluster
 
 
 @pytest.fixture

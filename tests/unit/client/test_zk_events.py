@@ -146,7 +146,7 @@ async def test_events_that_the_server_has_dropped_are_reported_as_compacted() ->
 
 
 async def test_a_reader_that_is_too_slow_gets_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("duolog.zk_events.MAX_BUFFERED_EVENTS", 3)
+    monkeypatch.setattr("duolog.zk.events.MAX_BUFFERED_EVENTS", 3)
     async with asyncio.timeout(30), Zk() as server:
         zk = await server.client()
         await zk.create("/a")

@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from duolog import SessionState, WatchedEvent, ZkClient, zk_keeper
+from duolog import SessionState, WatchedEvent, ZkClient
+from duolog.zk import keeper as zk_keeper
 from duolog_protocol.errors import (
     ConnectionClosedError,
     ConnectionLostError,
@@ -18,7 +19,7 @@ from duolog_protocol.errors import (
 )
 from duolog_protocol.types import EventType, KeeperState
 from duolog_runtime.connection import ClientLink
-from tests.support import until
+from tests.harness.waits import until
 
 from .zk_support import FaultyConnect, Zk, fault_at, no_faults
 

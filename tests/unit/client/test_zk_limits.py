@@ -112,7 +112,7 @@ async def test_the_limit_is_the_setting_of_the_server() -> None:
 async def test_the_client_accepts_what_the_server_may_store(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("duolog.zk_keeper.MAX_FRAME_BYTES", 16 * 1024)
+    monkeypatch.setattr("duolog.zk.keeper.MAX_FRAME_BYTES", 16 * 1024)
     async with Zk() as server:
         client = await server.client()
         data = bytes(500_000)

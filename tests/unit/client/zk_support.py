@@ -8,7 +8,7 @@ from collections.abc import Callable
 from typing import Any
 
 from duolog import ZkClient
-from duolog_cluster.cluster import Cluster
+from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest
 from duolog_protocol.connection import Push, Response
 from duolog_protocol.errors import ConnectionLostError, zk_error

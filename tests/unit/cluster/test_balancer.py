@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from duolog import TopicPartition
-from duolog_cluster.cli.reassignment_plan import balanced
+from duolog_cluster.cli.admin.reassignment_plan import balanced
 
 MB = 1_000_000
 

@@ -6,7 +6,9 @@ from itertools import permutations
 
 import pytest
 
-from duolog_cluster.cli import group, produce, topic, zk
+from duolog_cluster.cli import zk
+from duolog_cluster.cli.admin import group, topic
+from duolog_cluster.cli.records import produce
 
 
 @pytest.mark.parametrize("words", list(permutations([("t",), ("-K", ":"), ("-q",), ("-p", "3")])))

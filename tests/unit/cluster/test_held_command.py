@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from duolog_cluster.cli import held_command
-from duolog_cluster.cli.held_command import run_held
-from tests.support import until
+from duolog_cluster.cli.zk import held_command
+from duolog_cluster.cli.zk.held_command import run_held
+from tests.harness.waits import until
 
 
 class Life:

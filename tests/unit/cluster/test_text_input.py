@@ -8,7 +8,7 @@ import pytest
 
 from duolog import Error
 from duolog_cluster.cli.common import unescaped
-from duolog_cluster.cli.text_input import Line, LineReader
+from duolog_cluster.cli.common.text_input import Line, LineReader
 
 TEXT = "kéy\tvalue\n\nlast"
 LINES = ["kéy\tvalue".encode(), b"", b"last"]

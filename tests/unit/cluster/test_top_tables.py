@@ -14,7 +14,7 @@ from duolog.values import (
     ReplicaDescription,
     TopicDescription,
 )
-from duolog_cluster.cli.top_tables import TOPICS, Sample, Table, tables, text_of
+from duolog_cluster.cli.admin.top_tables import TOPICS, Sample, Table, tables, text_of
 
 ZERO, ONE = TopicPartition("events", 0), TopicPartition("events", 1)
 INTERNAL = TopicPartition("__consumer_offsets", 0)

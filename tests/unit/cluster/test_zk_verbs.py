@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from duolog import ZkClient
-from duolog_cluster.cli import zk_verbs
+from duolog_cluster.cli.zk import verbs as zk_verbs
 from duolog_protocol.errors import BadVersionError, Error, NoNodeError, SessionExpiredError
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.client.zk_support import Zk
 
 

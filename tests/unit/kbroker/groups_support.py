@@ -24,9 +24,9 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
 from kbroker.controller.metadata_image import EMPTY_IMAGE, MetadataImage
-from kbroker.coordination.timers import Timers
+from kbroker.coordinator_common.timers import Timers
+from kbroker.groups.classic.members import Client
 from kbroker.groups.coordinator import PartitionCoordinator
-from kbroker.groups.members import Client
 from kbroker.groups.replay import Replay
 from kbroker.groups.settings import GroupSettings
 

@@ -24,7 +24,7 @@ from duolog_protocol.frames import Frame
 from duolog_protocol.zk import zk_messages as zk
 from duolog_runtime import connection
 from duolog_runtime.connection import ClientLink, ServerLink, connect, describe_os_error
-from tests.support import until
+from tests.harness.waits import until
 
 
 class EchoServer:

@@ -16,7 +16,7 @@ from duolog_runtime.disk import (
     InlineDisk,
     run_on_disk,
 )
-from tests.support import until
+from tests.harness.waits import until
 
 
 class Log:

@@ -23,7 +23,7 @@ from duolog_runtime.http_server import (
     text_response,
 )
 from duolog_runtime.logs import RecordingLogger
-from tests.support import until
+from tests.harness.waits import until
 
 FIRST = "GET /ok?a=1 HTTP/1.1\r\n"
 

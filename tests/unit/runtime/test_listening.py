@@ -10,7 +10,7 @@ import pytest
 
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.listening import close_servers, listen, port_of, stop_accepting
-from tests.support import until
+from tests.harness.waits import until
 
 
 async def test_connections_accepted_just_before_the_end_are_closed() -> None:

@@ -23,7 +23,7 @@ from duolog_runtime.tasks import (
     refuse_optimized_python,
     run_daemon,
 )
-from tests.support import until
+from tests.harness.waits import until
 
 ROOT = Path(__file__).resolve().parents[3]
 LOOPS = pytest.mark.parametrize("loop", ["asyncio", "uvloop"])

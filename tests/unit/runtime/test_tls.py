@@ -25,8 +25,8 @@ from duolog_runtime.connection import ServerLink, new_scratch
 from duolog_runtime.logs import RecordingLogger
 from duolog_runtime.tls import MAX_HANDSHAKE_BYTES, TlsLayer, TlsState
 from duolog_runtime.tls_context import LOOK_INTERVAL_MS, ClientAuth, ServerTls, TlsFiles
-from tests.support import until
-from tests.tls_files import client_context, copy_tls_files
+from tests.harness.tls_files import client_context, copy_tls_files
+from tests.harness.waits import until
 
 UNSENT_BYTES = 4 * 1024 * 1024
 

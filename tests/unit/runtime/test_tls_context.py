@@ -18,7 +18,7 @@ from duolog_runtime.tls_context import (
     client_tls_context,
     server_tls_context,
 )
-from tests.tls_files import copy_tls_files
+from tests.harness.tls_files import copy_tls_files
 
 
 @pytest.fixture

@@ -12,15 +12,15 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from duolog_protocol.broker import consumer_protocol
+from duolog_protocol.broker import classic_subscriptions as consumer_protocol
 from duolog_protocol.broker import group_messages as messages
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import BrokerError, DecodeError
 from duolog_protocol.types import TopicPartition
 
-from ..errors import join_error, sync_error
-from ..members import Client, JoinReply, SyncReply
-from ..subscriptions import CONSUMER_PROTOCOL_TYPE
+from ..classic.errors import join_error, sync_error
+from ..classic.members import Client, JoinReply, SyncReply
+from ..classic.subscriptions import CONSUMER_PROTOCOL_TYPE
 from .group import ConsumerGroup
 from .heartbeats import MAX_SUBSCRIPTION_BYTES, admit, check_room, find_member
 from .member import Classic, Consumer, MemberState, Partition, Profile

@@ -20,9 +20,9 @@ from duolog_protocol.broker.group_messages import OffsetCommitRequest
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import BrokerError
 
-from ...coordination.patterns import Pattern
-from ...coordination.record_fields import MAX_STRING_BYTES
-from ..members import Client
+from ...coordinator_common.patterns import Pattern
+from ...coordinator_common.record_fields import MAX_STRING_BYTES
+from ..classic.members import Client
 from ..settings import GroupSettings
 from .group import ConsumerGroup
 from .member import Consumer, MemberState, Partition, Profile, by_topic

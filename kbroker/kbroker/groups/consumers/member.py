@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from duolog_protocol.broker.group_messages import JoinGroupProtocol
 
-from ...coordination.timers import Timer
+from ...coordinator_common.timers import Timer
 
 Partition = tuple[str, int]
 """The id of a topic, and the number of a partition."""

@@ -7,16 +7,16 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from duolog_protocol.broker import consumer_protocol as formats
+from duolog_protocol.broker import classic_subscriptions as formats
 from duolog_protocol.broker.group_messages import LeaveGroupRequest, LeavingMember
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import BrokerError, DecodeError
 
-from ..members import Member
-from ..membership import Membership
+from ..classic.members import Member
+from ..classic.membership import Membership
+from ..classic.subscriptions import CONSUMER_PROTOCOL_TYPE
 from ..offsets_topic_records import GroupValue, StoredMember, encode_group_key, encode_group_value
 from ..settings import GroupSettings
-from ..subscriptions import CONSUMER_PROTOCOL_TYPE
 from .classic_members import encoded_assignment, with_ids
 from .group import ConsumerGroup
 from .member import Classic, MemberState, Profile, Progress

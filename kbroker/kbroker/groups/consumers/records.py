@@ -13,7 +13,7 @@ from typing import Final
 from duolog_protocol.broker.group_messages import JoinGroupProtocol
 from duolog_protocol.kafka.wire import LENGTHS, topic_id_bytes, topic_id_text
 
-from ...coordination.record_fields import FieldReader, UnreadableRecordError
+from ...coordinator_common.record_fields import FieldReader, UnreadableRecordError
 from .member import Classic, MemberState, Partition, Profile, Progress, by_topic
 
 _VERSION: Final = b"\0\0"

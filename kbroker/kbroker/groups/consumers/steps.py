@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from ...coordination.timers import Timer, Timers
+from ...coordinator_common.timers import Timer, Timers
 
 PORTION: Final = 2_000
 """Cost of the steps in one turn of the event loop. A unit is about a microsecond."""

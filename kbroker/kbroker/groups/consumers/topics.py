@@ -8,7 +8,7 @@ from typing import Final
 from zlib import adler32, crc32
 
 from ...controller.metadata_image import TopicImage
-from ...coordination.patterns import Pattern
+from ...coordinator_common.patterns import Pattern
 from ..group_store import GroupStore
 from ..offsets_topic_records import KindKey
 from ..surroundings import Surroundings

@@ -7,9 +7,9 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
 from duolog_protocol.kafka.conversions import GROUP_OPERATIONS
 
+from ...groups.classic.members import Client
 from ...groups.consumers.group import ConsumerGroup
 from ...groups.consumers.heartbeats import check_request, describe
-from ...groups.members import Client
 from ..coordinators.group_coordinator import GroupCoordinator
 from ..network.requests import Handler, RequestContext
 

@@ -64,9 +64,9 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, InvalidRequestError
 
 from ...controller.metadata_image import NO_LEADER
+from ...groups.classic.errors import join_error, sync_error
+from ...groups.classic.members import Client
 from ...groups.consumers.group import ConsumerGroup
-from ...groups.errors import join_error, sync_error
-from ...groups.members import Client
 from ..control_plane import ControlPlane
 from ..coordinators.coordinator_host import CoordinatorHost, CoordinatorTopic
 from ..coordinators.group_coordinator import GroupCoordinator

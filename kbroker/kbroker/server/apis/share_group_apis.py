@@ -22,9 +22,9 @@ from duolog_protocol.errors import BrokerError, Error
 from duolog_runtime.steps import run_now
 
 from ...controller.metadata_image import MetadataImage
-from ...groups.members import Client
-from ...groups.share_group import ShareGroup, check_heartbeat
-from ...groups.share_progress import NO_STATE
+from ...groups.classic.members import Client
+from ...groups.shares.group import ShareGroup, check_heartbeat
+from ...groups.shares.progress import NO_STATE
 from ..coordinators.group_coordinator import GroupCoordinator
 from ..coordinators.share_states import ShareStates
 from ..network.broker_calls import BrokerCalls

@@ -19,7 +19,7 @@ from duolog_protocol.errors import BrokerError, InvalidRequestError
 
 from ...access.check import DENIED
 from ...access.share_permissions import TOPIC, Restricted, unrestricted
-from ...groups.share_group import check_member
+from ...groups.shares.group import check_member
 from ...shares.delivery import Delivery
 from ...shares.sessions import MAX_PARTITIONS, PartitionId, Session, Sessions
 from ...shares.window import check_batches

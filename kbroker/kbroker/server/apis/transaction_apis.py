@@ -27,7 +27,7 @@ from duolog_runtime.logs import Logger
 
 from ...config import BrokerConfig
 from ...controller.topic_names import CONSUMER_OFFSETS, name_problem
-from ...coordination.patterns import Pattern
+from ...coordinator_common.patterns import Pattern
 from ...groups.coordinator import MAX_NAME_BYTES
 from ...transactions.coordinator import NO_PRODUCER
 from ...transactions.state_records import State, Transaction

@@ -19,7 +19,6 @@ from duolog_protocol.errors import ConfigError
 from duolog_runtime.config import field_docs
 
 from ...config import TOPIC_DEFAULTS, BrokerConfig, field_of
-from ...kafka_settings import DURATIONS, TUNING
 from ...partitions.setting_types import (
     INT32_MAX,
     InvalidSettingError,
@@ -30,6 +29,7 @@ from ...partitions.setting_types import (
 )
 from ...partitions.throttle import Throttle
 from ...partitions.topic_config import RULES, TopicConfig, documentation
+from ...settings.kafka_settings import DURATIONS, TUNING
 
 _LISTENERS: Final = ("host", "port", "advertised_host")
 _RENAMED: Final = {"data": "log.dirs", "rack": "broker.rack", "zookeeper": "zookeeper.connect"}

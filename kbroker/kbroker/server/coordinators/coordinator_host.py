@@ -24,8 +24,8 @@ from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
 
 from ...controller.metadata_image import MetadataImage
-from ...coordination.record_writer import RecordWriter
-from ...coordination.timers import Timers
+from ...coordinator_common.record_writer import RecordWriter
+from ...coordinator_common.timers import Timers
 from ...groups.hashing import partition_of
 from ...groups.replay import Replay
 

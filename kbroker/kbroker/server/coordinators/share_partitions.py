@@ -26,7 +26,7 @@ from duolog_runtime.logs import Logger
 from duolog_runtime.steps import run_steps
 
 from ...groups.group_config import duration_ms
-from ...groups.share_settings import ShareSettings
+from ...groups.shares.settings import ShareSettings
 from ...partitions.purgatory import Purgatory
 from ...shares.sessions import PartitionId
 from ...shares.window import Limits, Window

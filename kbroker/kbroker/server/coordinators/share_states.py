@@ -14,7 +14,7 @@ from duolog_protocol.broker.share_messages import (
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import Error
 
-from ...groups.share_group import ShareGroup
+from ...groups.shares.group import ShareGroup
 from ..network.broker_calls import BrokerCalls
 from ..replication.replica_manager import ReplicaManager
 from .group_coordinator import GroupCoordinator

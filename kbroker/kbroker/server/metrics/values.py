@@ -19,10 +19,10 @@ from duolog_protocol.broker.broker_messages import FETCH, PRODUCE
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.heap import resident_bytes
 
+from ...groups.classic.membership import GroupState
 from ...groups.consumers.group import STATES as CONSUMER_STATES
 from ...groups.consumers.group import ConsumerGroup
 from ...groups.kinds import KINDS
-from ...groups.membership import GroupState
 from ...transactions.state_records import State
 from ..counters import quantile_us
 from .endpoint import MetricsEndpoint, Row, histogram, labels

@@ -23,7 +23,7 @@ from duolog_runtime.logs import Logger
 
 from ...config import BrokerConfig
 from ...controller.metadata_image import BrokerInfo
-from ...security_config import listener_security
+from ...settings.security_config import listener_security
 
 if TYPE_CHECKING:
     from duolog_runtime.sasl_client import Mechanism
@@ -100,7 +100,7 @@ def dialer_of(config: BrokerConfig, clock: Clock, log: Logger) -> Dialer:
     name = config.inter_broker_listener()
     listener, tls = listener_security(config)[name], None
     if listener.has_tls:
-        from ...security_files import tls_files
+        from ...settings.security_files import tls_files
 
         checks_host = bool(config.ssl_endpoint_identification_algorithm)
         tls = followed_tls(tls_files(listener), checks_host, clock, log)

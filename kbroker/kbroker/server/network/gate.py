@@ -22,7 +22,7 @@ from ...access.quotas import Quotas
 from ...access.rules import Rules
 from ...access.users import Users
 from ...config import BrokerConfig
-from ...security_config import ListenerSecurity, listener_security, split
+from ...settings.security_config import ListenerSecurity, listener_security, split
 from .limited_log import LimitedLog
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ class Gate:
 
     def _new_mechanisms(self, enabled: set[str], log: Logger) -> Mechanisms:
         from ...access.sasl import Mechanisms
-        from ...security_files import UsersFile
+        from ...settings.security_files import UsersFile
 
         verify = None
         if "OAUTHBEARER" in enabled:

@@ -22,8 +22,8 @@ from duolog_runtime.tls_context import ServerTls
 
 from ...access.principal_mapping import PrincipalMapping
 from ...access.rules import ANONYMOUS
-from ...security_config import ListenerSecurity
-from ...security_files import tls_files
+from ...settings.security_config import ListenerSecurity
+from ...settings.security_files import tls_files
 
 
 class TlsListener:

@@ -3,7 +3,7 @@
 import asyncio
 from contextlib import asynccontextmanager
 
-from duolog_cluster.cluster import Cluster
+from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker import security_messages as m

@@ -18,8 +18,8 @@ from kbroker.access.quotas import PRODUCE_RATE, Quotas
 from kbroker.access.sasl import LoginError, Mechanisms, derive
 from kbroker.access.users import Users
 from kbroker.config import BrokerConfig
-from kbroker.security_config import listener_security
-from kbroker.security_files import tls_files
+from kbroker.settings.security_config import listener_security
+from kbroker.settings.security_files import tls_files
 
 NAMES = ["a", "ab", "abc", "b", "*"]
 HOSTS = {"*": True, "::1": True, "0:0:0:0:0:0:0:1": True, "::/64": True, "10.0.0.1": False}

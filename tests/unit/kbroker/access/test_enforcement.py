@@ -14,7 +14,7 @@ from duolog_protocol.broker import transaction_messages as txn
 from duolog_protocol.errors import BrokerError, ConnectionLostError, broker_error
 from duolog_protocol.kafka.wire import topic_id_bytes
 from kbroker.server.control.access_store import AccessStore
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.protocol.kafka.oracle import MESSAGES, leaves
 
 from .support import acl, ask, new_topics, secured

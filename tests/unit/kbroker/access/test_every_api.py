@@ -15,7 +15,7 @@ from duolog_protocol.kafka.layouts import KAFKA_APIS
 from duolog_protocol.kafka.wire import topic_id_bytes
 from kbroker.access.permissions import PERMISSIONS
 from kbroker.server.network.api_table import Apis
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.protocol.kafka.oracle import MESSAGES, Codec, covers, leaves
 
 from .support import acl, ask, new_topics, secured

@@ -21,8 +21,8 @@ from duolog_protocol.errors import AuthenticationFailedError, ConnectionLostErro
 from duolog_runtime.clocks import RealClock
 from duolog_runtime.sasl_client import salted_password
 from kbroker.server.metrics.values import collect
-from tests.support import until
-from tests.tls_files import client_context, copy_tls_files
+from tests.harness.tls_files import client_context, copy_tls_files
+from tests.harness.waits import until
 
 from .support import ask, new_topics, secured
 

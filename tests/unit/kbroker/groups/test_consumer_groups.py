@@ -2,17 +2,17 @@
 
 import pytest
 
+from duolog_protocol.broker.classic_subscriptions import Subscription, encode_subscription
 from duolog_protocol.broker.consumer_group_messages import ConsumerGroupHeartbeatRequest
-from duolog_protocol.broker.consumer_protocol import Subscription, encode_subscription
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import BrokerError, ConfigError
 from duolog_protocol.types import TopicPartition
 from kbroker.controller.features import SUPPORTED
 from kbroker.controller.metadata_image import EMPTY_IMAGE, PartitionImage, TopicImage
-from kbroker.coordination.patterns import Pattern
+from kbroker.coordinator_common.patterns import Pattern
+from kbroker.groups.classic.members import Client
 from kbroker.groups.consumers import records
 from kbroker.groups.consumers.member import MemberState, Progress
-from kbroker.groups.members import Client
 from kbroker.groups.settings import GroupSettings
 from tests.unit.kbroker.groups_support import Groups, Reply
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from duolog_protocol.broker.group_messages import OffsetCommitPartition
-from kbroker.coordination.record_batches import record_ends
-from kbroker.coordination.record_fields import UnreadableRecordError
+from kbroker.coordinator_common.record_batches import record_ends
+from kbroker.coordinator_common.record_fields import UnreadableRecordError
 from kbroker.groups.commits import prepare_commit
 from kbroker.groups.offsets_topic_records import (
     GroupKey,

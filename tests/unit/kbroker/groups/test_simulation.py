@@ -19,10 +19,10 @@ from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
-from kbroker.coordination.record_writer import Batch
-from kbroker.coordination.timers import Timers
+from kbroker.coordinator_common.record_writer import Batch
+from kbroker.coordinator_common.timers import Timers
+from kbroker.groups.classic.members import Client
 from kbroker.groups.coordinator import PartitionCoordinator
-from kbroker.groups.members import Client
 from kbroker.groups.replay import Replay
 from kbroker.groups.settings import GroupSettings
 

@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from duolog_cluster.cluster import Cluster
+from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.errors import ConnectionLostError, LogOfflineError
 from duolog_runtime.connection import ClientLink, connect
 from kbroker.server.broker import SESSION_FILE
 from kbroker.storage.flush import FlushTarget
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.kbroker.server.network.connections_support import ask, no_push
 from tests.unit.kbroker.server.network.test_connections import fetch, produce
 from tests.unit.kbroker.server.network.test_kafka_connections import METADATA, Client, metadata

@@ -7,7 +7,7 @@ from uuid import UUID
 from duolog_protocol.broker.share_messages import ShareProgress, StoredRange, StoreShareStateRequest
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from kbroker.controller.metadata_image import TopicImage
-from kbroker.groups.share_progress import GroupProgress
+from kbroker.groups.shares.progress import GroupProgress
 
 TOPIC = TopicImage("t", "id", {}, {})
 

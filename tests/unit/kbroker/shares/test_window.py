@@ -17,8 +17,8 @@ from duolog_protocol.broker.share_messages import (
     ShareProgress,
 )
 from duolog_protocol.errors import BrokerError, InvalidRequestError
-from kbroker.coordination.record_batches import encode_batch, record_ends
-from kbroker.groups.share_group import partitions_of
+from kbroker.coordinator_common.record_batches import encode_batch, record_ends
+from kbroker.groups.shares.group import partitions_of
 from kbroker.shares.delivery import Delivery
 from kbroker.shares.window import MAX_EXCESS, WHOLE_BATCHES, Limits, Window, check_batches
 

@@ -11,8 +11,8 @@ from duolog_protocol.broker.group_messages import TopicPartitionName
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
-from kbroker.coordination.record_fields import UnreadableRecordError
-from kbroker.coordination.timers import Timers
+from kbroker.coordinator_common.record_fields import UnreadableRecordError
+from kbroker.coordinator_common.timers import Timers
 from kbroker.groups.replay import Replay
 from kbroker.transactions.coordinator import (
     ABORT_RETRY_MS,

@@ -5,7 +5,7 @@ from typing import Annotated, NamedTuple
 import pytest
 
 from duolog_protocol.broker.declaration import Int8, Int32, Records, Uuid
-from duolog_protocol.kafka.layout import layout_of, parse
+from duolog_protocol.kafka.notation import layout_of, parse
 from duolog_protocol.kafka.request_compiler import RequestCompiler
 from duolog_protocol.kafka.response_compiler import ResponseCompiler
 

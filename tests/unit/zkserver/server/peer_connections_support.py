@@ -23,7 +23,7 @@ from duolog_protocol.quorum.quorum_messages import (
 )
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
-from tests.support import until
+from tests.harness.waits import until
 from zkserver.server.peer_connections import PeerConnections, PeerLink
 
 ENSEMBLE_ID = 0xE5

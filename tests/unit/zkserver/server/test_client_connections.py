@@ -21,7 +21,7 @@ from duolog_runtime.connection import ServerLink
 from duolog_runtime.logs import RecordingLogger
 from duolog_runtime.tls import TlsLayer
 from duolog_runtime.tls_context import ServerTls, TlsFiles
-from tests.tls_files import client_context, copy_tls_files
+from tests.harness.tls_files import client_context, copy_tls_files
 from zkserver.core.connection import Connection
 from zkserver.core.events import ConnectionLost, Event, Received
 from zkserver.server.client_connections import (

@@ -29,7 +29,7 @@ from duolog_protocol.quorum.quorum_messages import (
     RefusalReason,
 )
 from duolog_runtime.connection import USER_TIMEOUT
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.zkserver.server.peer_connections_support import (
     ELECTION,
     ENSEMBLE_ID,

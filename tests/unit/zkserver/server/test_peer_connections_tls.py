@@ -25,8 +25,8 @@ from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
 from duolog_runtime.tls import TlsLayer
 from duolog_runtime.tls_context import LOOK_INTERVAL_MS, PeerTls
-from tests.support import until
-from tests.tls_files import copy_tls_files
+from tests.harness.tls_files import copy_tls_files
+from tests.harness.waits import until
 from tests.unit.zkserver.server.peer_connections_support import (
     ELECTION,
     HOST,

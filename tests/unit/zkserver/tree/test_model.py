@@ -15,7 +15,7 @@ import pytest
 from duolog_protocol.errors import StorageError
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl
 from duolog_protocol.zk import zk_messages as zk
-from tests.sim.checkers.zk_model import ModelTree
+from tests.checkers.zk_model import ModelTree
 from zkserver.tree.datatree import Node
 from zkserver.tree.snapshot import Snapshot
 from zkserver.tree.snapshot_loading import load_snapshot

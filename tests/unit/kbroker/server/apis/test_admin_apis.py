@@ -11,7 +11,7 @@ import pytest
 
 from duolog import Producer
 from duolog.zk import ZkClient
-from duolog_cluster.cluster import Cluster
+from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.broker import admin_messages as admin
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker.admin_messages import (
@@ -22,7 +22,7 @@ from duolog_protocol.broker.admin_messages import (
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import NotControllerError
 from kbroker.controller import znodes
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.kbroker.server.apis.admin_support import LONG_MS, AdminClient, admin_client
 from tests.unit.kbroker.server.network.test_kafka_connections import Client
 from tests.unit.protocol.kafka.oracle import Codec

@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from duolog.zk import ZkClient
-from duolog_cluster.cluster import Cluster, Member
+from duolog_cluster.testing.cluster import Cluster, Member
 from duolog_protocol.broker.admin_messages import (
     ALTER_CONFIGS,
     DESCRIBE_RESOURCES,
@@ -34,7 +34,7 @@ from duolog_protocol.broker.cluster_messages import (
 from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.controller import znodes
 from kbroker.partitions.topic_config import RULES
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.kbroker.server.apis.admin_support import AdminClient, admin_client
 
 SET, DELETE, APPEND, SUBTRACT = ConfigOperation

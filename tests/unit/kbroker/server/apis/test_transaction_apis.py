@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from duolog_cluster.cluster import Cluster
+from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.batches.records import TRANSACTIONAL_BIT, BatchBuilder, iter_headers
 from duolog_protocol.broker import broker_messages as kb
@@ -21,7 +21,7 @@ from duolog_protocol.errors import BrokerError
 from kbroker.controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from kbroker.server.coordinators.transaction_verifier import TransactionVerifier
 from kbroker.server.network.broker_calls import BrokerCalls
-from tests.support import until
+from tests.harness.waits import until
 
 KEYS = tuple(gm.TopicPartitionName("a", number) for number in range(3))
 A = KEYS[0]

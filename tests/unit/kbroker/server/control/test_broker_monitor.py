@@ -8,13 +8,13 @@ from collections.abc import AsyncIterator
 import pytest
 
 from duolog.zk import ZkClient
-from duolog.zk_transaction import failure_of
-from duolog_cluster.cluster import Cluster, Member
+from duolog.zk.transaction import failure_of
+from duolog_cluster.testing.cluster import Cluster, Member
 from duolog_runtime.logs import RecordingLogger
 from kbroker.controller import znodes
 from kbroker.controller.metadata_image import BrokerInfo
 from kbroker.server.control.broker_monitor import BrokerMonitor
-from tests.support import until
+from tests.harness.waits import until
 
 LONG_SESSION = {"zookeeper_session_timeout_ms": 40_000}
 """Longer than any condition is waited for: no session expires in these tests."""

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from duolog.zk import SessionState, ZkClient
-from duolog.zk_transaction import Transaction, failure_of
-from duolog_cluster.cluster import Cluster
+from duolog.zk.transaction import Transaction, failure_of
+from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.broker.broker_messages import (
     CreateTopicResponse,
     NewTopicRequest,
@@ -45,7 +45,7 @@ from kbroker.server.control.cluster_control import ClusterControl
 from kbroker.server.control.registrar import Registrar
 from kbroker.server.control.registration import Registration
 from kbroker.server.control.session_file import close_session
-from tests.support import until
+from tests.harness.waits import until
 
 LONG_MS = 20_000
 

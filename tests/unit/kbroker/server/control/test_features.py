@@ -10,7 +10,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError
 from kbroker.controller import znodes
 from kbroker.controller.features import NO_FEATURES, SUPPORTED, Features
-from tests.support import until
+from tests.harness.waits import until
 
 from .test_controller_link import LONG_MS, Broker, World
 from .test_controller_link import world as world  # noqa: PLC0414

@@ -8,7 +8,7 @@ from typing import NoReturn
 
 import pytest
 
-from duolog_cluster.cluster import Cluster
+from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, BrokerRequestTimedOutError

@@ -12,7 +12,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import RealClock
 from kbroker.groups.coordinator import PartitionCoordinator
 from kbroker.server.coordinators import coordinator_host
-from tests.support import until
+from tests.harness.waits import until
 
 from ...group_server_support import GroupServer, MemoryTopic, serving
 

@@ -8,7 +8,7 @@ from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
 from kbroker.partitions.topic_config import TopicConfig
 from kbroker.server.logs.log_manager import LogManager
-from tests.sim.disk_lanes import DiskLanes
+from tests.sim.broker.disk_lanes import DiskLanes
 from tests.unit.kbroker.storage_support import append, batch
 
 

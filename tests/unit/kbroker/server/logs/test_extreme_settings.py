@@ -11,7 +11,7 @@ from duolog_cluster.sim import SimCluster, SimWorld
 from duolog_protocol.broker.admin_messages import ConfigType
 from duolog_protocol.errors import BrokerError
 from kbroker.partitions.topic_config import RULES
-from tests.support import wait
+from tests.harness.waits import wait
 
 BUSY = {"cleanup.policy": "compact,delete", "segment.ms": "100", "min.cleanable.dirty.ratio": "0"}
 REFUSALS = {("max.message.bytes", "0"): 10, ("segment.bytes", "14"): 18}

@@ -10,7 +10,7 @@ from duolog_runtime.file_pool import PooledFile
 from kbroker.storage import journal, truncation
 from kbroker.storage.flush import FlushTarget, Unsynced
 from kbroker.storage.log import Log
-from tests.sim.core_mutants import CoreMutant, Edit
+from tests.sim.zk.core_mutants import CoreMutant, Edit
 from tests.unit.kbroker.storage_support import content
 
 from .directory_support import Directory

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition
-from duolog_cluster.cluster import Cluster
 from duolog_cluster.sim import SimCluster, SimWorld
+from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.broker.broker_messages import ProducePartition
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import LogOfflineError
@@ -20,7 +20,7 @@ from duolog_runtime.disk import InlineDisk
 from kbroker.server.logs.log_cleaner import LogCleaner
 from kbroker.server.logs.log_manager import FAILED_SYNC_FILE
 from kbroker.storage.compaction import Compaction
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.kbroker.server.replication.test_replica_manager import World, encode
 from tests.unit.kbroker.storage.compaction_support import keyed
 

@@ -12,7 +12,7 @@ from duolog_protocol.broker import broker_messages as kb
 from duolog_runtime.disk import InlineDisk
 from kbroker.server.network.response_memory import ResponseMemory
 from kbroker.server.replication.delayed import ColdReads, DelayedFetch
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.kbroker.server.network.connections_support import World as BrokerWorld
 from tests.unit.kbroker.server.network.connections_support import broker_world
 from tests.unit.kbroker.server.network.test_kafka_connections import (

@@ -35,7 +35,7 @@ from kbroker.controller.metadata_image import (
 from kbroker.partitions.topic_config import documentation
 from kbroker.server.apis.data_apis import MAX_WAIT_MS
 from kbroker.storage.log_types import LogSlice
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.kbroker.server.network.connections_support import World, ask, broker_world
 from tests.unit.kbroker.server.replication.test_replica_manager import encode
 

@@ -15,7 +15,7 @@ import pytest
 from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.batches.records import iter_headers
 from duolog_protocol.error_codes import KafkaErrorCode
-from tests.support import until
+from tests.harness.waits import until
 from tests.unit.kbroker.server.network.connections_support import World, broker_world
 from tests.unit.kbroker.server.replication.test_replica_manager import encode
 from tests.unit.protocol.kafka.oracle import Codec

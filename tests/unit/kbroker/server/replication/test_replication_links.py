@@ -18,7 +18,7 @@ from kbroker.controller.metadata_image import (
     TopicImage,
 )
 from kbroker.server.replication.links import ReplicationLinks
-from tests.support import until
+from tests.harness.waits import until
 
 from ..network.connections_support import LONG_MS, World, ask, broker_world
 from .test_replica_manager import encode

@@ -1,0 +1,168 @@
+"""Claims about kbroker and Apache Kafka with the same client, librdkafka.
+
+    python -m bench.kafka.kafka_clients --kafka-libs DIR --rdkafka-performance PATH
+
+- Records of 100 bytes and of 1 KB, one partition, acks=all: produce ≥ 1.2 × and consume ≥ 1 × of
+  Apache Kafka's rate. One record at a time, with client and broker on one core: ≥ 1.5 ×.
+- `duolog up` with an empty directory acknowledges its first record in ≤ 1/12 of the time.
+- kbroker uses ≤ 60 MB of resident memory when it is idle, and ≤ 150 MB after the load.
+
+Apache Kafka acknowledges records before their fsync, so the claims refer to
+`durability=replicated`; results for `fsync` are also in the table.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import sys
+import time
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from tests.harness.originals import ApacheKafka
+from tests.harness.processes import Process, kbroker, zkserver
+
+from ..common.session import Figures, Session, Wanted, claim, parser
+from . import rdkafka
+
+NAMES: Final = ["kafka_libs", "rdkafka_performance"]
+SIZES: Final = {100: 3, 1000: 1}
+"""Record size in bytes -> multiple of `--count`."""
+SETTLE_S: Final = 2
+
+
+def rates(
+    arguments: argparse.Namespace, broker: Process, port: int, configs: dict[str, str]
+) -> Figures:
+    """Measure all rates with new topics."""
+    tool, found = arguments.rdkafka_performance, Figures()
+    for size, factor in SIZES.items():
+        topic, count = rdkafka.create_topic(port, configs), arguments.count * factor
+        found[f"produce_{size}"] = rdkafka.produced_per_s(tool, port, topic, size, count)
+        found[f"consume_{size}"] = rdkafka.consumed_per_s(tool, port, topic, size, count)
+        rdkafka.delete_topic(port, topic)
+    cores = os.sched_getaffinity(0)
+    broker.pin({min(cores)})
+    try:
+        topic = rdkafka.create_topic(port, configs)
+        found |= rdkafka.one_at_a_time(port, topic, arguments.singles)
+    finally:
+        broker.pin(cores)
+    return found
+
+
+def start_ours(directory: Path) -> Figures:
+    """Measure `duolog up` with an empty directory until a record is acknowledged."""
+    command = [sys.executable, "-m", "duolog_cluster", "up", "--json", "--port", "0"]
+    with Process(
+        [*command, "--data", str(directory)], directory.with_suffix(".log"), speaks=True
+    ) as pair:
+        port = int(json.loads(pair.first_line())["bootstrap_servers"].rpartition(":")[2])
+        return {"first_record_s": rdkafka.first_record_at(port, "first") - pair.started_at}
+
+
+def start_theirs(arguments: argparse.Namespace, directory: Path) -> Figures:
+    """Measure Apache Kafka with an empty, formatted directory until a record is acknowledged."""
+    with ApacheKafka(arguments.java, arguments.kafka_libs, directory) as kafka:
+        return {"first_record_s": rdkafka.first_record_at(kafka.port, "first") - kafka.started_at}
+
+
+def run(session: Session, arguments: argparse.Namespace) -> None:
+    """Measure and fill the table."""
+    numbers = iter(range(1_000_000))
+
+    def directory(name: str) -> Path:
+        return session.directory / f"{name}-{next(numbers)}"
+
+    compared = not session.missing
+    starts = session.alternate(
+        "start",
+        lambda: start_ours(directory("up")),
+        (lambda: start_theirs(arguments, directory("kafka"))) if compared else None,
+    )
+    twelfth = Wanted(1 / 12, at_most=True)
+    session.add(
+        starts.row("start to the first acknowledged record", "s", "first_record_s", twelfth)
+    )
+    with ExitStack() as stack:
+        coordinator = stack.enter_context(zkserver(directory("zkserver")))
+        broker = stack.enter_context(kbroker(directory("kbroker"), coordinator.port))
+        time.sleep(SETTLE_S)
+        idle_mb = broker.rss_mb()
+
+        def ours() -> Figures:
+            found = rates(arguments, broker, broker.port, {"durability": "replicated"})
+            synced = rates(arguments, broker, broker.port, {"durability": "fsync"})
+            found |= {f"fsync_{name}": value for name, value in synced.items()}
+            return found | {"idle_mb": idle_mb, "loaded_mb": broker.rss_mb()}
+
+        theirs: Callable[[], Figures] | None = None
+        if compared:
+            kafka = stack.enter_context(
+                ApacheKafka(arguments.java, arguments.kafka_libs, directory("kafka"))
+            )
+            kafka.wait_until_open()
+
+            def theirs() -> Figures:
+                found = rates(arguments, kafka, kafka.port, {})
+                return found | {"loaded_mb": kafka.rss_mb()}
+
+            topic = rdkafka.create_topic(kafka.port)
+            singles = partial(rdkafka.one_at_a_time, kafka.port, topic, arguments.singles)
+            session.warm("Apache Kafka (single records)", singles, ["single"])
+            session.warm(
+                "Apache Kafka (bulk)", theirs, ["produce_100", "produce_1000", "consume_1000"]
+            )
+        session.alternate("warm-up", ours, theirs, 1)
+        pairs = session.alternate("rates", ours, theirs)
+    for size in SIZES:
+        session.add(
+            pairs.row(f"produce {size} B, replicated", "/s", f"produce_{size}", Wanted(1.2)),
+            pairs.row(
+                f"produce {size} B, fsync",
+                "/s",
+                f"fsync_produce_{size}",
+                theirs_name=f"produce_{size}",
+            ),
+            pairs.row(f"consume {size} B", "/s", f"consume_{size}", Wanted(1)),
+        )
+    session.add(
+        pairs.row("one at a time, replicated, one core", "/s", "single", Wanted(1.5)),
+        pairs.row("one at a time, fsync, one core", "/s", "fsync_single", theirs_name="single"),
+        pairs.row("one at a time p99, replicated", "ms", "single_p99_ms"),
+    )
+    alone = pairs._replace(theirs=[])
+    idle, loaded = (Wanted(bound, at_most=True, absolute=True) for bound in (60, 150))
+    session.add(
+        alone.row("kbroker resident, idle", "MB", "idle_mb", idle),
+        alone.row("kbroker resident, after the load", "MB", "loaded_mb", loaded),
+    )
+    session.notes.append(
+        f"{arguments.count:,} records of 1 KB and three times as many of 100 bytes in each run; "
+        "the first pair is a warm-up and not counted"
+    )
+
+
+def main(arguments_given: list[str] | None = None) -> int:
+    """Run the benchmark and return the exit status."""
+    options = parser(__doc__)
+    options.add_argument(
+        "--count", type=int, default=1_000_000, help="records of 1 KB (default %(default)s)"
+    )
+    options.add_argument(
+        "--singles",
+        type=int,
+        default=3000,
+        help="number of records sent one at a time (default %(default)s)",
+    )
+    arguments = options.parse_args(arguments_given)
+    return claim("Kafka's clients: kbroker and Apache Kafka", arguments, NAMES, run, NAMES[1:])
+
+
+if __name__ == "__main__":
+    sys.exit(main())

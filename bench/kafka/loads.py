@@ -1,0 +1,247 @@
+"""The loads of `shapes`. Each is a context manager that connects its clients and yields a `Run`.
+
+A figure exists only if every record was acknowledged, and arrived where the load has consumers.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import time
+import uuid
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from tests.harness.clusters import MIN_ISR
+from tests.harness.processes import NoFigureError, Process
+
+from ..common.session import Figures
+from . import rdkafka
+
+TIMEOUT_S: Final = 60
+VALUE: Final = b'{"id":"%s","kind":"click","page":"/catalog/tools","agent":"mobile","ms":12}' % (
+    uuid.uuid4().hex.encode()
+)
+PACED_PER_S: Final = 5_000
+Run = Callable[[float], Figures]
+"""Applies a load for some seconds. `rate` and `per_cpu_s` count operations per second and per CPU
+second of the brokers; `cpu_us` and `client_us` are the CPU times of brokers and clients for one."""
+
+
+class Target(NamedTuple):
+    """A cluster under load. Its topics have a replica on each broker."""
+
+    port: int
+    brokers: Sequence[Process]
+    arguments: argparse.Namespace
+
+    @property
+    def settings(self) -> dict[str, Any]:
+        """The settings that all clients need."""
+        return {"bootstrap.servers": f"127.0.0.1:{self.port}", "log_level": 0}
+
+    def producer(self, more: dict[str, Any] | None = None) -> Producer:
+        """Return an idempotent producer whose `flush` raises if a record was refused."""
+        checks = {"delivery.report.only.error": True, "on_delivery": _on_failure}
+        return Producer(self.settings | {"enable.idempotence": True} | checks | (more or {}))
+
+    def consumer(self) -> closing[Consumer]:
+        """Return a consumer with a new group."""
+        group = {"group.id": uuid.uuid4().hex, "enable.auto.commit": False}
+        return closing(Consumer(self.settings | group))
+
+    @contextmanager
+    def topic(self, partitions: int, configs: dict[str, str] | None = None) -> Iterator[str]:
+        """Create a topic with one record in each partition, and delete it afterwards."""
+        replicas = len(self.brokers)
+        configs = (configs or {}) | (MIN_ISR if replicas > 1 else {})
+        name = rdkafka.create_topic(self.port, configs, replicas, partitions)
+        producer = self.producer()
+        for number in range(partitions):
+            producer.produce(name, VALUE, b"first", number)
+        _flush(producer)
+        del producer
+        yield name
+        rdkafka.delete_topic(self.port, name)
+
+    @contextmanager
+    def reader(self, topic: str, partitions: int) -> Iterator[Consumer]:
+        """Yield a consumer that has read the first record of each partition."""
+        with self.consumer() as consumer:
+            consumer.assign([TopicPartition(topic, number, 0) for number in range(partitions)])
+            for _ in range(partitions):
+                _expect(consumer, b"first")
+            yield consumer
+
+    def repeat(
+        self, step: Callable[[], int], client_s: Callable[[], float] = time.process_time
+    ) -> Run:
+        """Return the run that repeats `step`, which returns its number of operations."""
+
+        def clocks() -> tuple[float, float, float]:
+            return time.monotonic(), sum(each.cpu_s() for each in self.brokers), client_s()
+
+        def run(seconds: float) -> Figures:
+            before, count = clocks(), step()
+            while time.monotonic() < before[0] + seconds:
+                count += step()
+            wall, cpu, client = ((b - a) / count for a, b in zip(before, clocks(), strict=True))
+            return {
+                "rate": 1 / wall,
+                "per_cpu_s": 1 / cpu,
+                "cpu_us": cpu * 1e6,
+                "client_us": client * 1e6,
+            }
+
+        step()
+        return run
+
+
+def _on_failure(error: object, _message: object) -> None:
+    raise NoFigureError(f"a record was refused: {error}")
+
+
+def _flush(producer: Producer) -> None:
+    # Without delivery reports, librdkafka checks only every 10 ms whether a long flush is over.
+    deadline = time.monotonic() + TIMEOUT_S
+    while left := producer.flush(0.001):
+        if time.monotonic() > deadline:
+            raise NoFigureError(f"{left} records were not acknowledged within {TIMEOUT_S} s")
+
+
+def _expect(consumer: Consumer, key: bytes) -> None:
+    message = consumer.poll(TIMEOUT_S)
+    if message is None or message.key() != key:
+        found = None if message is None else message.error() or message.key()
+        raise NoFigureError(f"a consumer got {found!r} instead of the record {key!r}")
+
+
+def _bursts(target: Target, topic: str, producers: Sequence[Producer], count: int) -> Run:
+    sends = [(producers[at % len(producers)].produce, b"user-%d" % at) for at in range(count)]
+
+    def step() -> int:
+        for produce, key in sends:
+            produce(topic, VALUE, key)
+        for each in producers:
+            _flush(each)
+        return count
+
+    return target.repeat(step)
+
+
+@contextmanager
+def keyed(target: Target) -> Iterator[Run]:
+    """Send bursts of 1,000 keyed records to 100 partitions."""
+    with target.topic(100) as topic:
+        yield _bursts(target, topic, [target.producer()], 1_000)
+
+
+@contextmanager
+def compacted(target: Target) -> Iterator[Run]:
+    """Send lz4 batches with 50,000 keys to a compacted topic."""
+    with target.topic(6, {"cleanup.policy": "compact"}) as topic:
+        yield _bursts(target, topic, [target.producer({"compression.type": "lz4"})], 50_000)
+
+
+@contextmanager
+def producers(target: Target) -> Iterator[Run]:
+    """Send one record in each request, from 50 producers."""
+    with target.topic(12) as topic:
+        single = {"linger.ms": 0, "batch.num.messages": 1}
+        yield _bursts(target, topic, [target.producer(single) for _ in range(50)], 500)
+
+
+@contextmanager
+def round_trips(target: Target, partitions: int, consumers: int) -> Iterator[Run]:
+    """Send the next record when all consumers have read the previous one."""
+    with target.topic(partitions) as topic, ExitStack() as stack:
+        readers = [stack.enter_context(target.reader(topic, partitions)) for _ in range(consumers)]
+        producer, numbers = target.producer({"linger.ms": 0}), itertools.count()
+
+        def step() -> int:
+            key = b"key-%d" % next(numbers)
+            producer.produce(topic, VALUE, key)
+            for each in readers:
+                _expect(each, key)
+            return 1
+
+        yield target.repeat(step)
+        _flush(producer)
+
+
+@contextmanager
+def java_round_trips(target: Target, partitions: int) -> Iterator[Run]:
+    """Do the same with Kafka's Java clients, whose consumer uses a fetch session."""
+    with target.topic(partitions) as topic:
+        command = [
+            target.arguments.java,
+            "-XX:+UseSerialGC",
+            "-cp",
+            f"{target.arguments.kafka_libs}/*",
+        ]
+        command += [str(Path(__file__).with_name("RoundTrips.java"))]
+        command += [f"127.0.0.1:{target.port}", topic, str(partitions)]
+        log = target.brokers[0].log.with_name(f"{topic}.log")
+        with Process(command, log, speaks=True, listens=True) as java:
+            yield target.repeat(lambda: int(java.ask("50")), java.cpu_s)
+
+
+@contextmanager
+def commits(target: Target) -> Iterator[Run]:
+    """Commit 12 offsets at a time, and wait for each response."""
+    with target.topic(12) as topic, target.consumer() as consumer:
+        offsets = [TopicPartition(topic, number, 1) for number in range(12)]
+
+        def step() -> int:
+            found = consumer.commit(offsets=offsets, asynchronous=False)
+            if any(each.error for each in found):
+                raise NoFigureError(f"a commit failed: {found}")
+            return 1
+
+        def has_coordinator() -> bool:
+            try:
+                return bool(step())
+            except KafkaException:
+                return False
+
+        target.brokers[0].wait_for(has_coordinator)
+        yield target.repeat(step)
+
+
+@contextmanager
+def paced(target: Target) -> Iterator[Run]:
+    """Send 5,000 records a second over 100 partitions to a consumer; adds the figure `p99_ms`.
+
+    The latency of a record begins when it is due, so a stall also counts for the records behind it.
+    """
+    with target.topic(100) as topic, target.reader(topic, 100) as consumer:
+        producer, latencies = target.producer(), list[float]()
+
+        def step() -> int:
+            start, sent, received = time.monotonic(), 0, 0
+            while received < PACED_PER_S:
+                elapsed = time.monotonic() - start
+                if elapsed > TIMEOUT_S:
+                    raise NoFigureError(f"only {received} of {sent} records arrived")
+                while sent < min(elapsed, 1) * PACED_PER_S:
+                    producer.produce(topic, VALUE, b"%d" % sent)
+                    sent += 1
+                if (message := consumer.poll(0.001)) is not None:
+                    if (key := message.key()) is None:
+                        raise NoFigureError(f"the consumer failed: {message.error()}")
+                    latencies.append(time.monotonic() - start - int(key) / PACED_PER_S)
+                    received += 1
+            _flush(producer)  # frees the queue of the producer
+            return received
+
+        repeated = target.repeat(step)
+
+        def run(seconds: float) -> Figures:
+            latencies.clear()
+            figures = repeated(seconds)
+            return figures | {"p99_ms": sorted(latencies)[len(latencies) * 99 // 100] * 1e3}
+
+        yield run

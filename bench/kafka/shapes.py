@@ -1,0 +1,200 @@
+"""Claims about kbroker and Apache Kafka under loads with many partitions and many clients.
+
+    python -m bench.kafka.shapes --kafka-libs DIR [SHAPE ...]
+    python -m bench.kafka.shapes --alone --pairs 1 wide  only kbroker: rate and CPU per operation
+    python -m bench.kafka.shapes --checkout DIR wide    compare with another checkout of duolog
+
+The clients share the cores with the brokers. If they use more CPU time than kbroker, they limit the
+rate, and the claim refers to the operations per CPU second of the brokers. The table has both.
+
+Apache Kafka acknowledges records before their fsync, so rows without "fsync" refer to
+`durability=replicated`. It gets each load until its figures are steady.
+"""
+
+from __future__ import annotations
+
+import argparse
+import statistics
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from confluent_kafka import KafkaException
+from tests.harness.processes import Daemon, NoFigureError
+
+from ..common.session import Figures, Pairs, Row, Session, Wanted, claim, parser
+from . import loads, rdkafka
+from .loads import Run, Target
+from .replication import apache_cluster
+
+MAX_MB: Final = 150
+
+
+class Shape(NamedTuple):
+    """A load, and the claimed ratio to Apache Kafka for each `durability` that is measured."""
+
+    what: str
+    load: Callable[[Target], AbstractContextManager[Run]]
+    wanted: dict[str, float | None]
+    brokers: int = 1
+
+
+SHAPES: Final = {
+    "producers": Shape(
+        "50 producers, one record a request", loads.producers, {"replicated": 1.2, "fsync": 1}
+    ),
+    "keyed": Shape("keyed, 100 partitions", loads.keyed, {"replicated": 1.2, "fsync": 0.8}),
+    "compacted": Shape("compacted topic", loads.compacted, {"replicated": 1}),
+    "fanout": Shape(
+        "20 consumers", partial(loads.round_trips, partitions=12, consumers=20), {"replicated": 1.5}
+    ),
+    "commits": Shape("offset commits", loads.commits, {"replicated": 1.2, "fsync": None}),
+    "wide": Shape(
+        "consumer of 500 partitions",
+        partial(loads.round_trips, partitions=500, consumers=1),
+        {"replicated": 1.5},
+    ),
+    "java": Shape(
+        "Java consumer of 500 partitions",
+        partial(loads.java_round_trips, partitions=500),
+        {"replicated": 1.5},
+    ),
+    "latency": Shape(
+        "5,000 records/s, 100 partitions", loads.paced, {"replicated": 1, "fsync": None}
+    ),
+    "replicas": Shape("keyed, 3 replicas", loads.keyed, {"replicated": 1.2, "fsync": 0.8}, 3),
+}
+
+
+@contextmanager
+def kbrokers(
+    session: Session, count: int, durability: str, python: str = sys.executable
+) -> Iterator[Target]:
+    """Start a zkserver and brokers."""
+    home = Path(tempfile.mkdtemp(prefix=durability, dir=session.directory))
+    with ExitStack() as stack:
+        zk = stack.enter_context(Daemon("zkserver", home / "zkserver", python=python))
+        flags = ["--zookeeper", f"127.0.0.1:{zk.port}", "--durability", durability, "--broker-id"]
+        brokers = [
+            stack.enter_context(
+                Daemon("kbroker", home / f"kbroker-{at}", *flags, str(at), python=python)
+            )
+            for at in range(1, count + 1)
+        ]
+        rdkafka.wait_for_brokers(brokers[0].port, count)
+        yield Target(brokers[0].port, brokers, session.arguments)
+
+
+def compare(session: Session, name: str, kafka: Target | None) -> float:
+    """Add the rows of one shape. Returns the peak memory of a kbroker in MB."""
+    shape, arguments = SHAPES[name], session.arguments
+    durabilities = [arguments.durability] if arguments.durability else list(shape.wanted)
+
+    def measure(runs: dict[str, Run]) -> Figures:
+        found = {run: run(arguments.seconds) for run in dict.fromkeys(runs.values())}
+        return {
+            f"{each}_{key}": value
+            for each, run in runs.items()
+            for key, value in found[run].items()
+        }
+
+    with ExitStack() as stack:
+        enter = stack.enter_context
+        targets = {each: enter(kbrokers(session, shape.brokers, each)) for each in durabilities}
+        ours = {each: enter(shape.load(target)) for each, target in targets.items()}
+        theirs: dict[str, Run] = {}
+        if kafka is not None:
+            run = enter(shape.load(kafka))
+            theirs = dict.fromkeys(durabilities, run)
+            session.warm(
+                f"Apache Kafka ({name})", partial(run, 2), ["rate", "per_cpu_s"], shape.brokers
+            )
+        elif arguments.checkout:
+            python = f"{arguments.checkout}/.venv/bin/python"
+            for each in durabilities:
+                theirs[each] = enter(
+                    shape.load(enter(kbrokers(session, shape.brokers, each, python)))
+                )
+        if name == "java":
+            for run in [*ours.values(), *(() if kafka else theirs.values())]:
+                session.warm("the Java client", partial(run, 2), ["rate"])
+        pairs = session.alternate(
+            name, partial(measure, ours), partial(measure, theirs) if theirs else None
+        )
+        for each in durabilities:
+            add_rows(session, name, each, pairs, shape.wanted.get(each) if kafka else None)
+        return max(each.rss_mb("VmHWM") for target in targets.values() for each in target.brokers)
+
+
+def add_rows(
+    session: Session, name: str, durability: str, pairs: Pairs, bound: float | None
+) -> None:
+    """Add the figures of one shape and durability, with the claim in the row that counts."""
+    what = SHAPES[name].what + (", fsync" if durability == "fsync" else "")
+    wanted = None if bound is None else Wanted(bound, at_most=name == "latency")
+    cpu_us, client_us = (
+        statistics.median(each[f"{durability}_{key}"] for each in pairs.ours)
+        for key in ("cpu_us", "client_us")
+    )
+    first = pairs.row(what, "/s", f"{durability}_rate", wanted)
+    cpu = pairs.row(f"{what}: brokers' CPU", "/CPU s", f"{durability}_per_cpu_s")
+    if name == "latency":
+        first = pairs.row(f"{what}: p99", "ms", f"{durability}_p99_ms", wanted)
+    elif name == "compacted":
+        cpu = cpu._replace(wanted=wanted)
+    elif client_us > cpu_us:
+        first, cpu = first._replace(wanted=None), cpu._replace(wanted=wanted)
+    session.add(first, cpu)
+    print(
+        f"{what}: CPU per operation: kbroker {cpu_us:,.2f} µs, clients {client_us:,.2f} µs",
+        flush=True,
+    )
+
+
+def run(session: Session, arguments: argparse.Namespace) -> None:
+    """Measure and fill the table."""
+    names, peak_mb = arguments.shapes or list(SHAPES), 0.0
+    if session.missing and "java" in names:
+        names.remove("java")
+    for count in sorted({SHAPES[name].brokers for name in names}):
+        with ExitStack() as stack:
+            kafka = None
+            if not (session.missing or arguments.alone or arguments.checkout):
+                nodes = stack.enter_context(
+                    apache_cluster(arguments, session.directory / "kafka", count)
+                )
+                rdkafka.wait_for_brokers(nodes[0].port, count)
+                kafka = Target(nodes[0].port, nodes, arguments)
+            for name in [each for each in names if SHAPES[each].brokers == count]:
+                try:
+                    peak_mb = max(peak_mb, compare(session, name, kafka))
+                except KafkaException as error:
+                    raise NoFigureError(f"a client of {name} failed: {error}") from error
+    wanted = Wanted(MAX_MB, at_most=True, absolute=True)
+    session.add(Row("kbroker resident, peak", "MB", [peak_mb], [], wanted))
+
+
+def main(arguments_given: list[str] | None = None) -> int:
+    """Run the benchmark and return the exit status."""
+    options = parser(__doc__)
+    options.set_defaults(pairs=5)
+    options.add_argument("shapes", nargs="*", metavar="SHAPE", help=", ".join(SHAPES))
+    options.add_argument(
+        "--seconds", type=float, default=1, help="duration of each run (default %(default)s)"
+    )
+    options.add_argument("--durability", choices=["replicated", "fsync"], help="measure only this")
+    other = options.add_mutually_exclusive_group()
+    other.add_argument("--alone", action="store_true", help="measure only kbroker")
+    other.add_argument("--checkout", metavar="DIR", help="compare with the kbroker in DIR/.venv")
+    arguments = options.parse_args(arguments_given)
+    if unknown := set(arguments.shapes) - set(SHAPES):
+        options.error(f"unknown shape {min(unknown)!r}; choose from {', '.join(SHAPES)}")
+    return claim("Many partitions and many clients", arguments, ["kafka_libs"], run)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

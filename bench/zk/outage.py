@@ -1,0 +1,227 @@
+"""Claim: a failed leader interrupts writes for a shorter time than with Apache ZooKeeper.
+
+    python -m bench.zk.outage --zookeeper-classpath CLASSPATH --zkload PROGRAM
+    python -m bench.zk.outage --no-election 30 --zkload PROGRAM
+
+Both ensembles have three servers and default settings. One session writes 100 bytes every
+millisecond through a follower while the leader is killed (SIGKILL) or suspended (SIGSTOP). The
+result is the longest time between two acknowledgements: ≤ 0.3 s after a kill and ≤ 3 s after a
+suspension, as medians. `zkload` checks that all acknowledged writes exist afterwards.
+
+`--no-election MINUTES` loads all servers of a zkserver ensemble while other processes use every
+core. The leader must not change.
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import subprocess
+import sys
+import threading
+import time
+from contextlib import ExitStack
+from typing import Final
+
+from tests.harness.ensembles import (
+    NOT_SERVING,
+    Ensemble,
+    apache_maker,
+    cores,
+    free_places,
+    zkserver_maker,
+)
+from tests.harness.processes import Process
+
+from ..common.session import Figures, Measure, Session, Wanted, claim, parser
+from .generator import GeneratorError
+from .zkload import zkload
+
+SERVERS: Final = 3
+BEFORE_S: Final = 2
+"""Duration of the writes before the signal."""
+AFTER_S: Final = {"kill": (4, 4), "stop": (8, 16)}
+"""Duration of the writes after the signal, for zkserver and for Apache ZooKeeper."""
+SIGNALS: Final = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP}
+MIX: Final = "get=80,set=20"
+PART_S: Final = 20
+"""Duration of one part of the load with `--no-election`, which ends with a check of all writes."""
+LOOK_S: Final = 0.5
+
+
+def outage(program: str, ensemble: Ensemble, how: str, seconds_after: float) -> Measure:
+    """Measure the outage after a failure of the leader, and restore the server afterwards."""
+
+    def measure() -> Figures:
+        leader = ensemble.leader()
+        assert leader.process is not None
+        ports = [each.port for each in ensemble.servers if each is not leader]
+        seconds = BEFORE_S + seconds_after
+        found = zkload(
+            program,
+            ports,
+            *("outage", "-d", str(seconds), "--kill-pid", str(leader.process.pid)),
+            *("--kill-after", str(BEFORE_S), "--kill-signal", str(int(SIGNALS[how]))),
+            timeout_s=seconds + 60,
+        )
+        if how == "kill":
+            leader.kill()  # returns when the process has ended
+            leader.start()
+        else:
+            leader.send_signal(signal.SIGCONT)
+        ensemble.wait_until_serving()
+        return {
+            "gap_s": found["gap_ms"] / 1e3,
+            "unknown": found["unknown"],
+            "session_back_s": found["session_back_ms"] / 1e3,
+        }
+
+    return measure
+
+
+def run(session: Session, arguments: argparse.Namespace) -> None:
+    """Measure and fill the table."""
+    program = arguments.zkload
+    with ExitStack() as stack:
+        ours = Ensemble(zkserver_maker(), session.directory / "ours", free_places(SERVERS))
+        stack.enter_context(ours).start()
+        theirs = None
+        if not session.missing:
+            maker = apache_maker(arguments.java, arguments.zookeeper_classpath)
+            theirs = Ensemble(maker, session.directory / "theirs", free_places(SERVERS))
+            stack.enter_context(theirs).start()
+        for how, title, bound in (
+            ("kill", "leader killed: no write for", 0.3),
+            ("stop", "leader suspended: no write for", 3.0),
+        ):
+            ours_s, theirs_s = AFTER_S[how]
+            found = session.alternate(
+                how,
+                outage(program, ours, how, ours_s),
+                None if theirs is None else outage(program, theirs, how, theirs_s),
+            )
+            session.add(
+                found.row(title, "s", "gap_s", Wanted(bound, at_most=True, absolute=True)),
+                found.row("  writes with an unknown result", "", "unknown"),
+            )
+
+
+class Watcher(threading.Thread):
+    """Polls which server leads."""
+
+    def __init__(self, ensemble: Ensemble) -> None:
+        super().__init__(name="watcher", daemon=True)
+        self._ensemble = ensemble
+        self.ended = threading.Event()
+        self.seen: list[tuple[float, int, int]] = []
+        """(seconds since the start, leader, epoch) after each change."""
+        self.silent = 0
+        """Number of polls in which a server did not answer in time or did not serve."""
+        self.looks = 0
+
+    def run(self) -> None:
+        """Poll until `ended` is set."""
+        began = time.monotonic()
+        while not self.ended.wait(LOOK_S):
+            for each in self._ensemble.servers:
+                glance = each.glance()
+                self.looks += 1
+                self.silent += glance == NOT_SERVING
+                if glance.mode == "leader":
+                    now = each.server_id, glance.epoch
+                    if not self.seen or self.seen[-1][1:] != now:
+                        self.seen.append((time.monotonic() - began, *now))
+
+
+def without_election(session: Session, arguments: argparse.Namespace) -> int:
+    """Load all servers for some minutes. The exit status is 1 if there was an election."""
+    flags = ("--snap-count", "1000000000") if arguments.no_snapshots else ()
+    with ExitStack() as stack:
+        ensemble = Ensemble(
+            zkserver_maker(*flags), session.directory / "ours", free_places(SERVERS)
+        )
+        stack.enter_context(ensemble).start()
+        for number in range(arguments.spinning):
+            command = [sys.executable, "-c", "while True: pass"]
+            stack.enter_context(Process(command, session.directory / f"spinning-{number}"))
+        watcher = Watcher(ensemble)
+        watcher.start()
+        deadline = time.monotonic() + 60 * arguments.no_election
+        problem, operations, began = "", 0.0, time.monotonic()
+        busy = _cpu_s(ensemble)
+        while time.monotonic() < deadline and not problem:
+            loads = [
+                _Load(arguments.zkload, each.port, f"/load-{each.server_id}")
+                for each in ensemble.servers
+            ]
+            for load in loads:
+                load.join()
+                operations += load.operations
+                problem = problem or load.problem
+        took = time.monotonic() - began
+        watcher.ended.set()
+        watcher.join()
+        used = (_cpu_s(ensemble) - busy) / took
+    elections = len(watcher.seen) - 1
+    print(
+        f"{took / 60:.1f} minutes, {operations:,.0f} operations, servers on {used:.2f} of "
+        f"{cores()} cores: {elections} elections {watcher.seen}; {watcher.silent} of "
+        f"{watcher.looks} polls without an answer"
+    )
+    if problem:
+        print(f"the load failed: {problem}")
+    return 1 if elections or problem else 0
+
+
+class _Load(threading.Thread):
+    """The part of the load that uses one server."""
+
+    def __init__(self, program: str, port: int, root: str) -> None:
+        super().__init__(name=f"load {root}", daemon=True)
+        self._words = ("bench", "-c", "8", "-o", "64", "-m", MIX, "-w", "0", "--root", root)
+        self._program, self._port = program, port
+        self.operations = 0.0
+        self.problem = ""
+        self.start()
+
+    def run(self) -> None:
+        try:
+            found = zkload(
+                self._program, self._port, *self._words, "-d", str(PART_S), timeout_s=PART_S + 120
+            )
+            self.operations = found["ops_s"] * PART_S
+        except (GeneratorError, subprocess.SubprocessError) as error:
+            self.problem = str(error)
+
+
+def _cpu_s(ensemble: Ensemble) -> float:
+    return sum(each.process.cpu_s() for each in ensemble.servers if each.process is not None)
+
+
+def main(arguments_given: list[str] | None = None) -> int:
+    """Run the benchmark and return the exit status."""
+    options = parser(__doc__)
+    options.add_argument(
+        "--no-election",
+        type=float,
+        metavar="MINUTES",
+        help="load an ensemble of zkservers and all cores for this time",
+    )
+    options.add_argument("--no-snapshots", action="store_true", help="with --no-election")
+    options.add_argument(
+        "--spinning",
+        type=int,
+        default=cores(),
+        help="number of processes that use one core each, with --no-election (default %(default)s)",
+    )
+    options.set_defaults(pairs=10)
+    arguments = options.parse_args(arguments_given)
+    title = "An ensemble that loses its leader"
+    if arguments.no_election:
+        return claim(title, arguments, ["zkload"], without_election, needed=["zkload"])
+    names = ["zookeeper_classpath", "zkload"]
+    return claim(title, arguments, names, run, needed=["zkload"])
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,390 @@
+"""Connections to brokers: one per address and purpose, opened on demand.
+
+Owns connecting, the ApiVersions handshake, the login, reconnection with exponential backoff and
+jitter, the pauses that a quota requires (KIP-219), and the timeouts of single requests.
+
+Fetches have connections of their own (`Purpose.FETCH`), because a
+broker may hold them back and later requests would wait behind them. So have the requests of group
+members (`Purpose.GROUP`): the broker may answer them after minutes, and a timeout closes the
+connection. Never repeats a request: only
+its sender can decide whether that is safe.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+from collections.abc import Callable
+from enum import Enum
+from functools import partial
+from typing import Any, Final
+
+from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest, ApiVersionsResponse
+from duolog_protocol.broker.broker_messages import BROKER_APIS, MAX_FRAME_BYTES, MAX_RESPONSE_BYTES
+from duolog_protocol.connection import Push
+from duolog_protocol.errors import (
+    AuthenticationFailedError,
+    ConnectionClosedError,
+    ConnectionLostError,
+    Error,
+    RemoteProtocolError,
+    RequestTimeoutError,
+    TlsError,
+    broker_error,
+)
+from duolog_runtime.broker_login import log_in, tls_failure
+from duolog_runtime.connection import ClientLink, connect, new_scratch
+
+from ..clock import Clock
+from ..core.backoff import Backoff
+from ..core.server_kind import KBROKER, WrongServerError, wrong_protocol, wrong_service
+from ..errors import group_error
+from ..owned_tasks import OwnedTasks
+from .security import NO_SECURITY, Security
+
+Address = tuple[str, int]
+"""(host, port)"""
+
+SOFTWARE_NAME: Final = "duolog-python"
+SOFTWARE_VERSION: Final = "0.1"
+DEFAULT_PORT: Final = 9092
+STABLE_MS: Final = 1000
+"""If a connection ends after at least this time, the next attempt starts without a delay."""
+TLS_CLOSE_SECONDS: Final = 2.0
+"""Maximum time for the brokers to confirm the end of TLS connections."""
+REFUSALS: Final = (WrongServerError, TlsError, AuthenticationFailedError)
+"""Errors of a new connection that need a change of the settings on one side."""
+
+
+class Purpose(Enum):
+    """Use of a connection. Connections of different purposes are independent of each other."""
+
+    REQUESTS = "requests"
+    FETCH = "fetch"
+    GROUP = "group"
+
+
+class _Endpoint:
+    """State of the connection for one address and purpose."""
+
+    __slots__ = (
+        "began_ms",
+        "connecting",
+        "failures",
+        "last_error",
+        "link",
+        "not_before_ms",
+        "opened_ms",
+        "opening",
+        "throttled_until_ms",
+    )
+
+    def __init__(self) -> None:
+        self.link: ClientLink | None = None
+        self.began_ms = 0
+        """Start of the last attempt to connect."""
+        self.opening: ClientLink | None = None
+        """The connection during its handshake."""
+        self.connecting: asyncio.Task[Any] | None = None
+        self.failures = 0
+        """Consecutive attempts that failed or led to a connection of less than STABLE_MS."""
+        self.not_before_ms = 0
+        """Time before which no attempt starts."""
+        self.opened_ms = 0
+        self.throttled_until_ms = 0
+        """Time before which the broker reads no request, because of a quota; 0 if there is none."""
+        self.last_error: Error | None = None
+
+
+class Connections:
+    """All connections of one client object."""
+
+    def __init__(
+        self,
+        *,
+        client_id: str,
+        tasks: OwnedTasks,
+        clock: Clock,
+        rng: random.Random,
+        setup_timeout_ms: int,
+        backoff_ms: int,
+        backoff_max_ms: int,
+        on_change: Callable[[], None],
+        apis: dict[int, AnyApi] = BROKER_APIS,
+        security: Security = NO_SECURITY,
+    ) -> None:
+        self._security = security
+        self.logs_refusals = False
+        """Whether to log REFUSALS. Background tasks retry them, so no call may raise them."""
+        self._client_id = client_id
+        self._tasks = tasks
+        self._clock = clock
+        self._setup_timeout_ms = setup_timeout_ms
+        self._backoff = Backoff(backoff_ms, backoff_max_ms, rng)
+        self._on_change = on_change
+        """Called after a connection was opened or lost, and after a failed attempt."""
+        self._apis = apis
+        """The APIs that this client uses."""
+        self._endpoints: dict[tuple[Address, Purpose], _Endpoint] = {}
+        self._scratch = new_scratch()
+        self._closed = False
+        self._link_ended = asyncio.Event()
+
+    def ready(self, address: Address, purpose: Purpose = Purpose.REQUESTS) -> ClientLink | None:
+        """Return the open connection; None if there is none, or while it is throttled.
+
+        Without one, starts an attempt to connect, unless the backoff forbids it.
+        """
+        endpoint = self._endpoint(address, purpose)
+        if endpoint.link is not None:
+            is_throttled = endpoint.throttled_until_ms and self._throttle_ms(endpoint)
+            return None if is_throttled else endpoint.link
+        self._begin(address, purpose, endpoint)
+        return None
+
+    def is_open(self, address: Address, purpose: Purpose = Purpose.REQUESTS) -> bool:
+        """Return whether there is an open connection."""
+        endpoint = self._endpoints.get((address, purpose))
+        return endpoint is not None and endpoint.link is not None
+
+    def retry_at_ms(self, address: Address, purpose: Purpose = Purpose.REQUESTS) -> int:
+        """Return the end of the backoff, in monotonic ms. Before it `ready` starts no attempt."""
+        return self._endpoint(address, purpose).not_before_ms
+
+    def throttle_ms(self, address: Address, purpose: Purpose = Purpose.REQUESTS) -> int:
+        """Return for how long a quota still delays the next request."""
+        return self._throttle_ms(self._endpoint(address, purpose))
+
+    async def get(self, address: Address, purpose: Purpose = Purpose.REQUESTS) -> ClientLink:
+        """Return the open connection, or open one after the backoff of earlier failures.
+
+        The caller sets a time limit. Cancellation is safe. Raises ConnectionLostError,
+        ConnectionClosedError or one of REFUSALS.
+        """
+        endpoint = self._endpoint(address, purpose)
+        if endpoint.throttled_until_ms:
+            await asyncio.sleep(self._throttle_ms(endpoint) / 1000)
+        if endpoint.link is not None:
+            return endpoint.link
+        wait_ms = endpoint.not_before_ms - self._clock.now_ms()
+        if wait_ms > 0:
+            await asyncio.sleep(wait_ms / 1000)
+        self._begin(address, purpose, endpoint)
+        if endpoint.connecting is not None:
+            await asyncio.wait([endpoint.connecting])
+        link = endpoint.link
+        if link is None:
+            if self._closed:
+                raise ConnectionClosedError("the client was stopped")
+            error = endpoint.last_error
+            if isinstance(error, REFUSALS):
+                raise error
+            raise ConnectionLostError(
+                f"no connection to {address[0]}:{address[1]}: {error}"
+            ) from error
+        return link
+
+    async def call(
+        self,
+        address: Address,
+        api: AnyApi,
+        message: Any,
+        *,
+        timeout_ms: int,
+        purpose: Purpose = Purpose.REQUESTS,
+    ) -> Any:
+        """Send a request and return the message of the response.
+
+        Cancellation does not withdraw the request. Raises BrokerError for an error response, and
+        TransportError.
+        """
+        link: ClientLink | None = None
+        try:
+            async with asyncio.timeout(timeout_ms / 1000):
+                link = await self.get(address, purpose)
+                return (await link.call(api, message, group_error)).message
+        except TimeoutError as cause:
+            error = RequestTimeoutError(
+                f"{address[0]}:{address[1]} did not answer {api.name} within {timeout_ms} ms"
+            )
+            if link is not None:
+                link.abort(error)  # later responses on this connection would be delayed as well
+            raise error from cause
+
+    def reopen(self, address: Address, purpose: Purpose) -> None:
+        """Close a connection whose outstanding responses are not needed.
+
+        The next one opens at once.
+        """
+        endpoint = self._endpoint(address, purpose)
+        link = endpoint.link
+        if link is not None:
+            endpoint.link = None
+            link.abort()
+
+    def connecting_ms(self, address: Address, purpose: Purpose) -> int:
+        """Return for how long a connection is being opened; 0 if none is."""
+        endpoint = self._endpoint(address, purpose)
+        return 0 if endpoint.connecting is None else self._clock.now_ms() - endpoint.began_ms
+
+    def abandon(self, address: Address, purpose: Purpose) -> None:
+        """Fail the requests to a broker that hangs, also those that wait for the connection."""
+        endpoint = self._endpoint(address, purpose)
+        link = endpoint.link or endpoint.opening
+        if link is not None:
+            link.abort(RequestTimeoutError(f"{link.peer} does not answer and has left the cluster"))
+
+    async def close(self) -> None:
+        """Close all connections. The tasks that open connections must have ended before."""
+        self._closed = True
+        links = [each.link for each in self._endpoints.values() if each.link is not None]
+        for link in links:
+            link.close()
+        if self._security.ssl_context is not None:
+            try:
+                async with asyncio.timeout(TLS_CLOSE_SECONDS):
+                    while any(each.link for each in self._endpoints.values()):
+                        self._link_ended.clear()
+                        await self._link_ended.wait()
+            except TimeoutError:
+                for link in links:
+                    link.abort()
+        # let the transports call `connection_lost` before the event loop is closed
+        for _ in range(3):
+            await asyncio.sleep(0)
+
+    def _endpoint(self, address: Address, purpose: Purpose) -> _Endpoint:
+        endpoint = self._endpoints.get((address, purpose))
+        if endpoint is None:
+            endpoint = self._endpoints[address, purpose] = _Endpoint()
+        return endpoint
+
+    def _throttle_ms(self, endpoint: _Endpoint) -> int:
+        return max(endpoint.throttled_until_ms - self._clock.now_ms(), 0)
+
+    def _on_throttled(self, endpoint: _Endpoint, throttle_ms: int) -> None:
+        if not endpoint.throttled_until_ms and not self._closed:
+            self._tasks.spawn("throttle", self._end_throttle(endpoint))
+        until_ms = self._clock.now_ms() + throttle_ms
+        endpoint.throttled_until_ms = max(endpoint.throttled_until_ms, until_ms)
+
+    async def _end_throttle(self, endpoint: _Endpoint) -> None:
+        while True:
+            await asyncio.sleep(self._throttle_ms(endpoint) / 1000)
+            if not self._throttle_ms(endpoint):
+                break
+        endpoint.throttled_until_ms = 0
+        self._on_change()
+
+    def _begin(self, address: Address, purpose: Purpose, endpoint: _Endpoint) -> None:
+        if self._closed or endpoint.connecting is not None:
+            return
+        if self._clock.now_ms() < endpoint.not_before_ms:
+            return
+        endpoint.began_ms = self._clock.now_ms()
+        endpoint.connecting = self._tasks.spawn(
+            f"connect {address[0]}:{address[1]} {purpose.value}", self._connect(address, endpoint)
+        )
+
+    async def _connect(self, address: Address, endpoint: _Endpoint) -> None:
+        link: ClientLink | None = None
+        try:
+            async with asyncio.timeout(self._setup_timeout_ms / 1000):
+                link = endpoint.opening = await self._open(address, endpoint)
+                await self._handshake(link)
+        except (Error, TimeoutError) as error:
+            if isinstance(error, TimeoutError):
+                error = RequestTimeoutError(f"not connected within {self._setup_timeout_ms} ms")
+            error = self._explained(error, address, link)
+            if link is not None:
+                link.abort()
+            is_new = str(error) != str(endpoint.last_error)
+            if self.logs_refusals and is_new and isinstance(error, REFUSALS):
+                logging.getLogger("duolog").warning("%s: %s", self._client_id, error)
+            endpoint.last_error = error
+            endpoint.failures += 1
+            delay_ms = self._backoff.delay_ms(endpoint.failures)
+            endpoint.not_before_ms = self._clock.now_ms() + delay_ms
+        else:
+            if not link.closed:
+                endpoint.link, endpoint.last_error = link, None
+                link.on_throttled = partial(self._on_throttled, endpoint)
+                endpoint.opened_ms = self._clock.now_ms()
+        finally:
+            endpoint.connecting = endpoint.opening = None
+            if endpoint.link is None and link is not None:
+                link.abort()
+        self._on_change()
+
+    def _explained(self, error: Error, address: Address, link: ClientLink | None) -> Error:
+        """Return the most specific error for a connection that failed before it was usable."""
+        shown = f"{address[0]}:{address[1]}"
+        if link is not None:
+            reason = link.close_reason
+            return tls_failure(shown, reason) or wrong_protocol(link.peer, reason, KBROKER) or error
+        return tls_failure(shown, error.__cause__) or error
+
+    async def _open(self, address: Address, endpoint: _Endpoint) -> ClientLink:
+        link: ClientLink | None = None  # stays None if this task is cancelled
+
+        def on_push(push: Push) -> None:
+            if link is not None:
+                link.abort(RemoteProtocolError(f"unexpected event {push.header.error_code}"))
+
+        def on_closed(_reason: BaseException | None) -> None:
+            if link is not None and endpoint.link is link:
+                endpoint.link = None
+                self._link_ended.set()
+                now_ms = self._clock.now_ms()
+                # the broker accepts connections but closes them
+                if now_ms - endpoint.opened_ms < STABLE_MS:
+                    endpoint.failures += 1
+                    endpoint.not_before_ms = now_ms + self._backoff.delay_ms(endpoint.failures)
+                else:
+                    endpoint.failures = 0
+                self._on_change()
+
+        link = await connect(
+            *address,
+            max_frame_bytes=MAX_FRAME_BYTES,  # low enough to recognize other protocols
+            on_push=on_push,
+            on_closed=on_closed,
+            scratch=self._scratch,
+            ssl_context=self._security.ssl_context,
+        )
+        return link
+
+    async def _handshake(self, link: ClientLink) -> None:
+        request = ApiVersionsRequest(f"{SOFTWARE_NAME}/{self._client_id}"[:128], SOFTWARE_VERSION)
+        response: ApiVersionsResponse = (
+            await link.call(API_VERSIONS, request, broker_error)
+        ).message
+        if response.service != KBROKER:
+            raise wrong_service(link.peer, response.service, KBROKER)
+        link.endpoint.learn_versions(response, self._apis)
+        link.endpoint.raise_limit(MAX_RESPONSE_BYTES)
+        if self._security.mechanism is not None:
+            await log_in(link, self._security.mechanism)
+
+
+def parse_servers(servers: str | list[str], security_protocol: str = "PLAINTEXT") -> list[Address]:
+    """Parse "host:port,host:port" or a list of such strings; the default port is 9092.
+
+    Raises ValueError.
+    """
+    found: list[Address] = []
+    for each in servers.split(",") if isinstance(servers, str) else servers:
+        protocol, _, text = each.strip().rpartition("://")
+        if protocol and protocol.upper() != security_protocol.upper():
+            rule = f"must be host:port or {security_protocol}://host:port"
+            raise ValueError(f"{each.strip()!r} {rule}, or needs another security_protocol")
+        host, colon, port = text.rpartition(":")
+        if not colon or (":" in host and not host.startswith("[")):
+            host, port = text, str(DEFAULT_PORT)
+        if not host or not port.isdigit() or not 0 < int(port) < 65536:
+            raise ValueError(f"{text!r} is not of the form host:port")
+        found.append((host.strip("[]"), int(port)))
+    if not found:
+        raise ValueError("contains no address")
+    return found

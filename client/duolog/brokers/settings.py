@@ -1,0 +1,158 @@
+"""Checks of the settings of the public classes. Each error names the setting and the rule."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Sequence
+from typing import Any, Final
+
+from duolog_protocol.errors import ConfigError
+
+from ..arguments import names
+from .cluster_client import ClusterSettings
+from .connection import Address, parse_servers
+from .security import NO_SECURITY, Security
+
+COMPRESSION_TYPES: Final[dict[str | None, int]] = {
+    None: 0,
+    "none": 0,
+    "gzip": 1,
+    "snappy": 2,
+    "lz4": 3,
+    "zstd": 4,
+}
+ISOLATION_LEVELS: Final = {"read_uncommitted": 0, "read_committed": 1}
+ASSIGNORS: Final = ("range", "roundrobin", "sticky", "cooperative-sticky")
+OFFSET_RESETS: Final = ("latest", "earliest", "none")
+
+
+def at_least(name: str, value: float, bound: float) -> None:
+    """Raise ConfigError unless `value` is a number of at least `bound`."""
+    if isinstance(value, bool) or not isinstance(value, (int, float)) or value < bound:
+        raise ConfigError(name, value, f"must be a number of at least {bound}")
+
+
+def one_of(name: str, value: object, choices: object) -> None:
+    """Raise ConfigError unless `value` is one of `choices`."""
+    assert isinstance(choices, (dict, tuple)), choices
+    if value not in choices:
+        raise ConfigError(name, value, f"must be one of {', '.join(map(repr, choices))}")
+
+
+def short_text(name: str, value: object, max_bytes: int) -> None:
+    """Raise ConfigError unless `value` is a text of 1 to `max_bytes` bytes."""
+    if not isinstance(value, str) or not 0 < len(value.encode()) <= max_bytes:
+        raise ConfigError(name, value, f"must be a text of 1 to {max_bytes} bytes")
+
+
+def addresses(
+    bootstrap_servers: str | list[str], security_protocol: str = "PLAINTEXT"
+) -> list[Address]:
+    """Parse the addresses of `bootstrap_servers`. Raises ConfigError."""
+    try:
+        if not isinstance(bootstrap_servers, str):
+            bootstrap_servers = list(names("bootstrap_servers", bootstrap_servers))
+        return parse_servers(bootstrap_servers, security_protocol)
+    except (TypeError, ValueError) as error:
+        raise ConfigError("bootstrap_servers", bootstrap_servers, str(error)) from error
+
+
+def acks_of(acks: object) -> int:
+    """Convert the `acks` setting to Kafka's number; "all" is -1. Raises ConfigError."""
+    if acks in ("all", "-1", -1):
+        return -1
+    if acks in ("0", "1", 0, 1) and not isinstance(acks, bool):
+        return int(str(acks))
+    raise ConfigError("acks", acks, "must be 0, 1 or 'all'")
+
+
+def cluster_settings(
+    *,
+    client_id: str,
+    request_timeout_ms: int,
+    retry_backoff_ms: int,
+    retry_backoff_max_ms: int,
+    metadata_max_age_ms: int,
+    reconnect_backoff_ms: int,
+    reconnect_backoff_max_ms: int,
+    socket_connection_setup_timeout_ms: int,
+    security: Security = NO_SECURITY,
+) -> ClusterSettings:
+    """Check the settings that all client classes share. Raises ConfigError."""
+    at_least("request_timeout_ms", request_timeout_ms, 1)
+    at_least("retry_backoff_ms", retry_backoff_ms, 0)
+    at_least("retry_backoff_max_ms", retry_backoff_max_ms, retry_backoff_ms)
+    at_least("reconnect_backoff_ms", reconnect_backoff_ms, 0)
+    at_least("reconnect_backoff_max_ms", reconnect_backoff_max_ms, reconnect_backoff_ms)
+    at_least("metadata_max_age_ms", metadata_max_age_ms, 1)
+    at_least("socket_connection_setup_timeout_ms", socket_connection_setup_timeout_ms, 1)
+    if len(client_id.encode()) > 100:
+        raise ConfigError("client_id", client_id, "must be at most 100 bytes")
+    return ClusterSettings(
+        client_id=client_id,
+        request_timeout_ms=request_timeout_ms,
+        retry_backoff_ms=retry_backoff_ms,
+        retry_backoff_max_ms=retry_backoff_max_ms,
+        metadata_max_age_ms=metadata_max_age_ms,
+        socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
+        reconnect_backoff_ms=reconnect_backoff_ms,
+        reconnect_backoff_max_ms=reconnect_backoff_max_ms,
+        security=security,
+    )
+
+
+def group_settings(
+    *,
+    group_id: str | None,
+    group_instance_id: str | None,
+    partition_assignment_strategy: str | Sequence[str],
+    session_timeout_ms: int,
+    rebalance_timeout_ms: int | None,
+    heartbeat_interval_ms: int,
+    max_poll_interval_ms: int,
+    group_protocol: str = "classic",
+    group_remote_assignor: str | None = None,
+) -> dict[str, Any]:
+    """Check the settings of a group member. Returns the fields of `GroupSettings`.
+
+    Raises ConfigError.
+    """
+    for name, value in (("group_id", group_id), ("group_instance_id", group_instance_id)):
+        if value is not None and not (value and isinstance(value, str)):
+            raise ConfigError(name, value, "must be a name that is not empty, or None")
+    if group_instance_id is not None and group_id is None:
+        raise ConfigError("group_instance_id", group_instance_id, "needs a group_id")
+    one_of("group_protocol", group_protocol, ("classic", "consumer"))
+    if group_remote_assignor is not None and group_protocol != "consumer":
+        rule = 'needs group_protocol="consumer"'
+        raise ConfigError("group_remote_assignor", group_remote_assignor, rule)
+    given = partition_assignment_strategy
+    assignors = (given,) if isinstance(given, str) else tuple(given)
+    if not assignors:
+        raise ConfigError("partition_assignment_strategy", given, "must have at least one name")
+    for each in assignors:
+        one_of("partition_assignment_strategy", each, ASSIGNORS)
+    at_least("session_timeout_ms", session_timeout_ms, 1)
+    at_least("heartbeat_interval_ms", heartbeat_interval_ms, 1)
+    if heartbeat_interval_ms >= session_timeout_ms:
+        rule = f"must be less than session_timeout_ms, which is {session_timeout_ms}"
+        raise ConfigError("heartbeat_interval_ms", heartbeat_interval_ms, rule)
+    if rebalance_timeout_ms is not None:
+        at_least("rebalance_timeout_ms", rebalance_timeout_ms, 1)
+    at_least("max_poll_interval_ms", max_poll_interval_ms, 1)
+    return {
+        "group_id": group_id,
+        "group_instance_id": group_instance_id,
+        "assignors": assignors,
+        "session_timeout_ms": session_timeout_ms,
+        "rebalance_timeout_ms": rebalance_timeout_ms or session_timeout_ms,
+        "heartbeat_interval_ms": heartbeat_interval_ms,
+        "max_poll_interval_ms": max_poll_interval_ms,
+        "protocol": group_protocol,
+        "remote_assignor": group_remote_assignor,
+    }
+
+
+def random_source(rng: random.Random | None) -> random.Random:
+    """Return the given random source, or a new one with a random seed."""
+    return rng if rng is not None else random.Random()

@@ -1,0 +1,415 @@
+"""The consumer's background task: fetches records in advance and looks up offsets.
+
+Owns the outstanding fetch requests, at most one per broker. They use connections of their own,
+because a broker may hold a fetch back for `fetch_max_wait_ms`. If such a fetch delays a fetch of
+other partitions from the same broker, it is abandoned after STALE_GRACE_MS.
+`core/fetch_positions.py` interprets the data. Callbacks of connections only add the responses to
+the inbox of the task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from duolog_protocol.apis import error_message
+from duolog_protocol.broker.broker_messages import (
+    FETCH,
+    MAX_PARTITIONS_PER_REQUEST,
+    FetchPartition,
+    FetchPartitionResponse,
+    FetchRequest,
+    FetchResponse,
+)
+from duolog_protocol.connection import Response
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import (
+    ConnectionLostError,
+    Error,
+    RequestTimeoutError,
+    UnknownLeaderEpochError,
+    broker_error,
+)
+from duolog_protocol.types import TopicPartition
+from duolog_runtime.connection import ClientLink
+
+from ..brokers.cluster_client import OVERDUE_CHECK_MS, OVERDUE_MS, ClusterClient
+from ..brokers.connection import Purpose
+from ..brokers.offset_lookup import CONSUMER_REPLICA_ID, request_offsets
+from ..core.fetch_positions import NO_EPOCH, PartitionPosition, ReadReplica
+
+STALE_GRACE_MS: Final = 20
+"""How long a fetch without data may delay another one to the same broker, in ms."""
+REPLICA_RETRY_MS: Final = 5_000
+"""How long the leader is read after a preferred replica has failed, in ms."""
+_NEVER_MS: Final = 1 << 62
+
+
+class FetchSettings(NamedTuple):
+    """The consumer's settings that the fetcher uses, with Kafka's names."""
+
+    fetch_min_bytes: int
+    fetch_max_wait_ms: int
+    fetch_max_bytes: int
+    max_partition_fetch_bytes: int
+    isolation_level: int
+    request_timeout_ms: int
+    reset_timestamp: int | None
+    client_rack: str = ""
+
+
+class _InFlight:
+    """A fetch request without a response."""
+
+    __slots__ = (
+        "_fetcher",
+        "asked",
+        "deadline_ms",
+        "is_stale",
+        "link",
+        "node_id",
+        "overdue_ms",
+        "response",
+    )
+
+    def __init__(
+        self,
+        fetcher: Fetcher,
+        node_id: int,
+        link: ClientLink,
+        asked: list[tuple[PartitionPosition, int, int]],
+        deadline_ms: int,
+        overdue_ms: int,
+    ) -> None:
+        self._fetcher = fetcher
+        self.node_id = node_id
+        self.link = link
+        self.asked = asked
+        """(partition, its version, offset) in the order of the request"""
+        self.deadline_ms = deadline_ms
+        self.overdue_ms = overdue_ms
+        self.is_stale = False
+        """The request is abandoned at its deadline, in favour of another one."""
+        self.response: Response | None = None
+
+    def on_response(self, response: Response | None) -> None:
+        """Called by the connection with the response, or None if the connection ended first."""
+        self.response = response
+        self._fetcher.on_response(self)
+
+
+class Fetcher:
+    """Fetches records of the assigned partitions until its task is cancelled."""
+
+    def __init__(
+        self, cluster: ClusterClient, settings: FetchSettings, on_progress: Callable[[], None]
+    ) -> None:
+        self._cluster = cluster
+        self._settings = settings
+        self._on_progress = on_progress
+        """Called when a partition may have new records, a position or an error."""
+        self._clock = cluster.clock
+        self.assigned: dict[TopicPartition, PartitionPosition] = {}
+        self.waiter_count = 0
+        """Number of calls that wait for records. For them, partitions without buffered records are
+        fetched even if the buffers of other partitions are full: the program may have paused those,
+        or not ask for them."""
+        self._wake = asyncio.Event()
+        self.wake = self._wake.set
+        """Schedules an iteration of the task."""
+        self._inbox: deque[_InFlight] = deque()
+        self._in_flight: dict[int, _InFlight] = {}
+        self._connect_at_ms = _NEVER_MS
+        self._rack_at_ms = 0
+        """Time until which fetches name no rack, because a preferred replica has failed."""
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        while True:
+            self._wake.clear()
+            now_ms = self._clock.now_ms()
+            self._process_responses(now_ms)
+            self._time_out_requests(now_ms)
+            self._look_up_offsets(now_ms)
+            self._send_fetches(now_ms)
+            await self._sleep(now_ms)
+
+    def on_response(self, request: _InFlight) -> None:
+        """Store a response, or the end of a connection, for the next iteration of the task."""
+        self._inbox.append(request)
+        self._wake.set()
+
+    async def _sleep(self, now_ms: int) -> None:
+        deadlines = [self._connect_at_ms, now_ms + 60_000]
+        deadlines += [min(each.deadline_ms, each.overdue_ms) for each in self._in_flight.values()]
+        deadlines += [
+            each.retry_at_ms for each in self.assigned.values() if each.retry_at_ms > now_ms
+        ]
+        delay_ms = max(0, min(deadlines) - now_ms)
+        timer = asyncio.get_running_loop().call_later(delay_ms / 1000, self._wake.set)
+        try:
+            await self._wake.wait()
+        finally:
+            timer.cancel()
+
+    # -- fetches ---------------------------------------------------------------------------
+
+    def _send_fetches(self, now_ms: int) -> None:
+        self._connect_at_ms = _NEVER_MS
+        settings = self._settings
+        by_node: dict[int, list[PartitionPosition]] = {}
+        full_nodes: set[int] = set()
+        buffered = sum(each.buffered_bytes for each in self.assigned.values())
+        for each in self.assigned.values():
+            if not each.may_fetch or now_ms < each.retry_at_ms:
+                continue
+            node_id = self._source_of(each, now_ms)
+            if node_id < 0:
+                self._cluster.topics.add(each.topic)
+                self._cluster.request_refresh()
+            elif each.buffered_bytes >= settings.max_partition_fetch_bytes or (
+                buffered >= settings.fetch_max_bytes
+                and (each.buffered_bytes or not self.waiter_count)
+            ):
+                full_nodes.add(node_id)
+            else:
+                by_node.setdefault(node_id, []).append(each)
+        for node_id, wanted in by_node.items():
+            in_flight = self._in_flight.get(node_id)
+            if in_flight is not None:
+                self._abandon_if_stale(in_flight, wanted, now_ms)
+            elif node_id not in full_nodes or self.waiter_count:
+                # Without a waiting caller: do not fetch only some partitions of a broker. It could
+                # hold the request back, and the full partitions could not be fetched when the
+                # caller has read them.
+                self._fetch_from(node_id, wanted, now_ms)
+
+    def _source_of(self, each: PartitionPosition, now_ms: int) -> int:
+        """Return the id of the broker to fetch from: the leader, or the replica that it prefers."""
+        metadata, replica = self._cluster.metadata, each.read_replica
+        if replica is not None:
+            if (
+                now_ms < replica.expires_ms
+                and replica.node_id in metadata.brokers
+                and replica.leader_epoch == metadata.leader_epoch_of(each.topic, each.partition)
+            ):
+                return replica.node_id
+            each.read_replica = None
+        return metadata.leader_of(each.topic, each.partition)
+
+    def _wanted(self, each: PartitionPosition) -> FetchPartition:
+        leader_epoch = self._cluster.metadata.leader_epoch_of(each.topic, each.partition)
+        last_epoch = each.epoch_before(each.fetch_offset)
+        if last_epoch >= leader_epoch or each.read_replica is not None:
+            last_epoch = NO_EPOCH  # only a later leader can lack the fetched records
+        return FetchPartition(
+            *(each.topic, each.partition, leader_epoch, each.fetch_offset, last_epoch),
+            *(-1, self._settings.max_partition_fetch_bytes),
+        )
+
+    def _abandon_if_stale(
+        self, in_flight: _InFlight, wanted: list[PartitionPosition], now_ms: int
+    ) -> None:
+        asked = {(id(each), version) for each, version, _ in in_flight.asked}
+        if not in_flight.is_stale and any(
+            (id(each), each.version) not in asked for each in wanted[:MAX_PARTITIONS_PER_REQUEST]
+        ):
+            in_flight.is_stale = True
+            in_flight.deadline_ms = min(in_flight.deadline_ms, now_ms + STALE_GRACE_MS)
+
+    def _fetch_from(self, node_id: int, wanted: list[PartitionPosition], now_ms: int) -> None:
+        link = self._cluster.link_to(node_id, Purpose.FETCH)
+        if link is None:
+            retry_at_ms = self._cluster.on_no_link(node_id, Purpose.FETCH)
+            self._connect_at_ms = min(self._connect_at_ms, retry_at_ms)
+            address = self._cluster.address_of(node_id)
+            if address and self._cluster.connections.retry_at_ms(address, Purpose.FETCH) > now_ms:
+                for each in wanted:
+                    self._leave_replica(each, now_ms)
+            return
+        settings = self._settings
+        del wanted[MAX_PARTITIONS_PER_REQUEST:]
+        partitions = tuple(map(self._wanted, wanted))
+        request = FetchRequest(
+            CONSUMER_REPLICA_ID,
+            -1,
+            settings.fetch_max_wait_ms,
+            settings.fetch_min_bytes,
+            settings.fetch_max_bytes,
+            settings.isolation_level,
+            0,
+            -1,
+            settings.client_rack if now_ms >= self._rack_at_ms else "",
+            partitions,
+        )
+        asked = [(each, each.version, each.fetch_offset) for each in wanted]
+        deadline_ms = now_ms + settings.fetch_max_wait_ms + settings.request_timeout_ms
+        overdue_ms = now_ms + settings.fetch_max_wait_ms + OVERDUE_MS
+        in_flight = _InFlight(self, node_id, link, asked, deadline_ms, overdue_ms)
+        try:
+            link.send(FETCH, request, in_flight.on_response)
+        except Error as error:
+            self._fail_request(in_flight, error, now_ms)
+            return
+        self._in_flight[node_id] = in_flight
+
+    def _time_out_requests(self, now_ms: int) -> None:
+        for in_flight in list(self._in_flight.values()):
+            address = self._cluster.address_of(in_flight.node_id)
+            if in_flight.overdue_ms <= now_ms:
+                in_flight.overdue_ms = now_ms + OVERDUE_CHECK_MS
+                if address is not None:
+                    self._cluster.on_overdue(address, Purpose.FETCH)
+            if in_flight.deadline_ms > now_ms or in_flight.link.closed:
+                continue
+            if in_flight.is_stale:
+                if address is not None:
+                    self._cluster.connections.reopen(address, Purpose.FETCH)
+                in_flight.link.abort()
+            else:
+                peer = in_flight.link.peer
+                in_flight.link.abort(RequestTimeoutError(f"{peer} did not answer a fetch in time"))
+
+    def _process_responses(self, now_ms: int) -> None:
+        inbox = self._inbox
+        progress = bool(inbox)
+        while inbox:
+            in_flight = inbox.popleft()
+            if self._in_flight.get(in_flight.node_id) is in_flight:
+                del self._in_flight[in_flight.node_id]
+            self._process_response(in_flight, now_ms)
+        if progress:
+            self._on_progress()
+
+    def _process_response(self, in_flight: _InFlight, now_ms: int) -> None:
+        response = in_flight.response
+        if response is None:
+            if not in_flight.is_stale:
+                lost = ConnectionLostError(f"the connection to {in_flight.link.peer} ended")
+                self._fail_request(in_flight, lost, now_ms)
+            return
+        header = response.header
+        if header.error_code != 0:
+            error = broker_error(header.error_code, error_message(header))
+            self._fail_request(in_flight, error, now_ms)
+            return
+        message: FetchResponse = response.message
+        names = [(each.topic, each.partition) for each in message.partitions]
+        if names != [(each.topic, each.partition) for each, _, _ in in_flight.asked]:
+            lost = ConnectionLostError("the response has other partitions than the request")
+            in_flight.link.abort(lost)
+            self._fail_request(in_flight, lost, now_ms)
+            return
+        for (each, version, offset), result in zip(
+            in_flight.asked, message.partitions, strict=True
+        ):
+            # After a change of the leader, two brokers may answer for the same offset.
+            is_current = each.version == version and each.fetch_offset == offset
+            if result.error_code and in_flight.node_id != self._source_of(each, now_ms):
+                continue
+            if is_current and self.assigned.get(each.topic_partition) is each:
+                self._process_result(each, offset, result, now_ms)
+
+    def _process_result(
+        self, each: PartitionPosition, offset: int, result: FetchPartitionResponse, now_ms: int
+    ) -> None:
+        code = result.error_code
+        if code == KafkaErrorCode.NONE:
+            each.on_fetched(offset, result, self._settings.reset_timestamp)
+            if result.preferred_read_replica >= 0:
+                self._prefer(each, result.preferred_read_replica, now_ms)
+        elif each.read_replica is not None:
+            self._leave_replica(each, now_ms)  # only the leader knows which offsets exist
+        elif code == KafkaErrorCode.OFFSET_OUT_OF_RANGE:
+            each.on_out_of_range(self._settings.reset_timestamp)
+        else:
+            metadata = self._cluster.metadata
+            if result.leader_id >= 0 and metadata.learn_leader(
+                each.topic, each.partition, result.leader_id, result.leader_epoch
+            ):
+                return
+            self._fail(each, broker_error(code, f"{each.topic}-{each.partition}"), now_ms)
+
+    def _prefer(self, each: PartitionPosition, node_id: int, now_ms: int) -> None:
+        cluster = self._cluster
+        if node_id == cluster.metadata.leader_of(each.topic, each.partition):
+            return
+        epoch = cluster.metadata.leader_epoch_of(each.topic, each.partition)
+        expires_ms = now_ms + cluster.settings.metadata_max_age_ms
+        each.read_replica = ReadReplica(node_id, epoch, expires_ms)
+        if node_id not in cluster.metadata.brokers:
+            self._leave_replica(each, now_ms)
+
+    def _leave_replica(self, each: PartitionPosition, now_ms: int) -> None:
+        if each.read_replica is not None:
+            each.read_replica = None
+            self._rack_at_ms = now_ms + REPLICA_RETRY_MS
+            self._cluster.request_refresh()
+            self._wake.set()
+
+    def _fail_request(self, in_flight: _InFlight, error: Error, now_ms: int) -> None:
+        for each, version, _ in in_flight.asked:
+            if each.version == version:
+                self._fail(each, error, now_ms)
+
+    def _fail(self, each: PartitionPosition, error: Error, now_ms: int) -> None:
+        self._leave_replica(each, now_ms)
+        # The epochs of a topic that was created again start at 0.
+        if error.refresh_metadata or isinstance(error, UnknownLeaderEpochError):
+            self._cluster.request_refresh()
+        if error.retriable:
+            each.failures += 1
+            each.retry_at_ms = now_ms + self._cluster.backoff.delay_ms(each.failures)
+        else:
+            each.error = error
+            self._on_progress()
+
+    # -- offsets ---------------------------------------------------------------------------
+
+    def _look_up_offsets(self, now_ms: int) -> None:
+        by_node: dict[int, list[PartitionPosition]] = {}
+        for each in self.assigned.values():
+            if each.position is None and each.error is None and not each.looking_up:
+                if now_ms < each.retry_at_ms or each.reset_timestamp is None:
+                    continue
+                node_id = self._cluster.metadata.leader_of(each.topic, each.partition)
+                if node_id >= 0:
+                    by_node.setdefault(node_id, []).append(each)
+                else:
+                    self._cluster.topics.add(each.topic)
+                    self._cluster.request_refresh()
+        for node_id, wanted in by_node.items():
+            for each in wanted:
+                each.looking_up = True
+            self._cluster.tasks.spawn("look up offsets", self._look_up(node_id, wanted))
+
+    async def _look_up(self, node_id: int, wanted: list[PartitionPosition]) -> None:
+        asked = [(each, each.version) for each in wanted]
+        queries = {each.topic_partition: each.reset_timestamp or 0 for each in wanted}
+        try:
+            found = await request_offsets(
+                self._cluster, node_id, queries, self._settings.isolation_level
+            )
+        except Error as error:
+            failure: Error | None = error
+            found = {}
+        else:
+            failure = None
+        finally:
+            for each in wanted:
+                each.looking_up = False
+        now_ms = self._clock.now_ms()
+        for each, version in asked:
+            if each.version != version:
+                continue
+            result = found.get(each.topic_partition)
+            if failure is None and result is not None and result.error_code == KafkaErrorCode.NONE:
+                each.seek(result.offset)
+            else:
+                code = 0 if result is None else result.error_code
+                where = f"{each.topic}-{each.partition}"
+                self._fail(each, failure or broker_error(code, where), now_ms)
+        self._wake.set()
+        self._on_progress()

@@ -1,0 +1,446 @@
+"""`ShareConsumer`: takes records from topics as from a queue, as a member of a share group.
+
+One task sends the heartbeats. A `poll` without records starts a fetch on each leader, and returns
+with the first response that has records.
+
+Source: KIP-932, Kafka `KafkaShareConsumer`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import random
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
+
+from duolog_protocol.batches.record_decoding import Headers, decode_records
+from duolog_protocol.batches.records import CorruptBatchError, iter_headers
+from duolog_protocol.broker import share_messages as share
+from duolog_protocol.broker.catalog import ALL_APIS
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import BrokerError, ConfigError, ConnectionClosedError, Error
+from duolog_protocol.types import TopicPartition
+
+from ..arguments import Names, names
+from ..brokers.cluster_client import ClusterClient
+from ..brokers.connection import Purpose
+from ..brokers.coordinator_calls import Coordinators
+from ..brokers.security import checked_security
+from ..brokers.settings import (
+    addresses,
+    at_least,
+    cluster_settings,
+    one_of,
+    random_source,
+    short_text,
+)
+from ..clock import Clock, SystemClock
+from ..errors import IllegalOperationError, RecordDecodeError, group_error
+from .share_session import FetchLimits, PartitionId, ShareSession
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+    from duolog_runtime.sasl_client import TokenProvider
+
+_OUTCOMES: Final = {
+    "accept": share.ACCEPT,
+    "release": share.RELEASE,
+    "reject": share.REJECT,
+    "renew": share.RENEW,
+}
+_MODES: Final = {"batch_optimized": share.BATCH_OPTIMIZED, "record_limit": share.RECORD_LIMIT}
+_REJOIN: Final = {
+    KafkaErrorCode.UNKNOWN_MEMBER_ID,
+    KafkaErrorCode.FENCED_MEMBER_EPOCH,
+    KafkaErrorCode.GROUP_ID_NOT_FOUND,
+}
+_REFETCH: Final = {
+    KafkaErrorCode.UNKNOWN_SERVER_ERROR,
+    KafkaErrorCode.UNKNOWN_TOPIC_ID,
+    KafkaErrorCode.SHARE_SESSION_NOT_FOUND,
+    KafkaErrorCode.INVALID_SHARE_SESSION_EPOCH,
+}
+START_ATTEMPTS: Final = 5
+LEAVE_SECONDS: Final = 5.0
+
+
+class ShareRecord(NamedTuple):
+    """A record on which a consumer has a lock: the fields of `ConsumerRecord`, and one more."""
+
+    topic: str
+    partition: int
+    offset: int
+    timestamp: int
+    timestamp_type: int
+    key: bytes | None
+    value: bytes | None
+    headers: Headers
+    delivery_count: int
+    """1 for the first delivery. After a failure of the leader, a number can repeat."""
+
+
+_Lock = tuple[ShareSession, PartitionId]
+
+
+class ShareConsumer:
+    """Shares the records of topics with the other members of its group.
+
+    Use it as `async with ShareConsumer("topic", group_id="workers") as consumer`, or call `start`
+    and `stop`. Each record goes to one member at a time. It is delivered again if the member
+    releases it, stops, or lets its lock expire. Settings:
+
+    - `group_id`: name of the share group. The group's settings on the brokers decide where it
+      starts (`share.auto.offset.reset`), its isolation level and the duration of the locks: see
+      `Admin.alter_group_configs`.
+    - `share_acknowledgement_mode`: "implicit": `poll` and `commit` accept the records of the
+      previous `poll`; "explicit": the program calls `acknowledge` for each record.
+    - `max_poll_records`: number of records that a fetch acquires from one broker.
+    - `share_acquire_mode`: "batch_optimized" exceeds that number to complete a batch;
+      "record_limit" never does.
+    - The other arguments mean the same as in `Consumer`. An invalid one raises ConfigError.
+    """
+
+    def __init__(
+        self,
+        *topics: Names,
+        group_id: str,
+        bootstrap_servers: str | list[str] = "127.0.0.1:9092",
+        client_id: str = "duolog-share-consumer",
+        share_acknowledgement_mode: str = "implicit",
+        share_acquire_mode: str = "batch_optimized",
+        max_poll_records: int = 500,
+        fetch_max_wait_ms: int = 500,
+        fetch_max_bytes: int = 50 * 1024 * 1024,
+        request_timeout_ms: int = 30_000,
+        retry_backoff_ms: int = 100,
+        rng: random.Random | None = None,
+        clock: Clock | None = None,
+        security_protocol: str = "PLAINTEXT",
+        ssl_context: SSLContext | None = None,
+        sasl_mechanism: str = "PLAIN",
+        sasl_plain_username: str | None = None,
+        sasl_plain_password: str | None = None,
+        sasl_oauth_token_provider: TokenProvider | None = None,
+    ) -> None:
+        one_of("share_acknowledgement_mode", share_acknowledgement_mode, ("implicit", "explicit"))
+        one_of("share_acquire_mode", share_acquire_mode, tuple(_MODES))
+        short_text("group_id", group_id, 32_767)
+        at_least("max_poll_records", max_poll_records, 1)
+        at_least("fetch_max_wait_ms", fetch_max_wait_ms, 0)
+        at_least("fetch_max_bytes", fetch_max_bytes, 1)
+        self._topics = tuple([name for each in topics for name in names("topics", each)])
+        if not self._topics:
+            raise ConfigError("topics", topics, "must name at least one topic")
+        self._addresses = addresses(bootstrap_servers, security_protocol)
+        self._settings = cluster_settings(
+            client_id=client_id,
+            request_timeout_ms=request_timeout_ms,
+            retry_backoff_ms=retry_backoff_ms,
+            retry_backoff_max_ms=max(retry_backoff_ms, 1000),
+            metadata_max_age_ms=300_000,
+            reconnect_backoff_ms=50,
+            reconnect_backoff_max_ms=1000,
+            socket_connection_setup_timeout_ms=10_000,
+            security=checked_security(
+                *(security_protocol, ssl_context, sasl_mechanism),
+                *(sasl_plain_username, sasl_plain_password, sasl_oauth_token_provider),
+            ),
+        )
+        self._limits = FetchLimits(
+            *(fetch_max_wait_ms, 1, fetch_max_bytes, max_poll_records, max_poll_records),
+            _MODES[share_acquire_mode],
+        )
+        self._is_explicit = share_acknowledgement_mode == "explicit"
+        self._rng, self._clock = random_source(rng), clock or SystemClock()
+        self._names = group_id, f"{self._rng.getrandbits(128):032x}"
+        self._epoch = share.FIRST_EPOCH
+        self._assigned: list[PartitionId] = []
+        self._topic_names: dict[str, str] = {}
+        self._sessions: dict[int, ShareSession] = {}
+        self._fetching: set[int] = set()
+        self._fetched: list[tuple[ShareRecord, _Lock]] = []
+        self._held: dict[tuple[str, int, int], _Lock] = {}
+        """The records that `poll` has returned and that have no outcome yet."""
+        self._renewed: set[tuple[str, int, int]] = set()
+        self._unconfirmed: dict[ShareSession, None] = {}
+        self._failures: dict[TopicPartition, Error] = {}
+        self._problem: Error | None = None
+        self._changed = asyncio.Event()
+        self._is_started = self._is_stopped = self._has_errors = False
+
+    async def start(self, timeout: float | None = None) -> None:
+        """Join the group. `timeout` is in seconds; the default is `request_timeout_ms`.
+
+        A new group with the default settings gets the records that are written from now on.
+        Raises TransportError, and BrokerError if the group does not accept this consumer.
+        """
+        if self._is_started:
+            raise ConnectionClosedError("a consumer can be started only once")
+        self._is_started = True
+        cluster = self._cluster = ClusterClient(
+            self._addresses,
+            self._settings,
+            owner="share consumer",
+            allow_auto_topic_creation=False,
+            clock=self._clock,
+            rng=self._rng,
+            on_change=self._changed.set,
+            apis=ALL_APIS,
+        )
+        self._coordinators = Coordinators(cluster, Purpose.GROUP)
+        timeout_ms = self._settings.request_timeout_ms if timeout is None else int(timeout * 1000)
+        try:
+            await cluster.start(timeout)
+            for name in self._topics:
+                await cluster.topic(name, timeout_ms)
+            interval_ms = await self._heartbeat(timeout_ms)
+            self._heartbeats = cluster.tasks.spawn("heartbeats", self._keep_member(interval_ms))
+            await self._open_sessions()
+        except (Exception, asyncio.CancelledError, KeyboardInterrupt, SystemExit):
+            self._is_stopped = True
+            await cluster.stop()
+            raise
+
+    async def _open_sessions(self) -> None:
+        """Fetch no records, which makes the leaders choose the start of a new group."""
+        for _ in range(START_ATTEMPTS):
+            self._has_errors = False
+            for node_id, partitions in self._by_leader().items():
+                self._fetch_from(node_id, partitions, FetchLimits(0, 0, 0, 0, 0, 0))
+            while self._fetching:
+                await self._wait()
+            if not self._has_errors:
+                return
+
+    async def stop(self) -> None:
+        """Send the acknowledgements, release all other records, and leave the group. Idempotent.
+
+        This method accepts no records, also in the implicit mode: call `commit` before it.
+        """
+        if not self._is_started or self._is_stopped:
+            return
+        self._is_stopped = True
+        self._changed.set()
+        self._heartbeats.cancel()
+        try:
+            with contextlib.suppress(Error, TimeoutError):
+                async with asyncio.timeout(LEAVE_SECONDS):
+                    sessions = [*self._sessions.values()]
+                    await asyncio.gather(*[self._confirm(each, closes=True) for each in sessions])
+                    self._epoch = share.FINAL_EPOCH
+                    await self._heartbeat(self._settings.request_timeout_ms)
+        finally:
+            await self._cluster.stop()
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(self, *_exception: object) -> None:
+        await self.stop()
+
+    # ---- records -------------------------------------------------------------------------------
+
+    async def poll(self, timeout_ms: int = 1000) -> list[ShareRecord]:
+        """Return acquired records; none if there are none within `timeout_ms`.
+
+        A cancelled call loses no records. Raises IllegalOperationError if a record of the previous
+        call has no acknowledgement in the explicit mode, and errors that a retry cannot solve.
+        """
+        self._accept_implicitly()
+        if missing := self._held.keys() - self._renewed:
+            raise IllegalOperationError(
+                f"acknowledge {min(missing)} (topic, partition, offset) before the next poll: "
+                "in the explicit mode, each record needs an outcome"
+            )
+        for session in list(self._unconfirmed):
+            if session.unsent:
+                self._cluster.tasks.spawn("acknowledge", self._confirm(session))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_ms / 1000):
+                while not self._fetched:
+                    for node_id, partitions in self._by_leader().items():
+                        self._fetch_from(node_id, partitions, self._limits)
+                    await self._wait()
+        fetched, self._fetched = self._fetched, []
+        self._held |= {record[:3]: lock for record, lock in fetched}
+        return [record for record, _ in fetched]
+
+    def acknowledge(self, record: ShareRecord, outcome: str = "accept") -> None:
+        """Decide on a record in the explicit mode. The next `poll` or `commit` sends the outcome.
+
+        "accept": it is processed; "release": deliver it again; "reject": never deliver it again;
+        "renew": restart the time of its lock, and decide later.
+        """
+        one_of("outcome", outcome, tuple(_OUTCOMES))
+        key = record[:3]
+        if not self._is_explicit:
+            raise IllegalOperationError('acknowledge needs share_acknowledgement_mode="explicit"')
+        if key not in self._held:
+            raise IllegalOperationError(f"{key} is not a record of `poll` that needs an outcome")
+        if outcome == "renew":
+            self._renewed.add(key)
+            self._decide(self._held[key], record.offset, share.RENEW)
+        else:
+            self._renewed.discard(key)
+            self._decide(self._held.pop(key), record.offset, _OUTCOMES[outcome])
+
+    async def commit(self) -> dict[TopicPartition, Error]:
+        """Send the acknowledgements, and wait until they are durable.
+
+        Returns the partitions for which some have failed since the previous call, for example
+        because a lock has expired. Their records may be delivered again.
+        """
+        self._accept_implicitly()
+        # A cancelled request would break its session.
+        tasks = [self._cluster.tasks.spawn("commit", self._confirm(x)) for x in self._unconfirmed]
+        if tasks:
+            await asyncio.wait(tasks)
+            self._cluster.check()
+        failures, self._failures = self._failures, {}
+        return failures
+
+    def _accept_implicitly(self) -> None:
+        if not self._is_started or self._is_stopped:
+            raise ConnectionClosedError("the consumer is not started, or was stopped")
+        if not self._is_explicit:
+            for (_, _, offset), lock in self._held.items():
+                self._decide(lock, offset, share.ACCEPT)
+            self._held.clear()
+
+    def _decide(self, lock: _Lock, offset: int, kind: int) -> None:
+        session, key = lock
+        session.unsent.setdefault(key, {})[offset] = kind
+        self._unconfirmed[session] = None
+
+    async def _confirm(self, session: ShareSession, *, closes: bool = False) -> None:
+        async with session.lock:
+            for (topic_id, number), error in (await session.acknowledge(closes=closes)).items():
+                self._failures[TopicPartition(self._topic_names[topic_id], number)] = error
+            if not session.unsent:
+                self._unconfirmed.pop(session, None)
+
+    async def _wait(self) -> None:
+        if self._problem is None:
+            self._changed.clear()
+            await self._changed.wait()
+        if self._is_stopped:
+            raise ConnectionClosedError("the consumer was stopped")
+        self._cluster.check()
+        if self._problem is not None and not self._fetched:
+            problem, self._problem = self._problem, None
+            raise problem
+
+    # ---- fetches -------------------------------------------------------------------------------
+
+    def _by_leader(self) -> dict[int, set[PartitionId]]:
+        """Return the assigned partitions by leader; none for a leader that has lost all."""
+        metadata = self._cluster.metadata
+        known = {each.topic_id: each.name for each in metadata.topics.values()}
+        self._topic_names |= known
+        found: dict[int, set[PartitionId]] = {
+            node_id: set() for node_id, each in self._sessions.items() if each.partitions
+        }
+        for topic_id, number in self._assigned:
+            leader_id = metadata.leader_of(known.get(topic_id, ""), number)
+            if leader_id < 0:
+                self._cluster.request_refresh()
+            else:
+                found.setdefault(leader_id, set()).add((topic_id, number))
+        return found
+
+    def _fetch_from(self, node_id: int, partitions: set[PartitionId], limits: FetchLimits) -> None:
+        if node_id in self._fetching:
+            return
+        session = self._sessions.get(node_id)
+        if session is None or session.failure is not None:
+            self._sessions.pop(node_id, None)
+            if not partitions:
+                return
+            session = self._sessions[node_id] = ShareSession(self._cluster, node_id, self._names)
+        self._fetching.add(node_id)
+        self._cluster.tasks.spawn("fetch", self._fetch(node_id, session, partitions, limits))
+
+    async def _fetch(
+        self, node_id: int, session: ShareSession, partitions: set[PartitionId], limits: FetchLimits
+    ) -> None:
+        errors: list[Error] = []
+        try:
+            async with session.lock:
+                results = await session.fetch(partitions, limits)
+        except Error as error:
+            results, errors = {}, [error]
+        for key, each in results.items():
+            if each.error_code:
+                errors.append(group_error(each.error_code, each.error_message or ""))
+            try:
+                self._fetched += [(x, (session, key)) for x in self._records(session, key, each)]
+            except CorruptBatchError as error:  # its locks expire, up to the delivery limit
+                name = f"{self._topic_names[key[0]]}-{key[1]}"
+                self._problem = RecordDecodeError(f"{name} cannot be read: {error}")
+        for problem in errors:
+            if not problem.retriable and getattr(problem, "code", None) not in _REFETCH:
+                self._problem = problem
+        if errors:
+            self._has_errors = True
+            self._changed.set()
+            self._cluster.request_refresh()
+            await asyncio.sleep(self._settings.retry_backoff_ms / 1000)
+        self._fetching.discard(node_id)
+        self._changed.set()
+
+    def _records(
+        self, session: ShareSession, key: PartitionId, found: share.FetchedPartition
+    ) -> Iterator[ShareRecord]:
+        topic = self._topic_names[key[0]]
+        records: dict[int, Any] = {
+            record.offset: record
+            for position, _ in iter_headers(found.records)
+            for record in decode_records(found.records, position, topic=topic, partition=key[1])
+        }
+        for first, last, delivery_count in found.acquired:
+            for offset in range(first, last + 1):
+                if offset in records:
+                    yield ShareRecord._make((*records[offset], delivery_count))
+                else:
+                    self._decide((session, key), offset, share.GAP)
+        if session.unsent:
+            self._cluster.tasks.spawn("gaps", self._confirm(session))
+
+    # ---- membership ----------------------------------------------------------------------------
+
+    async def _keep_member(self, interval_ms: int) -> None:
+        while True:
+            await asyncio.sleep(interval_ms / 1000)
+            try:
+                interval_ms = await self._heartbeat(self._settings.request_timeout_ms)
+            except Error as error:
+                if not error.retriable:
+                    self._problem = error
+            self._changed.set()
+
+    async def _heartbeat(self, timeout_ms: int) -> int:
+        """Send a heartbeat, and join again if necessary. Returns the time until the next one."""
+        topics = self._topics if self._epoch == share.FIRST_EPOCH else None
+        request = share.ShareGroupHeartbeatRequest(*self._names, self._epoch, None, topics)
+        try:
+            _, code, response = await self._coordinators.ask_one(
+                share.SHARE_GROUP_HEARTBEAT, self._names[0], request, timeout_ms=timeout_ms
+            )
+            if code:
+                raise group_error(code, response.error_message or "")
+        except BrokerError as error:
+            if error.code == KafkaErrorCode.GROUP_ID_NOT_FOUND and self._epoch == share.FIRST_EPOCH:
+                text = f"{error}: use another group_id, or delete that group"
+                raise group_error(error.code, text) from error
+            if error.code not in _REJOIN or self._epoch <= share.FIRST_EPOCH:
+                raise
+            self._epoch = share.FIRST_EPOCH
+            return await self._heartbeat(timeout_ms)
+        self._epoch = response.member_epoch
+        if response.assignment is not None:
+            assigned = response.assignment.topics
+            self._assigned = [(x.topic_id, number) for x in assigned for number in x.partitions]
+        return int(response.heartbeat_interval_ms)

@@ -1,0 +1,121 @@
+"""The share session of a `ShareConsumer` with one broker: its requests, one at a time (KIP-932)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+
+from duolog_protocol.apis import AnyApi
+from duolog_protocol.broker import share_messages as share
+from duolog_protocol.broker.share_messages import FINAL_EPOCH, FIRST_EPOCH
+from duolog_protocol.errors import ConnectionLostError, Error
+
+from ..brokers.cluster_client import ClusterClient
+from ..brokers.connection import Purpose
+from ..errors import group_error
+
+PartitionId = tuple[str, int]
+"""A topic id and a partition number."""
+
+
+class FetchLimits(NamedTuple):
+    """The fields of ShareFetch that the settings decide."""
+
+    max_wait_ms: int
+    min_bytes: int
+    max_bytes: int
+    max_records: int
+    batch_size: int
+    acquire_mode: int
+
+
+class ShareSession:
+    """One session. After an error it stays closed, and the broker releases its records."""
+
+    def __init__(self, cluster: ClusterClient, node_id: int, names: tuple[str, str]) -> None:
+        """`names` has the ids of the group and of the member."""
+        self.unsent: dict[PartitionId, dict[int, int]] = {}
+        """Acknowledgements: their types by offset."""
+        self.failure: Error | None = None
+        self.lock = asyncio.Lock()
+        """Held during `fetch` and `acknowledge`."""
+        self.partitions: set[PartitionId] = set()
+        self._cluster = cluster
+        self._node_id = node_id
+        self._names = names
+        self._epoch = FIRST_EPOCH
+
+    async def fetch(
+        self, partitions: set[PartitionId], limits: FetchLimits
+    ) -> dict[PartitionId, share.FetchedPartition]:
+        """Acquire records of these partitions. Raises Error."""
+        added = _topics(dict.fromkeys(sorted(partitions - self.partitions), ()))
+        forgotten = [
+            share.ForgottenPartitions(topic_id, (number,))
+            for topic_id, number in sorted(self.partitions - partitions)
+        ]
+        self.partitions = partitions
+        request = share.ShareFetchRequest(
+            *self._names, self._epoch, *limits, False, added, tuple(forgotten)
+        )
+        return await self._call(share.SHARE_FETCH, request, limits.max_wait_ms)
+
+    async def acknowledge(self, *, closes: bool = False) -> dict[PartitionId, Error]:
+        """Send the acknowledgements. Returns the partitions for which they have failed."""
+        unsent, self.unsent = self.unsent, {}
+        if not unsent and (not closes or self._epoch == FIRST_EPOCH):
+            return {}
+        request = share.ShareAcknowledgeRequest(
+            *(*self._names, FINAL_EPOCH if closes else self._epoch),
+            any(share.RENEW in each.values() for each in unsent.values()),
+            _topics({key: _batches(types) for key, types in unsent.items()}),
+        )
+        try:
+            results = await self._call(share.SHARE_ACKNOWLEDGE, request)
+        except Error as error:
+            return dict.fromkeys(unsent, error)
+        return {
+            key: group_error(each.error_code, each.error_message or "")
+            for key, each in results.items()
+            if each.error_code
+        }
+
+    async def _call(self, api: AnyApi, request: Any, wait_ms: int = 0) -> dict[PartitionId, Any]:
+        cluster = self._cluster
+        if self.failure is not None:
+            raise self.failure
+        self._epoch = self._epoch % (2**31 - 1) + 1
+        try:
+            address = cluster.address_of(self._node_id)
+            if address is None:
+                raise ConnectionLostError(f"broker {self._node_id} has left the cluster")
+            timeout_ms = cluster.settings.request_timeout_ms + wait_ms
+            response = await cluster.call_watched(address, api, request, timeout_ms, Purpose.FETCH)
+            if response.error_code:
+                raise group_error(response.error_code, response.error_message or "")
+        except Error as error:
+            self.failure = error
+            raise
+        return {
+            (x.topic_id, each.partition): each for x in response.topics for each in x.partitions
+        }
+
+
+def _topics(
+    batches: Mapping[PartitionId, Iterable[share.AcknowledgementBatch]],
+) -> tuple[share.TopicAcknowledgements, ...]:
+    topics: dict[str, list[share.PartitionAcknowledgements]] = {}
+    for (topic_id, number), each in batches.items():
+        topics.setdefault(topic_id, []).append(share.PartitionAcknowledgements(number, tuple(each)))
+    return tuple([share.TopicAcknowledgements(name, tuple(x)) for name, x in topics.items()])
+
+
+def _batches(types: Mapping[int, int]) -> list[share.AcknowledgementBatch]:
+    runs: list[list[int]] = []
+    for offset, kind in sorted(types.items()):
+        if runs and runs[-1][1:] == [offset - 1, kind]:
+            runs[-1][1] = offset
+        else:
+            runs.append([offset, offset, kind])
+    return [share.AcknowledgementBatch(first, last, (kind,)) for first, last, kind in runs]

@@ -1,0 +1,5 @@
+"""`Producer`, with its sender and its transactions."""
+
+from .producer import MAX_IN_FLIGHT_IDEMPOTENT, MAX_OPENED_UNSENT, Producer
+
+__all__ = ["MAX_IN_FLIGHT_IDEMPOTENT", "MAX_OPENED_UNSENT", "Producer"]

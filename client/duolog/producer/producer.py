@@ -1,0 +1,670 @@
+"""`Producer`: sends records to topics and returns a future for the result of each record.
+
+Owns the public calls, the wait for buffer memory and the choice of the partition. `send` is the hot
+path: it looks up the topic and appends to the open batch. All other work is done once per batch, by
+the accumulator and the sender. Method names are aiokafka's; settings are Kafka's in snake_case.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import deque
+from collections.abc import Callable
+from types import TracebackType
+from typing import TYPE_CHECKING, Any
+
+from duolog_protocol.broker.broker_messages import BROKER_APIS
+from duolog_protocol.broker.partitioning import partition_for_key
+from duolog_protocol.errors import (
+    ConfigError,
+    ConnectionClosedError,
+    MessageTooLargeError,
+    RequestTimeoutError,
+)
+
+from ..arguments import Headers, header_pairs, one_name, whole_number
+from ..brokers.cluster_client import ClusterClient
+from ..brokers.security import checked_security
+from ..brokers.settings import (
+    COMPRESSION_TYPES,
+    acks_of,
+    addresses,
+    at_least,
+    cluster_settings,
+    one_of,
+    random_source,
+    short_text,
+)
+from ..clock import Clock, SystemClock
+from ..core.accumulator import Accumulator, AccumulatorSettings, TopicQueues
+from ..core.delivery_errors import BufferFullError
+from ..core.partition_queue import PartitionQueue
+from ..core.producer_batch import (
+    BATCH_HEADER_BYTES,
+    ESTIMATED_RECORD_OVERHEAD_BYTES,
+    MAX_RECORD_OVERHEAD_BYTES,
+    FlushTicket,
+    headers_size,
+)
+from ..core.record_encoding import BatchEncoder
+from ..values import RecordMetadata
+from .sender import Sender, SenderSettings
+from .transaction_calls import ProducerTransactions
+
+if TYPE_CHECKING:
+    from ssl import SSLContext
+
+    from duolog_runtime.sasl_client import TokenProvider
+
+    from .transactions import ProducerTransaction
+
+RecordFuture = asyncio.Future[RecordMetadata]
+Partitioner = Callable[[bytes | None, list[int], list[int]], int]
+"""(key bytes, all partitions, partitions with a leader) -> partition, as in aiokafka."""
+
+MAX_IN_FLIGHT_IDEMPOTENT = 5
+"""Kafka's brokers remember the last 5 batches of a producer to recognise duplicates (KIP-98)."""
+MAX_OPENED_UNSENT = 16
+"""Number of batches that consecutive `send` calls may open before the event loop runs once."""
+
+
+class Producer(ProducerTransactions):
+    """Sends records to topics. Idempotent by default: a retry never stores a record twice.
+
+    Use it as `async with Producer(...) as producer`, or call `start` and `stop`. Settings:
+
+    - `bootstrap_servers`: addresses of some brokers, as a list or separated by commas.
+    - `acks`: when a record counts as stored. "all": all in-sync replicas have it; 1: the leader has
+      it; 0: it was sent, and its offset stays unknown.
+    - `client_id`: name of this client, sent to the brokers.
+    - `enable_idempotence`: None enables it if `acks` is "all" and
+      `max_in_flight_requests_per_connection` is at most 5.
+    - `transactional_id`: name under which this producer sends all its records in transactions; see
+      `transaction`. `start` fences every earlier producer with this name.
+    - `transaction_timeout_ms`: the broker aborts a transaction that is open for longer, and fences
+      its producer.
+    - `linger_ms`: how long a batch waits for more records. `send_and_wait`, `flush` and `stop` send
+      it at once.
+    - `batch_size`: target size of a batch in bytes, before compression.
+    - `buffer_memory`: maximum size of all batches without a result, in bytes. `send` waits while it
+      is used up.
+    - `max_request_size`: maximum size of one record and of one request, in bytes.
+    - `compression_type`: None, "gzip", "snappy", "lz4" or "zstd".
+    - `delivery_timeout_ms`: maximum time from `send` to the result, retries included. At least
+      `linger_ms + request_timeout_ms`.
+    - `request_timeout_ms`: maximum time to wait for the response to one request.
+    - `max_in_flight_requests_per_connection`: maximum number of requests to one broker without a
+      response.
+    - `max_block_ms`: maximum time that `send` waits for metadata and for buffer memory.
+    - `retry_backoff_ms`, `reconnect_backoff_ms`: first delay before a request is repeated or a
+      broker is connected again. Each failure doubles the delay, up to the `..._max_ms` setting.
+    - `socket_connection_setup_timeout_ms`: maximum time to open a connection.
+    - `metadata_max_age_ms`: interval at which the metadata is refreshed if nothing else causes it.
+    - `partitioner`: `(key, all partitions, partitions with a leader) -> partition`. By default the
+      hash of the key decides, as in Kafka. Records without a key go to one partition until it has
+      got `batch_size` bytes, then to another one.
+    - `key_serializer`, `value_serializer`: convert keys and values to bytes.
+    - `rng`, `clock`: replace the random source and the clocks, for simulations.
+    - `security_protocol`: "PLAINTEXT", "SSL", "SASL_PLAINTEXT" or "SASL_SSL".
+    - `ssl_context`: see `client_tls_context`; None trusts the authorities of the system.
+    - `sasl_mechanism`: "PLAIN", "SCRAM-SHA-256" or "SCRAM-SHA-512", with `sasl_plain_username` and
+      `sasl_plain_password`; or "OAUTHBEARER", with `sasl_oauth_token_provider`, whose method
+      `token` returns the token for each login.
+
+    An invalid setting raises ConfigError. If a record's future fails, the `definite` flag of its
+    exception is True if the record was certainly not stored, and False if it may have been.
+    """
+
+    def __init__(
+        self,
+        *,
+        bootstrap_servers: str | list[str] = "127.0.0.1:9092",
+        client_id: str = "duolog-producer",
+        acks: str | int = "all",
+        enable_idempotence: bool | None = None,
+        transactional_id: str | None = None,
+        transaction_timeout_ms: int = 60_000,
+        linger_ms: int = 5,
+        batch_size: int = 16384,
+        buffer_memory: int = 32 * 1024 * 1024,
+        max_request_size: int = 1024 * 1024,
+        compression_type: str | None = None,
+        delivery_timeout_ms: int = 120_000,
+        request_timeout_ms: int = 30_000,
+        max_block_ms: int = 60_000,
+        max_in_flight_requests_per_connection: int = 5,
+        retry_backoff_ms: int = 100,
+        retry_backoff_max_ms: int = 1000,
+        reconnect_backoff_ms: int = 50,
+        reconnect_backoff_max_ms: int = 1000,
+        socket_connection_setup_timeout_ms: int = 10_000,
+        metadata_max_age_ms: int = 300_000,
+        partitioner: Partitioner | None = None,
+        key_serializer: Callable[[Any], bytes] | None = None,
+        value_serializer: Callable[[Any], bytes] | None = None,
+        rng: random.Random | None = None,
+        clock: Clock | None = None,
+        security_protocol: str = "PLAINTEXT",
+        ssl_context: SSLContext | None = None,
+        sasl_mechanism: str = "PLAIN",
+        sasl_plain_username: str | None = None,
+        sasl_plain_password: str | None = None,
+        sasl_oauth_token_provider: TokenProvider | None = None,
+    ) -> None:
+        for name, value, bound in (
+            ("linger_ms", linger_ms, 0),
+            ("batch_size", batch_size, 1),
+            ("buffer_memory", buffer_memory, batch_size),
+            ("max_request_size", max_request_size, BATCH_HEADER_BYTES),
+            ("max_block_ms", max_block_ms, 0),
+            ("max_in_flight_requests_per_connection", max_in_flight_requests_per_connection, 1),
+        ):
+            at_least(name, value, bound)
+        at_least("delivery_timeout_ms", delivery_timeout_ms, linger_ms + request_timeout_ms)
+        one_of("compression_type", compression_type, COMPRESSION_TYPES)
+        self._acks = acks_of(acks)
+        idempotent = _idempotent(
+            enable_idempotence, self._acks, max_in_flight_requests_per_connection
+        )
+        if transactional_id is not None:
+            _check_transactional(transactional_id, transaction_timeout_ms, idempotent=idempotent)
+        self._transaction_timeout_ms = transaction_timeout_ms
+        self._transactions = None
+        self._addresses = addresses(bootstrap_servers, security_protocol)
+        self._cluster_settings = cluster_settings(
+            client_id=client_id,
+            request_timeout_ms=request_timeout_ms,
+            retry_backoff_ms=retry_backoff_ms,
+            retry_backoff_max_ms=retry_backoff_max_ms,
+            metadata_max_age_ms=metadata_max_age_ms,
+            reconnect_backoff_ms=reconnect_backoff_ms,
+            reconnect_backoff_max_ms=reconnect_backoff_max_ms,
+            socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
+            security=checked_security(
+                *(security_protocol, ssl_context, sasl_mechanism),
+                *(sasl_plain_username, sasl_plain_password, sasl_oauth_token_provider),
+            ),
+        )
+        self._sender_settings = SenderSettings(
+            self._acks, request_timeout_ms, max_in_flight_requests_per_connection, transactional_id
+        )
+        self._accumulator_settings = AccumulatorSettings(
+            batch_size=batch_size,
+            buffer_memory=buffer_memory,
+            max_request_size=max_request_size,
+            linger_ms=linger_ms,
+            delivery_timeout_ms=delivery_timeout_ms,
+            idempotent=idempotent,
+        )
+        self._encode = BatchEncoder(
+            COMPRESSION_TYPES[compression_type], is_transactional=transactional_id is not None
+        )
+        self._batch_size = batch_size
+        self._max_block_ms = max_block_ms
+        self._partitioner = partitioner
+        self._key_serializer = key_serializer
+        self._value_serializer = value_serializer
+        self._rng = random_source(rng)
+        self._clock = clock or SystemClock()
+        self._wall_ms = self._clock.wall_ms
+        self._topics: dict[str, TopicQueues] = {}
+        """Topics that the fast path of `send` may use; empty if a serializer is set or the producer
+        is closing."""
+        self._room_waiters: deque[asyncio.Future[None]] = deque()
+        self._opened_count = 0
+        """Number of batches opened since `send` last let the event loop run."""
+        self._started = self._stopping = False
+
+    async def start(self, timeout: float | None = None) -> None:
+        """Connect to the cluster. A producer can be started only once.
+
+        `timeout` is in seconds; the default is `request_timeout_ms`. Raises TransportError if no
+        bootstrap server answers in time. With a `transactional_id`, this call then waits as long
+        again for the end of a transaction that an earlier producer has left open.
+        """
+        if self._started:
+            raise ConnectionClosedError("a producer can be started only once")
+        self._started = True
+        self._create_future = asyncio.get_running_loop().create_future
+        transactional_id, apis = self._sender_settings.transactional_id, BROKER_APIS
+        if transactional_id is not None:
+            from duolog_protocol.broker.group_messages import GROUP_APIS
+            from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS
+
+            apis = apis | GROUP_APIS | TRANSACTION_APIS
+        self._cluster = ClusterClient(
+            self._addresses,
+            self._cluster_settings,
+            owner="producer",
+            allow_auto_topic_creation=True,
+            clock=self._clock,
+            rng=self._rng,
+            on_change=self._on_cluster_change,
+            apis=apis,
+        )
+        self._accumulator = Accumulator(
+            self._accumulator_settings, self._rng, self._cluster.backoff.delay_ms
+        )
+        self._sender = Sender(
+            self._cluster,
+            self._accumulator,
+            self._sender_settings,
+            encode=self._encode,
+            on_released=self._wake_room_waiters,
+        )
+        try:
+            await self._cluster.start(timeout)
+            if transactional_id is not None:
+                await self._start_transactions(transactional_id, timeout)
+        except (Exception, asyncio.CancelledError, KeyboardInterrupt, SystemExit):
+            await self._cluster.stop()
+            raise
+        self._cluster.tasks.spawn("sender", self._sender.run())
+        if self._key_serializer is None and self._value_serializer is None:
+            self._topics = self._accumulator.topics
+
+    async def _start_transactions(self, transactional_id: str, timeout: float | None) -> None:
+        from .transactions import Transactions
+
+        self._transactions = Transactions(
+            *(self._cluster, self._accumulator, self._sender),
+            transactional_id=transactional_id,
+            transaction_timeout_ms=self._transaction_timeout_ms,
+        )
+        self._sender.on_batch_failed = self._transactions.on_batch_failed
+        default_ms = self._cluster_settings.request_timeout_ms
+        await self._transactions.start(default_ms if timeout is None else round(timeout * 1000))
+
+    async def stop(self, timeout: float | None = None) -> None:
+        """Deliver all accepted records, then close the connections. Idempotent.
+
+        Delivery takes at most `delivery_timeout_ms`. After `timeout` seconds the futures of the
+        remaining records fail and this call raises RequestTimeoutError. Cancellation also makes
+        these futures fail. The producer is closed in all cases. An open transaction is aborted.
+        """
+        if not self._started or self._stopping:
+            return
+        self._stopping = True
+        self._topics = {}
+        try:
+            if self._cluster.failure is None:
+                async with asyncio.timeout(timeout):
+                    if self._transactions is not None:
+                        await self._transactions.close()
+                    await self._flushed()
+        except TimeoutError as cause:
+            raise RequestTimeoutError(
+                f"some records were not delivered within {timeout} s; their futures have failed"
+            ) from cause
+        finally:
+            self._wake_room_waiters()
+            if self._transactions is not None:
+                self._transactions.wake()
+            await self._cluster.stop()
+
+    async def __aenter__(self) -> Producer:
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        await self.stop()
+
+    async def send(
+        self,
+        topic: str,
+        value: Any = None,
+        key: Any = None,
+        partition: int | None = None,
+        timestamp_ms: float | None = None,
+        headers: Headers | None = None,
+        *,
+        timeout: float | None = None,
+    ) -> RecordFuture:
+        """Add a record to a batch and return a future for its RecordMetadata.
+
+        `value` and `key` are bytes or None, unless a serializer is set. Without `partition` the
+        partitioner chooses one; without `timestamp_ms` (since the Unix epoch) the current time is
+        used. `headers` is a dict or a list of (name, value) pairs; text values become UTF-8.
+
+        Waits for the metadata of the topic and for buffer memory, for at most `timeout` seconds
+        (default: `max_block_ms`). Raises BufferFullError, MessageTooLargeError, InvalidTopicError,
+        UnknownTopicOrPartitionError or ConnectionClosedError; the record is then never sent.
+        Cancellation of this call or of the future does not withdraw a record that was already
+        added. With a `transactional_id`, raises IllegalOperationError outside a transaction, and
+        the error of a transaction that has failed.
+        """
+        queues = self._topics.get(topic)
+        if (
+            queues is not None
+            and headers is None
+            and type(value) is bytes
+            and (timestamp_ms is None or type(timestamp_ms) is int)
+        ):
+            size = len(value) + ESTIMATED_RECORD_OVERHEAD_BYTES
+            queue: PartitionQueue | None = None
+            if partition is None:
+                if key is None:
+                    queue = queues.sticky
+                elif type(key) is bytes:
+                    queue = queues.by_key.get(key)
+                    size += len(key)
+            elif key is None and type(partition) is int and 0 <= partition < len(queues.queues):
+                queue = queues.queues[partition]
+            if queue is not None:
+                batch = queue.open
+                if batch is not None and batch.size_bytes + size <= self._batch_size:
+                    batch.size_bytes += size
+                    future: RecordFuture = self._create_future()
+                    if timestamp_ms is None:
+                        timestamp_ms = self._wall_ms()
+                    batch.records.append((timestamp_ms, key, value, ()))
+                    batch.handles.append(future)
+                    return future
+        return await self._send(
+            topic, value, key, partition, timestamp_ms, headers, skip_linger=False, timeout=timeout
+        )
+
+    async def send_and_wait(
+        self,
+        topic: str,
+        value: Any = None,
+        key: Any = None,
+        partition: int | None = None,
+        timestamp_ms: float | None = None,
+        headers: Headers | None = None,
+        *,
+        timeout: float | None = None,
+    ) -> RecordMetadata:
+        """Send a record without linger and return where it was stored.
+
+        The arguments are those of `send`. Raises the errors of `send` and of its future, and
+        RequestTimeoutError if there is no result within `timeout` seconds. After a timeout or a
+        cancellation the record may still be stored.
+        """
+        if timeout is None:
+            return await (
+                await self._send(
+                    topic,
+                    value,
+                    key,
+                    partition,
+                    timestamp_ms,
+                    headers,
+                    skip_linger=True,
+                    timeout=None,
+                )
+            )
+        try:
+            async with asyncio.timeout(timeout):
+                return await self.send_and_wait(topic, value, key, partition, timestamp_ms, headers)
+        except TimeoutError as cause:
+            raise RequestTimeoutError(
+                f"no result within {timeout} s; the record may be stored"
+            ) from cause
+
+    async def flush(self, timeout: float | None = None) -> None:
+        """Send all batches at once and wait until each record sent so far has a result.
+
+        The error of a failed record is in its future only. Raises RequestTimeoutError if some
+        records have no result within `timeout` seconds (default: no limit).
+        """
+        self._check()
+        try:
+            async with asyncio.timeout(timeout):
+                await self._flushed()
+        except TimeoutError as cause:
+            raise RequestTimeoutError(
+                f"some records were not delivered within {timeout} s; they are still being sent"
+            ) from cause
+
+    async def partitions_for(self, topic: str, timeout: float | None = None) -> set[int]:
+        """Return the partition numbers of a topic, which is created if the broker allows that.
+
+        Raises UnknownTopicOrPartitionError if the topic is not available within `timeout` seconds
+        (default: `max_block_ms`), and InvalidTopicError.
+        """
+        self._check()
+        limit_ms = self._limit_ms(timeout)
+        name = one_name("topic", topic)
+        return set((await self._cluster.topic(name, limit_ms)).partitions)
+
+    # -- sending a record, general case -------------------------------------------------------
+
+    async def _send(
+        self,
+        topic: str,
+        value: Any,
+        key: Any,
+        partition: int | None,
+        timestamp_ms: float | None,
+        headers: Headers | None,
+        *,
+        skip_linger: bool,
+        timeout: float | None,
+    ) -> RecordFuture:
+        self._check()
+        transactions = self._transactions
+        current = None if transactions is None else transactions.open_transaction()
+        value_bytes = _as_bytes("value", value, self._value_serializer)
+        key_bytes = _as_bytes("key", key, self._key_serializer)
+        timestamp_ms = whole_number("timestamp_ms", timestamp_ms)
+        if partition is not None and not isinstance(partition, int):
+            raise TypeError(
+                f"partition must be int or None, got {type(partition).__name__} {partition!r}"
+            )
+        header_tuple = header_pairs(headers) if headers else ()
+        data_bytes = len(value_bytes or b"") + len(key_bytes or b"") + headers_size(header_tuple)
+        bound_bytes = BATCH_HEADER_BYTES + MAX_RECORD_OVERHEAD_BYTES + data_bytes
+        settings = self._accumulator_settings
+        limit = min(settings.max_request_size, settings.buffer_memory)
+        if bound_bytes > limit:
+            raise MessageTooLargeError(
+                f"a record of {bound_bytes} bytes is over the limit of {limit} bytes "
+                "(the smaller of max_request_size and buffer_memory)"
+            )
+        limit_ms = self._max_block_ms if timeout is None else round(timeout * 1000)
+        deadline_ms = self._clock.now_ms() + limit_ms
+        queues = self._accumulator.topics.get(topic)
+        if queues is None:
+            queues = await self._load_topic(topic, limit_ms)
+        size = ESTIMATED_RECORD_OVERHEAD_BYTES + data_bytes
+        queue, rolled = await self._queue_with_room(
+            queues,
+            key_bytes,
+            partition,
+            size,
+            bound_bytes,
+            deadline_ms,
+            skip_linger=skip_linger,
+            transaction=current,
+        )
+        if transactions is not None and current is not None:
+            transactions.add_partition(current, queue)
+        batch = queue.open
+        assert batch is not None
+        batch.size_bytes += size
+        future: RecordFuture = self._create_future()
+        if timestamp_ms is None:
+            timestamp_ms = self._wall_ms()
+        batch.records.append((timestamp_ms, key_bytes, value_bytes, header_tuple))
+        batch.handles.append(future)
+        if skip_linger:
+            self._accumulator.make_due(queue)
+            self._sender.send_now()
+        elif rolled or self._opened_count >= MAX_OPENED_UNSENT:
+            self._opened_count = 0
+            # let the sender run, even if the caller's `send` never has to wait
+            await asyncio.sleep(0)
+        return future
+
+    async def _queue_with_room(
+        self,
+        queues: TopicQueues,
+        key: bytes | None,
+        partition: int | None,
+        size: int,
+        bound_bytes: int,
+        deadline_ms: int,
+        *,
+        skip_linger: bool,
+        transaction: ProducerTransaction | None,
+    ) -> tuple[PartitionQueue, bool]:
+        """Return a queue whose open batch has room, and whether a full batch was closed for that.
+
+        With `skip_linger` the caller wakes the sender, not this method.
+        """
+        accumulator = self._accumulator
+        is_retry = rolled = False
+        while True:
+            if transaction is not None and (transaction.is_closed or transaction.error):
+                self._wake_room_waiters()  # this call uses none of the free memory
+                transaction.check_open()
+            queue = self._choose_queue(queues, key, partition)
+            batch = queue.open
+            if batch is not None and (
+                batch.size_bytes + size <= self._batch_size or not batch.records
+            ):
+                return queue, rolled
+            if batch is not None:
+                accumulator.close_full(queue)
+                self._sender.wake()
+                rolled = True
+                continue  # a new batch may go to another sticky partition
+            if (is_retry or not self._room_waiters) and accumulator.has_room(bound_bytes):
+                accumulator.open_batch(queue, bound_bytes, self._clock.now_ms(), behind_full=rolled)
+                self._opened_count += 1
+                if not skip_linger:
+                    self._sender.wake()
+                if is_retry:
+                    self._wake_room_waiters()
+                return queue, rolled
+            await self._wait_for_room(deadline_ms, is_retry=is_retry)
+            is_retry = True
+
+    def _choose_queue(
+        self, queues: TopicQueues, key: bytes | None, partition: int | None
+    ) -> PartitionQueue:
+        if partition is None:
+            if self._partitioner is not None:
+                everything = list(range(len(queues.queues)))
+                with_leader = [each.partition for each in queues.choices]
+                partition = self._partitioner(key, everything, with_leader)
+            elif key is None:
+                return self._accumulator.sticky_queue(queues)
+            else:
+                queue = queues.queues[partition_for_key(key, len(queues.queues))]
+                self._accumulator.remember_key(queues, key, queue)
+                return queue
+        if not 0 <= partition < len(queues.queues):
+            raise ValueError(
+                f"topic {queues.name!r} has partitions 0 to {len(queues.queues) - 1}, "
+                f"not {partition}"
+            )
+        return queues.queues[partition]
+
+    async def _load_topic(self, topic: str, timeout_ms: int) -> TopicQueues:
+        info = await self._cluster.topic(one_name("topic", topic), timeout_ms)
+        self._check()
+        led = [each.partition for each in info.partitions.values() if each.leader_id >= 0]
+        return self._accumulator.set_partitions(topic, len(info.partitions), led)
+
+    async def _wait_for_room(self, deadline_ms: int, *, is_retry: bool) -> None:
+        waiter: asyncio.Future[None] = self._create_future()
+        if is_retry:
+            self._room_waiters.appendleft(waiter)  # it was already first in line
+        else:
+            self._room_waiters.append(waiter)
+        self._accumulator.make_all_due()
+        self._sender.wake()
+        left_ms = max(0, deadline_ms - self._clock.now_ms())
+        try:
+            async with asyncio.timeout(left_ms / 1000):
+                await waiter
+        except TimeoutError as cause:
+            used = self._accumulator.used_bytes
+            raise BufferFullError(
+                f"buffer_memory is full: {used} bytes of records are not delivered yet; "
+                "raise buffer_memory or send more slowly"
+            ) from cause
+        finally:
+            if waiter in self._room_waiters:
+                self._room_waiters.remove(waiter)
+            elif waiter.cancelled():
+                self._wake_room_waiters()  # its free memory goes to the next waiter
+        self._check()
+
+    def _wake_room_waiters(self) -> None:
+        """Wake the first `send` that waits for buffer memory, which then wakes the next one.
+
+        Wakes all if the producer is closing or has failed.
+        """
+        waiters = self._room_waiters
+        ended = self._stopping or self._cluster.failure is not None
+        while waiters and (ended or self._accumulator.has_room(0)):
+            waiter = waiters.popleft()
+            if not waiter.done():
+                waiter.set_result(None)
+                if not ended:
+                    return
+
+    async def _flushed(self) -> None:
+        done: asyncio.Future[None] = self._create_future()
+        ticket = FlushTicket(lambda: None if done.done() else done.set_result(None))
+        self._accumulator.flush(ticket)
+        if ticket.remaining:
+            self._sender.wake()
+            await done
+
+    def _on_cluster_change(self) -> None:
+        self._sender.wake()
+        if self._cluster.failure is not None:
+            self._topics = {}
+            self._wake_room_waiters()
+            if self._transactions is not None:
+                self._transactions.wake()
+
+
+def _check_transactional(transactional_id: str, timeout_ms: int, *, idempotent: bool) -> None:
+    short_text("transactional_id", transactional_id, 32_767)
+    if type(timeout_ms) is not int or not 0 < timeout_ms < 1 << 31:
+        raise ConfigError(
+            "transaction_timeout_ms", timeout_ms, "must be an integer from 1 to 2**31 - 1"
+        )
+    if not idempotent:
+        raise ConfigError(
+            "transactional_id",
+            transactional_id,
+            "requires enable_idempotence, acks='all' and max_in_flight_requests_per_connection of "
+            f"at most {MAX_IN_FLIGHT_IDEMPOTENT}",
+        )
+
+
+def _idempotent(wanted: bool | None, acks: int, max_in_flight: int) -> bool:
+    possible = acks == -1 and max_in_flight <= MAX_IN_FLIGHT_IDEMPOTENT
+    if wanted and not possible:
+        raise ConfigError(
+            "enable_idempotence",
+            wanted,
+            "requires acks='all' and max_in_flight_requests_per_connection of at most "
+            f"{MAX_IN_FLIGHT_IDEMPOTENT}",
+        )
+    return possible if wanted is None else wanted
+
+
+def _as_bytes(what: str, value: Any, serializer: Callable[[Any], bytes] | None) -> bytes | None:
+    if serializer is not None:
+        value = serializer(value)
+    if value is None or type(value) is bytes:
+        return value
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        # copied, because the caller may change the buffer before the batch is encoded
+        return bytes(value)
+    raise TypeError(
+        f"{what} must be bytes or None, got {type(value).__name__}; set {what}_serializer"
+    )

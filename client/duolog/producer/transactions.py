@@ -1,0 +1,550 @@
+"""The transactions of a `Producer`: their state, and the requests to their coordinator.
+
+    none    --begin-->                                  open
+    open    --a record or an offset fails-->            failed
+    open    --commit, once all records are stored-->    ending
+    open, failed  --abort-->                            ending
+    ending  --the coordinator has answered-->           none
+    any     --fenced-->                                 every call raises the error
+
+Requests run in tasks of the producer and are repeated until they have an answer. A timeout or a
+cancellation ends only the caller's wait, so an abort never follows a commit that was sent.
+
+A request without a response may still arrive, and must not act on the next transaction
+(KAFKA-17754). Every EndTxn therefore asks for version 2 of the protocol, in which its response has
+a new epoch. After such a response, batches and offsets need no request that adds their partition.
+A cluster without version 2 returns no epoch. There the producer requests one after an unanswered
+request, and after a gap in sequence numbers (KIP-360).
+
+Source: KIP-98, KIP-447, KIP-890; Kafka's `TransactionManager`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable, Coroutine
+from typing import Any, Final
+
+from duolog_protocol.apis import AnyApi
+from duolog_protocol.broker import transaction_messages as tm
+from duolog_protocol.broker.broker_messages import (
+    INIT_PRODUCER_ID,
+    MAX_PARTITIONS_PER_REQUEST,
+    InitProducerIdRequest,
+)
+from duolog_protocol.broker.group_messages import (
+    TRANSACTION_KEY_TYPE,
+    OffsetCommitPartition,
+    TopicPartitionName,
+)
+from duolog_protocol.error_codes import KafkaErrorCode as Code
+from duolog_protocol.errors import BrokerError, Error, RequestTimeoutError
+
+from ..brokers.cluster_client import ClusterClient
+from ..brokers.connection import Purpose
+from ..brokers.coordinator_calls import Coordinators
+from ..consumer.group_member import MEMBER_CODES, GroupMember, GroupOffsets, Offsets
+from ..core.accumulator import Accumulator
+from ..core.delivery_errors import is_definite
+from ..core.partition_queue import PartitionQueue
+from ..core.producer_batch import FlushTicket, ProducerBatch
+from ..errors import (
+    CommitFailedError,
+    ConcurrentTransactionsError,
+    IllegalOperationError,
+    InvalidProducerIdMappingError,
+    InvalidTxnStateError,
+    ProducerFencedError,
+    TransactionAbortedError,
+    group_error,
+)
+from .sender import Sender
+
+CLOSE_MS: Final = 5_000
+"""Maximum time to end the last transaction when the producer stops."""
+CONCURRENT_RETRY_MS: Final = 20
+"""Delay before a retry while the coordinator completes the previous transaction (KAFKA-5477)."""
+_FENCED_CODES: Final = frozenset({Code.PRODUCER_FENCED, Code.INVALID_PRODUCER_EPOCH})
+_PASSING_CODES: Final = MEMBER_CODES | {
+    *(Code.OUT_OF_ORDER_SEQUENCE_NUMBER, Code.UNKNOWN_PRODUCER_ID),
+    *(Code.INVALID_TXN_STATE, Code.INVALID_PRODUCER_ID_MAPPING, Code.TRANSACTION_ABORTABLE),
+}
+"""Errors that end one transaction, but not the next one with the same records."""
+
+
+class ProducerTransaction:
+    """The state of one transaction."""
+
+    def __init__(self) -> None:
+        self.queues: set[PartitionQueue] = set()
+        """The partitions with records of this transaction."""
+        self.unannounced: list[PartitionQueue] = []
+        """The partitions that the coordinator has not confirmed yet."""
+        self.groups: set[str] = set()
+        """The groups that the coordinator has confirmed."""
+        self.unsure_groups: set[str] = set()
+        """The groups for which a request with offsets may still arrive."""
+        self.members: dict[GroupMember, GroupOffsets | None] = {}
+        """The consumers whose records this transaction processes, with the offsets sent last."""
+        self.explicit: list[GroupOffsets] = []
+        """Offsets that were sent without naming their consumer."""
+        self.source: GroupMember | None = None
+        """The consumer whose positions the commit sends."""
+        self.request_count = 0
+        """Number of tasks that add partitions or offsets."""
+        self.has_requests = False
+        """The coordinator may know of this transaction."""
+        self.is_closed = False
+        """The program has asked for a commit or an abort."""
+        self.error: Error | None = None
+        """Why this transaction cannot be committed."""
+        self.is_committed: bool | None = None
+        """The decision, which is final; None before it."""
+        self.is_ended = False
+        """The coordinator has stored the decision."""
+
+    def check_open(self) -> None:
+        """Raise an error unless records and offsets can be added."""
+        if self.error is not None:
+            raise self.error
+        if self.is_closed:
+            raise IllegalOperationError(
+                "the commit of the transaction has begun: await all calls that send before it"
+            )
+
+
+class Transactions:
+    """Runs the transactions of one transactional id, one after the other."""
+
+    def __init__(
+        self,
+        cluster: ClusterClient,
+        accumulator: Accumulator,
+        sender: Sender,
+        *,
+        transactional_id: str,
+        transaction_timeout_ms: int,
+    ) -> None:
+        self._cluster = cluster
+        self._accumulator = accumulator
+        self._sender = sender
+        self._id = transactional_id
+        self._timeout_ms = transaction_timeout_ms
+        self._coordinators = Coordinators(cluster, Purpose.GROUP, TRANSACTION_KEY_TYPE)
+        self._group_coordinators = Coordinators(cluster, Purpose.GROUP)
+        self._producer = (-1, -1)
+        """Producer id and epoch."""
+        self._needs_epoch = True
+        self._current: ProducerTransaction | None = None
+        """The open transaction, or the last one."""
+        self._explicit: dict[str, Offsets] = {}
+        """Offsets by group that were committed without naming their consumer."""
+        self._decided: asyncio.Queue[ProducerTransaction] = asyncio.Queue(1)
+        self._fatal: Error | None = None
+        self._retry_error: Error | None = None
+        """Why a request is being repeated."""
+        self._offsets_lock = asyncio.Lock()
+        """Held while offsets are sent, so that older ones never overwrite newer ones."""
+        self._changed = asyncio.Event()
+        self.wake = self._changed.set
+        """Lets the calls that wait check their conditions."""
+
+    # ---- the program ---------------------------------------------------------------------------
+
+    async def start(self, timeout_ms: int) -> None:
+        """Fence earlier producers with this id, and end the transaction that they left open."""
+        async with self._limit(timeout_ms, "the producer got no id"):
+            await self._get_epoch()
+        self._cluster.tasks.spawn("end transactions", self._end_all())
+
+    async def close(self) -> None:
+        """Abort an open transaction, so that readers need not wait for its timeout."""
+        current = self._current
+        if current is not None:
+            self._decide_abort(current)
+            with contextlib.suppress(Error):
+                async with self._limit(CLOSE_MS, "the transaction has not ended"):
+                    await self._until(lambda: current.is_ended)
+
+    def open_transaction(self) -> ProducerTransaction:
+        """Return the transaction that is not decided yet. Raises IllegalOperationError."""
+        self._check()
+        current = self._current
+        if current is None or current.is_committed is not None:
+            raise IllegalOperationError(
+                f"producer {self._id!r} has no open transaction: "
+                "use `async with producer.transaction():` or call begin_transaction"
+            )
+        return current
+
+    async def begin(self, timeout_ms: int) -> ProducerTransaction:
+        """Open a transaction when the previous one has ended."""
+        async with self._limit(timeout_ms, "the previous transaction has not ended"):
+            self._check()
+            await self._until(self._may_begin)
+        self._current = ProducerTransaction()
+        return self._current
+
+    def _may_begin(self) -> bool:
+        last = self._current
+        if last is not None and last.is_committed is None:
+            raise IllegalOperationError(
+                f"producer {self._id!r} has an open transaction: commit or abort it first"
+            )
+        return last is None or (last.is_ended and not self._needs_epoch)
+
+    async def commit(self, timeout_ms: int) -> None:
+        """Wait until all records are stored, then commit. A repeated call continues to wait."""
+        last = self._current
+        current = last if last is not None and last.is_committed else self.open_transaction()
+        if current.source is not None and not current.is_closed:
+            await self.send_positions(current.source, timeout_ms)
+        current.is_closed = True
+        async with self._limit(timeout_ms, "the commit has no result", "it may still succeed"):
+            ticket = FlushTicket(self.wake)
+            self._accumulator.flush(ticket)
+            self._sender.wake()
+            await self._until(
+                lambda: current.error is not None or not (ticket.remaining or current.request_count)
+            )
+            if current.error is not None:
+                raise current.error
+            if current.is_committed is None:
+                current.is_committed = True
+                for member, sent in current.members.items():
+                    if sent is not None:
+                        member.on_committed(sent)
+                for each in current.explicit:
+                    self._explicit.setdefault(each.group_id, {}).update(each.offsets)
+                self._decided.put_nowait(current)
+            await self._until(lambda: current.is_ended)
+
+    async def abort(self, timeout_ms: int) -> None:
+        """Fail the records without a result, then abort. A repeated call continues to wait."""
+        current = self._current or self.open_transaction()
+        self._decide_abort(current)
+        self._check()
+        if current.is_committed:
+            raise IllegalOperationError(
+                f"the commit of producer {self._id!r} was sent and cannot be aborted: "
+                "commit_transaction waits for its result"
+            )
+        async with self._limit(timeout_ms, "the abort has no result", "it continues"):
+            await self._until(lambda: current.is_ended)
+
+    @contextlib.asynccontextmanager
+    async def block(self, member: GroupMember | None, timeout_ms: int) -> AsyncIterator[None]:
+        """Commit at the end of the block, with the positions of `member`; abort on an exception."""
+        if member is not None:
+            self._report_explicit(member)
+        try:
+            current = await self.begin(timeout_ms)
+        except (RequestTimeoutError, asyncio.CancelledError):
+            if member is not None:
+                member.rewind()
+            raise
+        if member is not None:
+            current.source, current.members[member] = member, None
+        try:
+            yield
+            if current.is_committed is None:
+                await self.commit(timeout_ms)
+        except Exception:
+            if current.is_committed is None:
+                with contextlib.suppress(Error):  # the next call reports it
+                    await self.abort(timeout_ms)
+            raise
+        except BaseException:  # such as a cancellation, which must not wait
+            self._decide_abort(current)
+            raise
+
+    # ---- partitions and offsets ----------------------------------------------------------------
+
+    def add_partition(self, current: ProducerTransaction, queue: PartitionQueue) -> None:
+        """Add a partition to the transaction. Before version 2, its batches wait until then."""
+        if queue in current.queues:
+            return
+        current.queues.add(queue)
+        if self._sender.is_transaction_v2:
+            current.has_requests = True
+            queue.join_transaction(*self._producer)
+        else:
+            queue.is_held = True
+            current.unannounced.append(queue)
+            if len(current.unannounced) == 1:
+                self._spawn(current, lambda: self._add_partitions(current))
+
+    async def _add_partitions(self, current: ProducerTransaction) -> None:
+        while current.unannounced:
+            queues = current.unannounced[:MAX_PARTITIONS_PER_REQUEST]
+            names = tuple([TopicPartitionName(each.topic, each.partition) for each in queues])
+            wanted = tm.TransactionPartitions(self._id, *self._producer, False, names)
+            request = tm.AddPartitionsToTxnRequest((wanted,))
+            await self._ask(tm.ADD_PARTITIONS_TO_TXN, request, current)
+            del current.unannounced[: len(queues)]
+            for each in queues:
+                each.join_transaction(*self._producer)
+            self._sender.wake()
+
+    def _report_explicit(self, member: GroupMember) -> None:
+        member.on_committed_elsewhere(self._explicit.pop(member.group_id, {}))
+
+    async def send_positions(self, member: GroupMember, timeout_ms: int) -> None:
+        """Add the positions of a consumer to the open transaction."""
+        current = self.open_transaction()
+        self._report_explicit(member)
+        current.members.setdefault(member, None)
+        current.check_open()
+        try:
+            offsets = current.members[member] = member.transaction_offsets()
+        except CommitFailedError as error:
+            raise self._fail(current, error) from error
+        await self.send_offsets(offsets, timeout_ms, member)
+
+    async def send_offsets(
+        self, offsets: GroupOffsets, timeout_ms: int, member: GroupMember | None = None
+    ) -> None:
+        """Add offsets of a group to the open transaction."""
+        current = self.open_transaction()
+        current.check_open()
+        if not offsets.offsets:
+            return
+        if member is None:
+            current.explicit.append(offsets)
+        self._accumulator.make_all_due()  # a commit usually follows
+        self._sender.wake()
+        self._spawn(current, lambda: self._add_offsets(current, offsets, member))
+        async with self._limit(timeout_ms, "the offsets were not stored", "abort the transaction"):
+            await self._until(lambda: current.error is not None or not current.request_count)
+        if current.error is not None:
+            raise current.error
+
+    async def _add_offsets(
+        self, current: ProducerTransaction, sent: GroupOffsets, member: GroupMember | None
+    ) -> None:
+        group_id = sent.group_id
+        partitions = [
+            OffsetCommitPartition(*tp, each.offset, each.leader_epoch, each.metadata)
+            for tp, each in sent.offsets.items()
+        ]
+        async with self._offsets_lock:
+            if group_id in current.unsure_groups:
+                raise CommitFailedError(
+                    f"earlier offsets of group {group_id!r} may still arrive and replace these"
+                )
+            is_v2 = self._sender.is_transaction_v2
+            if not is_v2 and group_id not in current.groups:
+                addition = tm.AddOffsetsToTxnRequest(self._id, *self._producer, group_id)
+                await self._ask(tm.ADD_OFFSETS_TO_TXN, addition, current)
+                current.groups.add(group_id)
+            request = tm.TxnOffsetCommitRequest(
+                *(self._id, group_id, *self._producer),
+                *(sent.generation_id, sent.member_id, sent.group_instance_id),
+                tuple(partitions),
+                is_v2,
+            )
+            try:
+                await self._ask(tm.TXN_OFFSET_COMMIT, request, current, group_id)
+            except BrokerError as error:
+                if member is not None and error.code in MEMBER_CODES:
+                    member.on_member_error(error.code, sent.generation_id)
+                raise
+
+    def _spawn(
+        self, current: ProducerTransaction, work: Callable[[], Coroutine[Any, Any, None]]
+    ) -> None:
+        async def run() -> None:
+            try:
+                await work()
+            except Error as error:
+                self._fail(current, error)
+            current.request_count -= 1
+            self.wake()
+
+        current.request_count += 1
+        self._cluster.tasks.spawn("add to transaction", run())
+
+    # ---- the end -------------------------------------------------------------------------------
+
+    def on_batch_failed(self, batch: ProducerBatch, error: Error) -> Error:
+        """Fail the transaction of a batch. Returns the error for the futures of its records."""
+        assert self._current is not None, (batch.topic, batch.partition)
+        if batch.attempts:
+            self._needs_epoch = True
+        return self._fail(self._current, error)
+
+    def _fail(self, current: ProducerTransaction, cause: Error) -> Error:
+        """Forbid the commit, and fail all records without a result. Returns the first error."""
+        if current.error is None:
+            current.error = self._explained(cause)
+            if isinstance(current.error, ProducerFencedError):
+                self._fatal = current.error
+            self._sender.fail_all(current.error)
+            self.wake()
+        return current.error
+
+    def _explained(self, cause: Error) -> Error:
+        code = cause.code if isinstance(cause, BrokerError) else Code.NONE
+        error: Error
+        if code in _FENCED_CODES:
+            error = ProducerFencedError(
+                f"another producer has started with transactional_id {self._id!r}, or a "
+                f"transaction took longer than transaction_timeout_ms = {self._timeout_ms}: "
+                "stop this producer"
+            )
+        elif (
+            cause.retriable
+            or not cause.definite
+            or code in _PASSING_CODES
+            or isinstance(cause, CommitFailedError)
+        ):
+            error = TransactionAbortedError(
+                f"the transaction of {self._id!r} has failed; repeat it after the abort: {cause}"
+            )
+        else:
+            return cause
+        error.__cause__ = cause
+        return error
+
+    def _decide_abort(self, current: ProducerTransaction) -> None:
+        if current.is_committed is not None:
+            return
+        current.is_closed, current.is_committed = True, False
+        if current.error is None:
+            current.error = TransactionAbortedError(
+                f"producer {self._id!r} aborted the transaction"
+            )
+            self._sender.fail_all(current.error)
+            self.wake()
+        for member in current.members:
+            member.rewind()
+        if self._fatal is None and self._cluster.failure is None:
+            self._decided.put_nowait(current)
+
+    async def _end_all(self) -> None:
+        while True:
+            await self._end(await self._decided.get())
+
+    async def _end(self, current: ProducerTransaction) -> None:
+        try:
+            await self._until(lambda: not current.request_count)
+            if current.has_requests:
+                await self._send_decision(is_committed=bool(current.is_committed))
+            current.is_ended = True
+            self.wake()
+            if self._needs_epoch:
+                await self._get_epoch()
+        except Error as error:
+            is_fenced = isinstance(error, BrokerError) and error.code in _FENCED_CODES
+            self._fatal = self._explained(error) if is_fenced else error
+        self.wake()
+
+    async def _send_decision(self, *, is_committed: bool) -> None:
+        request = tm.EndTxnRequest(self._id, *self._producer, is_committed, True)
+        try:
+            response = await self._ask(tm.END_TXN, request)
+        except (InvalidTxnStateError, InvalidProducerIdMappingError) as error:
+            if is_committed and isinstance(error, InvalidTxnStateError):
+                # Version 2 has this answer for a commit after the timeout.
+                raise group_error(Code.PRODUCER_FENCED) from error
+            if is_committed:
+                raise
+            # The coordinator has refused all partitions, or the unused id has expired.
+            self._needs_epoch = True
+            return
+        has_epoch = response.producer_id >= 0
+        if has_epoch:
+            self._producer = response.producer_id, response.producer_epoch
+            self._needs_epoch = False
+        elif self._sender.is_transaction_v2:  # the coordinator does not know the level yet
+            self._needs_epoch = True
+        self._sender.is_transaction_v2 = has_epoch
+
+    async def _get_epoch(self) -> None:
+        request = InitProducerIdRequest(self._id, self._timeout_ms, *self._producer)
+        response = await self._ask(INIT_PRODUCER_ID, request)
+        self._producer = response.producer_id, response.producer_epoch
+        self._needs_epoch = False
+
+    # ---- requests ------------------------------------------------------------------------------
+
+    async def _ask(
+        self,
+        api: AnyApi,
+        request: Any,
+        current: ProducerTransaction | None = None,
+        group_id: str | None = None,
+    ) -> Any:
+        """Repeat a request until it succeeds, its error is final, or `current` has failed.
+
+        The request goes to the coordinator of `group_id`, or else to that of the transaction.
+        """
+        coordinators = self._group_coordinators if group_id else self._coordinators
+        key = group_id or self._id
+        timeout_ms = self._cluster.settings.request_timeout_ms
+        attempt = 0
+        while True:
+            if current is not None:
+                if current.error is not None:
+                    raise current.error
+                current.has_requests = True
+            try:
+                await coordinators.find([key], timeout_ms=timeout_ms)
+                response = await coordinators.call(key, api, request, timeout_ms=timeout_ms)
+                _raise_first(response)
+            except Error as error:
+                if not is_definite(error):
+                    self._on_unanswered(current, group_id)
+                if not error.retriable:
+                    raise
+                self._retry_error = error
+                attempt += 1
+                delay_ms = self._cluster.backoff.delay_ms(attempt)
+                if isinstance(error, ConcurrentTransactionsError):
+                    delay_ms = min(delay_ms, CONCURRENT_RETRY_MS * attempt)
+                else:
+                    coordinators.forget(key)
+                await asyncio.sleep(delay_ms / 1000)
+            else:
+                self._retry_error = None
+                return response
+
+    def _on_unanswered(self, current: ProducerTransaction | None, group_id: str | None) -> None:
+        self._needs_epoch = True
+        if current is not None and group_id is not None:
+            current.unsure_groups.add(group_id)
+
+    def _check(self) -> None:
+        if self._fatal is not None:
+            raise self._fatal
+        self._cluster.check()
+
+    async def _until(self, holds: Callable[[], bool]) -> None:
+        while not holds():
+            self._check()
+            self._changed.clear()
+            await self._changed.wait()
+
+    @contextlib.asynccontextmanager
+    async def _limit(self, timeout_ms: int, late: str, then: str = "") -> AsyncIterator[None]:
+        try:
+            async with asyncio.timeout(timeout_ms / 1000):
+                yield
+        except TimeoutError as cause:
+            text = f"transactional id {self._id!r}: {late} within {timeout_ms} ms"
+            if self._retry_error is not None:
+                text += f" (last error: {self._retry_error})"
+            raise RequestTimeoutError(f"{text}; {then}" if then else text) from cause
+
+
+def _raise_first(response: Any) -> None:
+    """Raise the error of a response, or that of its first partition that has one."""
+    if getattr(response, "error_code", 0):
+        raise group_error(response.error_code)
+    for part in getattr(response, "transactions", (response,)):
+        failed = [each for each in getattr(part, "partitions", ()) if each.error_code]
+        if failed:
+            first = min(failed, key=lambda each: each.error_code == Code.OPERATION_NOT_ATTEMPTED)
+            reason = group_error(first.error_code)
+            raise group_error(first.error_code, f"{first.topic}-{first.partition}: {reason}")

@@ -1,0 +1,595 @@
+"""`SessionKeeper`: keeps a session with zkserver alive and sends the requests of a client.
+
+Owns the one connection, the task that replaces it, and the order of replies and events. Both are
+processed when they arrive, in the order of the server, before a coroutine that awaits them runs. A
+watch is registered in the same callback as the reply that armed it, because its first event may
+follow at once. `ZkClient` gives the requests their meaning.
+
+Source: ZooKeeper's `ClientCnxn`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, Protocol, TypeVar
+
+from duolog_protocol.apis import (
+    API_VERSIONS,
+    AnyApi,
+    ApiVersionsRequest,
+    error_message,
+)
+from duolog_protocol.codec import cursor_of
+from duolog_protocol.connection import Push, Response
+from duolog_protocol.errors import (
+    AuthFailedError,
+    ConnectionClosedError,
+    ConnectionLostError,
+    Error,
+    RemoteProtocolError,
+    RequestTimeoutError,
+    SessionExpiredError,
+    TransportError,
+    ZkError,
+    zk_error,
+)
+from duolog_protocol.frames import MAX_HEADER_BYTES
+from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, EventType, KeeperState
+from duolog_protocol.zk import zk_messages as zk
+from duolog_runtime.connection import ClientLink, connect, describe_os_error
+from duolog_runtime.version import VERSION
+
+from ..clock import Clock
+from ..core.server_kind import ZKSERVER, WrongServerError, wrong_protocol, wrong_service
+from ..core.zk_request_check import check_request
+from ..core.zk_session import Session, SessionState
+from ..core.zk_watches import WatchedEvent, Watcher, WatchRegistry
+from ..owned_tasks import OwnedTasks
+
+CLOSE_SECONDS: Final = 2.0
+_EVENT_TYPES: Final = frozenset(EventType)
+MAX_FRAME_BYTES: Final = zk.MAX_LIST_BYTES + MAX_HEADER_BYTES
+
+Argument = TypeVar("Argument")
+Listener = Callable[[SessionState], None]
+ArmOn = Callable[[int, int], None]
+"""Registers a watch. Called with the error code and the zxid of a reply when it arrives."""
+
+
+class Connect(Protocol):
+    """Opens a connection: `duolog_runtime.connection.connect` or a replacement for tests."""
+
+    def __call__(
+        self,
+        host: str,
+        port: int,
+        *,
+        max_frame_bytes: int,
+        on_push: Callable[[Push], None],
+        on_closed: Callable[[BaseException | None], None],
+    ) -> Coroutine[Any, Any, ClientLink]:
+        """Open a connection. Raises ConnectionLostError."""
+
+
+class SessionKeeper:
+    """The connection of one client. `session` and `watches` hold its state as pure code."""
+
+    def __init__(
+        self,
+        session: Session,
+        *,
+        chroot: str,
+        client_name: str,
+        clock: Clock,
+        attach_only: bool,
+        credentials: list[tuple[str, bytes]],
+        connect: Connect = connect,
+    ) -> None:
+        self.session = session
+        self.watches = WatchRegistry()
+        """The paths in it are those of the caller, without the chroot."""
+        self.listeners: list[Listener] = []
+        self.chroot = chroot
+        self.default_acl: tuple[Acl, ...] = OPEN_ACL_UNSAFE
+        self.closing = False
+        self.credentials = credentials
+        """(scheme, credential) pairs, sent on every connection before the watches are
+        registered."""
+        self.tasks = OwnedTasks("zk", self._on_task_failed)
+        """Background tasks of the recipes, which end when the client is closed."""
+        self._connect_link = connect
+        self._rejection: AuthFailedError | None = None
+        self._is_replaying = False
+        """The server is sending the events that were missed; they are not in the order of zxids."""
+        self._client_name = client_name
+        self._clock = clock
+        self._attach_only = attach_only
+        self._link: ClientLink | None = None
+        self._max_request_bytes = zk.MAX_FRAME_BYTES
+        """Maximum frame size; each server reports its own."""
+        self._usable = asyncio.Event()
+        """Set while there is a connection with a session and with all watches registered."""
+        self._link_ended = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+        self._failure: BaseException | None = None
+        self._errors_by_server: dict[tuple[str, int], str] = {}
+        """The last error of each server that was tried since the connection was lost."""
+        self._wrong_servers: set[tuple[str, int]] = set()
+        """Addresses of other kinds of servers, found since the connection was lost."""
+
+    async def start(self, timeout: float | None = None) -> None:
+        """Connect and open the session, or resume the session given as `client_id`.
+
+        Raises RequestTimeoutError if no server accepts the session within `timeout` seconds
+        (default: the session timeout), and SessionExpiredError if the given session has expired.
+        """
+        assert self._task is None, "the client was started already"
+        self._task = asyncio.create_task(self._run(), name="zk-session")
+        if timeout is None:
+            timeout = self.session.requested_timeout_ms / 1000
+        try:
+            await self._until_usable(timeout)
+        except BaseException:
+            await self.close()
+            raise
+
+    async def close(self) -> bool:
+        """Close the session and the connection. Idempotent.
+
+        Returns True if the server has confirmed the end of the session and thus deleted its
+        ephemeral znodes. Otherwise the session expires after its timeout. Cancellation also closes
+        the connection.
+        """
+        confirmed = False
+        self.closing = True
+        try:
+            # A recipe that does not end in time must not delay the end of the session.
+            await _within(CLOSE_SECONDS, self.tasks.stop())
+            link = self._link
+            if link is not None and self._usable.is_set() and not link.closed:
+                closing = link.call(zk.CLOSE_SESSION, zk.Empty(), zk_error)
+                confirmed = await _within(CLOSE_SECONDS, closing)  # otherwise the session expires
+        finally:
+            task, self._task = self._task, None
+            if task is not None:
+                task.cancel()
+            if self._link is not None:
+                self._link.abort()
+                self._link = None
+            self._usable.clear()
+            if self.session.on_expired():
+                self._notify(SessionState.LOST)
+            self._end_watches(KeeperState.CLOSED)
+        if task is not None:
+            await asyncio.wait({task})
+        return confirmed
+
+    async def call(
+        self,
+        api: AnyApi,
+        message: Any,
+        timeout: float | None,
+        *,
+        reads: bool = False,
+        arm: ArmOn | None = None,
+        arm_on: tuple[int, ...] = (0,),
+        on_pending: Callable[[bool], None] | None = None,
+        session_id: int | None = None,
+    ) -> Any:
+        """Send a request and return the message of the response, or raise its error.
+
+        - `reads`: the request changes nothing, so it is repeated if the connection ends before the
+          response.
+        - `arm`: called for a response whose error code is in `arm_on`.
+        - `on_pending`: called with True after the request was sent, and with False for its
+          response, even if the caller was cancelled. Not called if the connection ends.
+        - `session_id`: send the request only in this session; otherwise raise SessionExpiredError.
+
+        A request that the server cannot accept is not sent: raises RequestTooLargeError or
+        BadArgumentsError.
+        """
+        if timeout is None:
+            timeout = 2 * self.session.timeout_ms / 1000
+        try:
+            async with asyncio.timeout(timeout):
+                while True:
+                    await self._until_usable(None)
+                    link = self._link
+                    if link is None or link.closed:
+                        # the connection has ended and nothing was sent: wait for the next one
+                        self._usable.clear()
+                        continue
+                    if session_id is not None and session_id != self.session.session_id:
+                        raise SessionExpiredError(f"session {session_id:#x} has ended")
+                    try:
+                        return await self._send(link, api, message, arm, arm_on, on_pending)
+                    except ConnectionLostError:
+                        if not reads:
+                            raise
+        except TimeoutError:
+            raise RequestTimeoutError(
+                f"zkserver did not answer {api.name} within {timeout} s{self._why()}"
+            ) from None
+
+    async def _send(
+        self,
+        link: ClientLink,
+        api: AnyApi,
+        message: Any,
+        arm: ArmOn | None,
+        arm_on: tuple[int, ...],
+        on_pending: Callable[[bool], None] | None,
+    ) -> Any:
+        version = link.endpoint.version_of(api)
+        check_request(api, message, version, self._max_request_bytes)
+        answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+
+        def on_response(response: Response | None) -> None:
+            if response is None:
+                if not answer.done():
+                    answer.set_exception(
+                        ConnectionLostError("the connection ended before the response")
+                    )
+                return
+            header = response.header
+            self.session.on_reply(header.context)
+            self.session.on_received(self._clock.now_ms())
+            if on_pending is not None:
+                on_pending(False)
+            if arm is not None and header.error_code in arm_on:
+                arm(header.error_code, header.context)
+            if answer.done():
+                return
+            if header.error_code:
+                answer.set_exception(zk_error(header.error_code, error_message(header)))
+            else:
+                answer.set_result(response.message)
+
+        link.send(api, message, on_response, version)
+        if on_pending is not None:
+            on_pending(True)
+        self.session.on_sent(self._clock.now_ms())
+        return await answer
+
+    def post(self, api: AnyApi, message: Any) -> None:
+        """Send a request and ignore its response. Without a connection the request is dropped."""
+        link = self._link
+        if link is not None and not link.closed and self._usable.is_set():
+            link.send(api, message, lambda _response: None)
+            self.session.on_sent(self._clock.now_ms())
+
+    def abandon(self) -> None:
+        """Stop without closing the session, as if the process had died.
+
+        The session expires. Idempotent.
+        """
+        self.closing = True
+        if self._task is not None:
+            self._task.cancel()
+        if self._link is not None:
+            self._link.abort()
+
+    def on_credential_rejected(self, error: AuthFailedError) -> None:
+        """End the client, because the server has rejected a credential.
+
+        ZooKeeper's clients do the same.
+        """
+        self._rejection = error
+        if self._link is not None:
+            self._link.abort(error)
+
+    async def _until_usable(self, timeout: float | None) -> None:
+        """Wait for a usable connection.
+
+        Raises RequestTimeoutError, or the error that ended the client.
+        """
+        self.check_alive()
+        if self._usable.is_set():
+            return
+        assert self._task is not None
+        waiting = asyncio.ensure_future(self._usable.wait())
+        try:
+            done, _ = await asyncio.wait(
+                {waiting, self._task}, timeout=timeout, return_when=asyncio.FIRST_COMPLETED
+            )
+        finally:
+            waiting.cancel()
+        self.check_alive()
+        if not done:
+            raise RequestTimeoutError(
+                f"no zkserver accepted the session within {timeout} s{self._why()}"
+            )
+
+    def _why(self) -> str:
+        """Return the servers that were tried and their errors, as the end of an error message."""
+        tried = [f"{host}:{port}: {why}" for (host, port), why in self._errors_by_server.items()]
+        return f" ({'; '.join(tried)})" if tried else ""
+
+    def check_alive(self) -> None:
+        if self._failure is not None:
+            raise self._failure
+        if self._task is None or (self.closing and not self._usable.is_set()):
+            raise ConnectionClosedError("the client is not started or was closed")
+
+    # ---- the task ------------------------------------------------------------------------------
+
+    async def _run(self) -> None:
+        """Keep the session alive until cancelled."""
+        try:
+            while True:
+                if await self._connect():
+                    await self._monitor_link()
+                    self._on_link_ended()
+                    if self._rejection is not None:
+                        raise self._rejection
+                    delay_ms = self.session.reconnect_delay_ms()
+                    if delay_ms:
+                        await asyncio.sleep(delay_ms / 1000)
+                else:
+                    await asyncio.sleep(self.session.retry_delay_ms() / 1000)
+                if self.session.counts_as_lost(self._clock.now_ms()):
+                    self._on_expired()
+        except Error as error:
+            self._failure = error
+            self._usable.clear()
+            if isinstance(error, AuthFailedError):
+                if self.session.on_auth_failed():
+                    self._notify(SessionState.AUTH_FAILED)
+                self._end_watches(KeeperState.AUTH_FAILED)
+        except Exception as error:
+            self._failure = error  # a bug; every later call raises it
+            self._on_task_failed(error)
+        finally:
+            self._usable.clear()
+
+    async def _connect(self) -> bool:
+        """Try to connect to one server and return whether the session is usable.
+
+        Raises SessionExpiredError if the session given as `client_id` has expired, and
+        AuthFailedError.
+        """
+        session = self.session
+        host, port = session.next_address()
+        self._errors_by_server.setdefault((host, port), "no response yet")
+        # the previous connection may still report its end to the old event
+        ended = self._link_ended = asyncio.Event()
+        try:
+            async with asyncio.timeout(session.connect_timeout_ms() / 1000):
+                link = await self._connect_link(
+                    host,
+                    port,
+                    max_frame_bytes=MAX_FRAME_BYTES,
+                    on_push=self._on_push,
+                    on_closed=lambda _reason: ended.set(),
+                )
+                self._link = link
+                try:
+                    await self._handshake(link)
+                except BaseException:
+                    wrong = wrong_protocol(link.peer, link.close_reason, ZKSERVER)
+                    link.abort()
+                    if wrong is not None:
+                        raise wrong from None
+                    raise
+        except SessionExpiredError:
+            if self._attach_only:
+                raise
+            self._on_expired()
+            return False
+        except AuthFailedError:
+            raise
+        except (
+            TransportError,
+            TimeoutError,
+            RemoteProtocolError,
+            ZkError,
+            WrongServerError,
+        ) as error:
+            self._errors_by_server[host, port] = _reason(error)
+            if isinstance(error, WrongServerError):
+                self._wrong_servers.add((host, port))
+                if len(self._wrong_servers) == session.server_count and not session.session_id:
+                    raise  # no address is that of a zkserver
+            # This includes a server that is behind the client's last zxid: try the next server.
+            return False
+        self._errors_by_server.clear()
+        self._wrong_servers.clear()
+        self._usable.set()
+        if session.on_usable():
+            self._notify(SessionState.CONNECTED)
+        return True
+
+    async def _handshake(self, link: ClientLink) -> None:
+        session = self.session
+        hello = ApiVersionsRequest(self._client_name, VERSION)
+        async with asyncio.TaskGroup() as group:
+            versions = group.create_task(
+                _outcome(link.call(API_VERSIONS, hello, zk_error, 0)), name="api-versions"
+            )
+            accepted = group.create_task(
+                _outcome(link.call(zk.CONNECT, session.connect_request(), zk_error, 0)),
+                name="connect",
+            )
+        hello_outcome = versions.result()
+        if isinstance(hello_outcome, Response) and hello_outcome.message.service != ZKSERVER:
+            raise wrong_service(link.peer, hello_outcome.message.service, ZKSERVER)
+        for outcome in (versions.result(), accepted.result()):
+            if isinstance(outcome, Error):
+                raise outcome
+        hello_response, connect_response = versions.result(), accepted.result()
+        assert isinstance(hello_response, Response), hello_response
+        assert isinstance(connect_response, Response), connect_response
+        link.endpoint.learn_versions(hello_response.message, zk.ZK_APIS)
+        self._max_request_bytes = hello_response.message.max_frame_bytes
+        link.endpoint.raise_limit(self._max_request_bytes + MAX_HEADER_BYTES)
+        is_new = session.on_connected(connect_response.message, self._clock.now_ms())
+        self._attach_only = False
+        for scheme, credential in self.credentials:
+            await link.call(zk.AUTH, zk.AuthRequest(scheme, credential), zk_error)
+        self.watches.hold_all()
+        zxid = connect_response.header.context
+        if not is_new:
+            zxid = await self._register_watches_again(link, zxid)
+        session.on_reply(zxid)
+
+    async def _register_watches_again(self, link: ClientLink, zxid: int) -> int:
+        """Register all watches on a new connection. Returns the zxid of the last response."""
+        self._is_replaying = True
+        try:
+            # a list, because watches may be added and removed while this awaits responses
+            requests = list(self.watches.to_register(self.session.resume_zxid))
+            for chunk, request in enumerate(requests):
+                self.watches.begin_chunk(chunk)
+                again = request._replace(
+                    data_watches=self._all_real(request.data_watches),
+                    exist_watches=self._all_real(request.exist_watches),
+                    child_watches=self._all_real(request.child_watches),
+                    persistent_watches=self._all_real(request.persistent_watches),
+                    persistent_recursive_watches=self._all_real(
+                        request.persistent_recursive_watches
+                    ),
+                )
+                zxid = (await link.call(zk.SET_WATCHES, again, zk_error)).header.context
+        finally:
+            self._is_replaying = False
+        for watcher, event in self.watches.release_all(zxid):
+            self._call(watcher, event)
+        return zxid
+
+    async def _monitor_link(self) -> None:
+        """Send pings, and close the connection if the server is silent.
+
+        Returns when it has ended.
+        """
+        session, link, ended = self.session, self._link, self._link_ended
+        assert link is not None
+        while not link.closed:
+            now_ms = self._clock.now_ms()
+            if session.is_silent(now_ms):
+                link.abort(ConnectionLostError("zkserver stopped responding"))
+            elif session.must_ping(now_ms):
+                link.send(zk.PING, zk.Empty(), self._on_pong)
+                session.on_sent(now_ms)
+            delay = max(session.next_check_ms() - now_ms, 1) / 1000
+            try:
+                async with asyncio.timeout(delay):
+                    await ended.wait()
+            except TimeoutError:
+                continue
+
+    def _on_pong(self, response: Response | None) -> None:
+        if response is not None:
+            self.session.on_received(self._clock.now_ms())
+            self.session.on_reply(response.header.context)
+
+    def _on_link_ended(self) -> None:
+        link, self._link = self._link, None
+        self._usable.clear()
+        if link is not None:
+            link.abort()
+        if self.session.on_disconnected(self._clock.now_ms()):
+            self._notify(SessionState.SUSPENDED)
+
+    def _on_expired(self) -> None:
+        if self.session.on_expired():
+            self._notify(SessionState.LOST)
+        self._end_watches(KeeperState.EXPIRED)
+
+    def _end_watches(self, state: KeeperState) -> None:
+        for path, watcher in self.watches.take_all():
+            self._call(watcher, WatchedEvent(EventType.NONE, state, path))
+
+    def notify_removed(self, path: str, removed: list[tuple[EventType, Watcher]]) -> None:
+        """Tell watchers that their watches were removed on request."""
+        for event_type, watcher in removed:
+            self._call(watcher, WatchedEvent(event_type, self._keeper_state(), path))
+
+    def _keeper_state(self) -> KeeperState:
+        usable = self._usable.is_set()
+        return KeeperState.SYNC_CONNECTED if usable else KeeperState.DISCONNECTED
+
+    def _on_task_failed(self, error: BaseException) -> None:
+        """Report the failure to the event loop, because no caller awaits such a task."""
+        asyncio.get_running_loop().call_exception_handler(
+            {"message": "a task of a ZkClient failed", "exception": error}
+        )
+
+    def _notify(self, state: SessionState) -> None:
+        for listener in list(self.listeners):
+            self._call(listener, state)
+
+    def _call(self, function: Callable[[Argument], None], argument: Argument) -> None:
+        """Call a watcher or listener.
+
+        Its exception is reported to the event loop and affects no other.
+        """
+        try:
+            function(argument)
+        except Exception as error:
+            asyncio.get_running_loop().call_exception_handler(
+                {"message": f"{function!r} failed when called with {argument}", "exception": error}
+            )
+
+    def _on_push(self, push: Push) -> None:
+        header = push.header
+        self.session.on_received(self._clock.now_ms())
+        if header.error_code != zk.WATCH_EVENT_KEY:
+            return  # an event type of a later version
+        event = zk.WATCH_EVENT.decode(header.values[3:], 0, cursor_of(push.frame))
+        if event.type not in _EVENT_TYPES:
+            return
+        if self._is_replaying:
+            self.session.on_replayed_event(header.context)
+        else:
+            self.session.on_event(header.context)
+        shown = WatchedEvent(
+            EventType(event.type),
+            KeeperState(event.state),
+            self.shown(event.path),
+            header.context,
+        )
+        for watcher in self.watches.on_event(shown):
+            self._call(watcher, shown)
+
+    # ---- chroot --------------------------------------------------------------------------------
+
+    def real(self, path: str) -> str:
+        """Return the path on the server for a path of the caller. Raises TypeError."""
+        if not isinstance(path, str):
+            raise TypeError(f"the path of a znode must be str, got {type(path).__name__} {path!r}")
+        if not self.chroot:
+            return path
+        return self.chroot if path == "/" else self.chroot + path
+
+    def _all_real(self, paths: list[str]) -> list[str]:
+        return [self.real(path) for path in paths]
+
+    def shown(self, path: str) -> str:
+        """Return the path for the caller for a path on the server."""
+        return path[len(self.chroot) :] or "/" if self.chroot else path
+
+
+async def _within(seconds: float, work: Coroutine[Any, Any, Any]) -> bool:
+    """Await `work` for a limited time. Returns whether it succeeded."""
+    try:
+        async with asyncio.timeout(seconds):
+            await work
+    except (Error, TimeoutError):
+        return False
+    return True
+
+
+def _reason(error: BaseException) -> str:
+    """Describe without the address why a server was not reached."""
+    cause = error.__cause__
+    return describe_os_error(cause) if isinstance(cause, OSError) else str(error) or "timed out"
+
+
+async def _outcome(work: Any) -> Response | Error:
+    """Return the response or the error as a value, so that a task group awaits both calls."""
+    try:
+        response: Response = await work
+    except Error as error:
+        return error
+    return response

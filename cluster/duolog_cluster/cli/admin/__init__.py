@@ -1,0 +1,1 @@
+"""The subcommands that show and change brokers, topics, groups and permissions."""

@@ -1,0 +1,147 @@
+"""`duolog acl list|add|remove`: manage the permissions of users."""
+
+from __future__ import annotations
+
+import argparse
+import json
+from collections.abc import Sequence
+from ipaddress import ip_network
+from typing import Final
+
+from duolog import AclBinding, AclFilter, Error
+
+from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.waiting import admin_of
+
+_NAMED_TYPES: Final = ("TOPIC", "GROUP", "TRANSACTIONAL_ID")
+_ROLES: Final = {
+    "producer": {
+        "TOPIC": ("WRITE", "DESCRIBE", "CREATE"),
+        "TRANSACTIONAL_ID": ("WRITE", "DESCRIBE"),
+    },
+    "consumer": {"TOPIC": ("READ", "DESCRIBE"), "GROUP": ("READ",)},
+}
+"""The operations of each role by resource type, as in Kafka's `AclCommand`."""
+
+
+def run(words: Sequence[str]) -> int:
+    """Run one subcommand."""
+    options = _parser().parse_args(words)
+    found = run_async(options.action(options))
+    if options.json:
+        print(json.dumps([each._asdict() for each in found]))
+    else:
+        head = ["principal", "operation", "type", "name", "pattern", "permission", "host"]
+        print(table(head, found))
+    return 0
+
+
+def _parser() -> argparse.ArgumentParser:
+    found = parser(
+        "acl",
+        "List, add and remove ACLs.\n\n"
+        "  duolog acl add alice --producer --topic orders\n"
+        "  duolog acl add bob --consumer --topic orders --group billing\n"
+        "  duolog acl add carol --operation all --topic test- --prefixed",
+    )
+    verbs = found.add_subparsers(required=True, metavar="list|add|remove")
+    for name, text, action in (
+        ("list", "list all ACLs, or those of a user, or those that apply to resources", _list),
+        ("add", "add ACLs and print them", _add),
+        ("remove", "remove the ACLs that `add` creates with the same arguments", _remove),
+    ):
+        each = verbs.add_parser(name, help=text, description=sentence(text))
+        each.set_defaults(action=action, usage_error=each.error)
+        each.add_argument(
+            "user",
+            metavar="USER",
+            nargs="?" if action is _list else None,
+            help="NAME or User:NAME; '*' means all users",
+        )
+        for kind in _NAMED_TYPES:
+            flag = f"--{kind.lower().replace('_', '-')}"
+            rule = "a resource; '*' means all of this type; repeatable"
+            each.add_argument(flag, action="append", default=[], metavar="NAME", help=rule)
+        each.add_argument("--cluster", action="store_true", help="the cluster as a resource")
+        if action is not _list:
+            _add_permissions(each)
+        if action is _remove:
+            each.add_argument("--all", action="store_true", help="remove all ACLs of the user")
+        each.add_argument("--json", action="store_true", help="print JSON")
+        add_bootstrap(each)
+    return found
+
+
+def _add_permissions(to: argparse.ArgumentParser) -> None:
+    to.add_argument(
+        "--operation",
+        action="extend",
+        type=lambda text: text.upper().replace(",", " ").split(),
+        default=[],
+        metavar="NAME[,...]",
+        help="read, write, create, delete, alter, describe, describe-configs, alter-configs, "
+        "cluster-action, idempotent-write or all",
+    )
+    for role in _ROLES:
+        to.add_argument(f"--{role}", action="store_true", help=f"the operations of a {role}")
+    to.add_argument("--prefixed", action="store_true", help="the names are prefixes")
+    to.add_argument("--deny", action="store_true", help="forbid the operations")
+    to.add_argument("--host", default="*", metavar="ADDRESS", help="only from this IP address")
+
+
+def _resources(options: argparse.Namespace) -> list[tuple[str, str]]:
+    named = [(kind, name) for kind in _NAMED_TYPES for name in getattr(options, kind.lower())]
+    return [*named, ("CLUSTER", "kafka-cluster")] if options.cluster else named
+
+
+def _bindings(options: argparse.Namespace) -> list[AclBinding]:
+    if not _resources(options):
+        options.usage_error("give --topic, --group, --transactional-id or --cluster")
+    if options.host != "*" and options.action is _add:
+        try:
+            ip_network(options.host, strict=False)
+        except ValueError:
+            options.usage_error(f"--host {options.host!r} matches no client: use an IP address")
+    principal = options.user if ":" in options.user else f"User:{options.user}"
+    permission = "DENY" if options.deny else "ALLOW"
+    roles = [each for name, each in _ROLES.items() if getattr(options, name)]
+    found = set()
+    for kind, name in _resources(options):
+        operations = options.operation + [each for role in roles for each in role.get(kind, ())]
+        if not operations:
+            advice = "give --operation, --producer or --consumer"
+            options.usage_error(f"no operation applies to {kind.lower()} {name!r}: {advice}")
+        if "*" in name and (name != "*" or options.prefixed) and options.action is _add:
+            options.usage_error(f"{name!r} is no pattern: use '*' alone, or --prefixed without it")
+        pattern = "PREFIXED" if options.prefixed and kind != "CLUSTER" else "LITERAL"
+        for each in operations:
+            found.add(AclBinding(principal, each, kind, name, pattern, permission, options.host))
+    return sorted(found)
+
+
+async def _list(options: argparse.Namespace) -> list[AclBinding]:
+    filters = [AclFilter(options.user, None, *each, "MATCH") for each in _resources(options)]
+    found: set[AclBinding] = set()
+    async with admin_of(options) as admin:
+        for each in filters or [AclFilter(options.user)]:
+            found.update(await admin.describe_acls(each))
+    return sorted(found)
+
+
+async def _add(options: argparse.Namespace) -> list[AclBinding]:
+    wanted = _bindings(options)
+    async with admin_of(options) as admin:
+        await admin.create_acls(wanted)
+    return wanted
+
+
+async def _remove(options: argparse.Namespace) -> list[AclBinding]:
+    flags = (options.operation, options.producer, options.consumer, options.prefixed, options.deny)
+    if options.all and (_resources(options) or any(flags) or options.host != "*"):
+        options.usage_error("--all takes only a user")
+    wanted = AclFilter(options.user) if options.all else _bindings(options)
+    async with admin_of(options) as admin:
+        removed = await admin.delete_acls(wanted)
+    if not removed:
+        raise Error(f"{options.user} has no such ACL: see `duolog acl list`")
+    return removed

@@ -1,0 +1,194 @@
+"""`duolog cluster describe|health|balance|elect-leaders`: show and repair a cluster of brokers."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import os
+from collections import Counter
+from collections.abc import Sequence
+from typing import Any, Final
+
+from duolog import Admin, TopicPartition
+from duolog.core.zk_session import parse_hosts
+from duolog_protocol.errors import ConfigError, Error
+
+from ...operations.cluster_state import ClusterState, counted, read_state, reason_of
+from ...operations.zk_words import Reach, address_of, state_of
+from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.credentials import client_arguments
+from ..common.notices import notice
+from ..common.waiting import admin_of
+from .balance import add_balance
+
+_PAUSE_SECONDS: Final = 0.2
+"""Interval between two checks with `--wait`."""
+
+
+def run(words: Sequence[str]) -> int:
+    """Run one subcommand and return the exit status."""
+    options = _parser().parse_args(words)
+    if not 0 < options.timeout <= 3600:
+        raise ConfigError("--timeout", options.timeout, "must be above 0 and at most 3600")
+    status: int = run_async(options.action(options))
+    return status
+
+
+def _parser() -> argparse.ArgumentParser:
+    found = parser(
+        "cluster", "Show the brokers, check their health, balance them, and elect leaders."
+    )
+    verbs = found.add_subparsers(required=True, metavar="describe|health|balance|elect-leaders")
+
+    def subcommand(name: str, text: str, timeout: float) -> argparse.ArgumentParser:
+        each = verbs.add_parser(name, help=text, description=sentence(text))
+        add_bootstrap(each)
+        each.add_argument("--json", action="store_true", help="print JSON")
+        each.add_argument(
+            "--timeout",
+            type=float,
+            default=timeout,
+            metavar="SECONDS",
+            help="maximum time for one request (default %(default)g)",
+        )
+        return each
+
+    describe = subcommand("describe", "show the brokers with their leaders and replicas", 5)
+    describe.set_defaults(action=_describe)
+    health = subcommand("health", "print all problems; the exit status is 1 if there are any", 5)
+    health.add_argument(
+        "--brokers",
+        type=int,
+        default=0,
+        metavar="N",
+        help="minimum number of brokers (default: all brokers that have replicas must run)",
+    )
+    health.add_argument(
+        "-z",
+        "--zookeeper",
+        default=os.environ.get("DUOLOG_ZOOKEEPER"),
+        metavar="HOST:PORT[,...]",
+        help="zkservers that must serve too (default: $DUOLOG_ZOOKEEPER, or none)",
+    )
+    health.add_argument(
+        "--wait",
+        type=float,
+        default=0,
+        metavar="SECONDS",
+        help="maximum time to wait for a healthy cluster",
+    )
+    health.set_defaults(action=_health)
+    text = "show the skew of replicas, leaders and bytes; with --execute, even it out"
+    add_balance(subcommand("balance", text, 30))
+    elect = subcommand("elect-leaders", "make the first replica of each partition its leader", 30)
+    elect.add_argument("names", nargs="*", metavar="TOPIC", help="default: all topics")
+    elect.add_argument(
+        "--unclean",
+        action="store_true",
+        help="instead, give partitions without a leader any running replica; this can lose "
+        "acknowledged records",
+    )
+    elect.set_defaults(action=_elect_leaders)
+    return found
+
+
+async def _describe(options: argparse.Namespace) -> int:
+    async with admin_of(options) as admin:
+        state = await read_state(admin, options.timeout)
+    cluster, brokers, problems = state.cluster, _brokers(state), list(state.problems())
+    if options.json:
+        print(json.dumps(cluster._asdict() | {"brokers": brokers, "problems": problems}))
+        return 0
+    print(f"cluster {cluster.cluster_id}")
+    rows = [["-" if cell is None else cell for cell in each.values()] for each in brokers]
+    print(table(["broker", "address", "rack", "state", "leaders", "replicas", "in sync"], rows))
+    print("\n".join(problems) or _summary(state))
+    if throttled := {
+        each.name.rpartition("-")[0] for each in state.partitions if each.is_throttled
+    }:
+        print(f"the replication of {counted(len(throttled), 'topic')} has a throttle")
+    return 0
+
+
+def _brokers(state: ClusterState) -> list[dict[str, Any]]:
+    """Describe the brokers that are registered or have replicas."""
+    partitions = [each.state for each in state.partitions]
+    leaders = Counter(each.leader_id for each in partitions)
+    replicas = Counter(broker for each in partitions for broker in each.replicas)
+    in_sync = Counter(broker for each in partitions for broker in each.isr)
+    addresses = {each.node_id: address_of(each.host, each.port) for each in state.cluster.brokers}
+    racks = {each.node_id: each.rack for each in state.cluster.brokers}
+    states = {
+        state.cluster.controller_id: "controller",
+        **dict.fromkeys(state.errors, "failing"),
+        **dict.fromkeys(state.missing_ids, "down"),
+    }
+    return [
+        {
+            "broker_id": each,
+            "address": addresses.get(each),
+            "rack": racks.get(each),
+            "state": states.get(each, "running"),
+            "leaders": leaders[each],
+            "replicas": replicas[each],
+            "in_sync": in_sync[each],
+        }
+        for each in sorted({*addresses, *replicas})
+    ]
+
+
+def _summary(state: ClusterState) -> str:
+    brokers = counted(len(state.cluster.brokers), "broker")
+    return f"healthy: {brokers}, {counted(len(state.partitions), 'partition')}"
+
+
+async def _health(options: argparse.Namespace) -> int:
+    loop = asyncio.get_running_loop()
+    end = loop.time() + options.wait
+    with notice(f"waiting for the cluster at {options.bootstrap_servers}", as_json=options.json):
+        problems, summary = await _check(options)
+        while problems and loop.time() < end:
+            await asyncio.sleep(_PAUSE_SECONDS)
+            problems, summary = await _check(options)
+    if options.json:
+        print(json.dumps({"healthy": not problems, "problems": problems}))
+    else:
+        print("\n".join(problems) or summary)
+    return 1 if problems else 0
+
+
+async def _check(options: argparse.Namespace) -> tuple[list[str], str]:
+    """Return the problems, and the text to print if there are none."""
+    zkservers = parse_hosts(options.zookeeper).addresses if options.zookeeper else ()
+    problems = [
+        f"zkserver {each.address} does not serve: {each.problem or each.reach.value}"
+        for each in await asyncio.gather(*(state_of(*at, options.timeout) for at in zkservers))
+        if each.reach is not Reach.SERVING
+    ]
+    admin = Admin(**client_arguments(options))
+    try:
+        await admin.start(options.timeout)
+        state = await read_state(admin, options.timeout)
+    except Error as error:
+        return [*problems, f"the state of the brokers is unknown: {reason_of(error)}"], ""
+    finally:
+        await admin.stop()
+    return [*problems, *state.problems(options.brokers)], _summary(state)
+
+
+async def _elect_leaders(options: argparse.Namespace) -> int:
+    async with admin_of(options) as admin:
+        partitions = [
+            TopicPartition(topic.name, each.partition)
+            for topic in await admin.describe_topics(options.names, timeout=options.timeout)
+            for each in topic.partitions
+        ]
+        changed = await admin.elect_leaders(
+            partitions or None, unclean=options.unclean, timeout=options.timeout
+        )
+    if options.json:
+        print(json.dumps([each._asdict() for each in sorted(changed)]))
+    else:
+        print(f"elected {counted(len(changed), 'new leader')}")
+    return 0

@@ -1,0 +1,130 @@
+"""`duolog group list|describe|reset-offsets|delete`: manage consumer groups."""
+
+from __future__ import annotations
+
+import argparse
+import json
+from collections.abc import Sequence
+from typing import Any
+
+from duolog.admin.any_group import find_share_group
+
+from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.waiting import admin_of
+from .group_offsets import add_reset, reset_offsets
+from .share_group import describe_share_group
+
+
+def run(words: Sequence[str]) -> int:
+    """Run one subcommand."""
+    options = _parser().parse_args(words)
+    run_async(options.action(options))
+    return 0
+
+
+def _parser() -> argparse.ArgumentParser:
+    found = parser("group", "List, describe, reset and delete consumer groups and share groups.")
+    verbs = found.add_subparsers(required=True, metavar="list|describe|reset-offsets|delete")
+
+    def subcommand(name: str, text: str, more: str = "") -> argparse.ArgumentParser:
+        return verbs.add_parser(
+            name,
+            help=text,
+            description=sentence(text) + more,
+            formatter_class=argparse.RawDescriptionHelpFormatter,
+        )
+
+    listing = subcommand("list", "list consumer groups and their states")
+    listing.set_defaults(action=_list)
+    describe = subcommand(
+        "describe",
+        "show how far a group has read, and its members",
+        "\n\nThe lag is the number of records after the committed offset.",
+    )
+    describe.add_argument("group", metavar="GROUP")
+    describe.set_defaults(action=_describe)
+    reset = subcommand(
+        "reset-offsets",
+        "set the offsets at which a group continues",
+        "\n\nWithout --execute, this command only shows the new offsets. The group must have no "
+        "members.\nAn offset outside the partition becomes the first or last one.",
+    )
+    add_reset(reset)
+    reset.set_defaults(action=reset_offsets)
+    delete = subcommand("delete", "delete groups without members, and their offsets")
+    delete.add_argument("groups", nargs="+", metavar="GROUP")
+    delete.set_defaults(action=_delete)
+    for each in (listing, describe, reset, delete):
+        add_bootstrap(each)
+    for each in (listing, describe, reset):
+        each.add_argument("--json", action="store_true", help="print JSON")
+    return found
+
+
+async def _list(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        groups = await admin.list_consumer_groups()
+    if options.json:
+        print(json.dumps([each._asdict() for each in groups]))
+    else:
+        rows = [(each.group_id, each.state, each.protocol_type, each.group_type) for each in groups]
+        print(table(["group", "state", "type", "kind"], rows))
+
+
+async def _describe(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        if shared := await find_share_group(admin, options.group):
+            await describe_share_group(admin, shared, as_json=options.json)
+            return
+        (group,) = await admin.describe_consumer_groups([options.group])
+        lags = await admin.consumer_group_lag(options.group)
+    owners = {tp: member for member in group.members for tp in member.assignment}
+    if options.json:
+        partitions: list[dict[str, Any]] = [
+            {
+                **tp._asdict(),
+                **lag._asdict(),
+                "member_id": owners[tp].member_id if tp in owners else None,
+            }
+            for tp, lag in lags.items()
+        ]
+        members = [
+            {**each._asdict(), "assignment": [tp._asdict() for tp in each.assignment]}
+            for each in group.members
+        ]
+        found = {"group_type": group.group_type, "members": members, "partitions": partitions}
+        print(json.dumps(group._asdict() | found))
+        return
+    assignor = f"  assignor {group.assignor}" if group.assignor else ""
+    print(f"group {group.group_id}  state {group.state}{assignor}  kind {group.group_type}")
+    rows = [
+        (
+            *tp,
+            "-" if lag.committed is None else lag.committed,
+            lag.end_offset,
+            "-" if lag.lag is None else lag.lag,
+            owners[tp].member_id if tp in owners else "-",
+        )
+        for tp, lag in lags.items()
+    ]
+    print(table(["topic", "partition", "committed", "end", "lag", "member"], rows))
+    if group.members:
+        print()
+        members_rows = [
+            (
+                each.member_id,
+                each.group_instance_id or "-",
+                each.client_id or "-",
+                each.host,
+                len(each.assignment),
+            )
+            for each in group.members
+        ]
+        print(table(["member", "instance", "client", "host", "partitions"], members_rows))
+
+
+async def _delete(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        await admin.delete_consumer_groups(options.groups)
+    for name in options.groups:
+        print(f"deleted {name}")

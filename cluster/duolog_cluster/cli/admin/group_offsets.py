@@ -1,0 +1,169 @@
+"""`duolog group reset-offsets`: choose new offsets for a group, show them, and set them.
+
+The flags are those of `kafka-consumer-groups.sh --reset-offsets`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import re
+from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Final, NamedTuple
+
+from duolog import Admin, TopicPartition
+from duolog.admin import any_group
+from duolog.values import OffsetSpec
+from duolog_protocol.errors import ConfigError, UnknownTopicOrPartitionError
+
+from ..common import table
+from ..common.waiting import admin_of
+
+_DURATION: Final = re.compile(
+    r"P(?:(\d+)D)?(?:T(?:(\d+)H)?(?:(\d+)M)?(?:(\d+(?:\.\d+)?)S)?)?", re.IGNORECASE
+)
+
+
+class Change(NamedTuple):
+    """The offset of one partition before and after."""
+
+    topic: str
+    partition: int
+    committed: int | None
+    new: int
+
+
+def add_reset(to: argparse.ArgumentParser) -> None:
+    """Add the arguments of `reset-offsets`."""
+    to.add_argument("group", metavar="GROUP")
+    to.add_argument(
+        "topics",
+        nargs="*",
+        metavar="TOPIC[:PARTITION,...]",
+        help="topics or partitions to reset (default: all that have a committed offset)",
+    )
+    where = to.add_mutually_exclusive_group(required=True)
+    where.add_argument("--to-earliest", action="store_true", help="the first record")
+    where.add_argument("--to-latest", action="store_true", help="after the last record")
+    where.add_argument("--to-offset", type=int, metavar="N", help="this offset")
+    where.add_argument(
+        "--shift-by",
+        type=int,
+        metavar="N",
+        help="N records after the committed offset; before it if N is negative",
+    )
+    where.add_argument(
+        "--to-datetime",
+        metavar="TIME",
+        help="the first record at or after this time, for example 2026-01-31T08:00:00 (UTC unless "
+        "it has an offset such as +01:00)",
+    )
+    where.add_argument(
+        "--by-duration",
+        metavar="DURATION",
+        help="the oldest record that is at most this old, for example PT30M (30 minutes) or P1DT2H "
+        "(1 day and 2 hours)",
+    )
+    to.add_argument("--execute", action="store_true", help="set the offsets")
+
+
+async def reset_offsets(options: argparse.Namespace) -> None:
+    """Show the new offsets of a group, and set them with `--execute`."""
+    timestamp_ms = _timestamp_ms(options, datetime.now(UTC))
+    async with admin_of(options) as admin:
+        committed = await any_group.positions(admin, options.group)
+        wanted = await _wanted(admin, options.topics) if options.topics else sorted(committed)
+        if not wanted:
+            raise ConfigError(
+                "GROUP", options.group, "has no committed offsets: name the topics to reset"
+            )
+        changes = await _changes(admin, options, wanted, committed, timestamp_ms)
+        if options.execute:
+            offsets = {TopicPartition(each.topic, each.partition): each.new for each in changes}
+            await any_group.move(admin, options.group, offsets)
+    if options.json:
+        print(json.dumps([each._asdict() for each in changes]))
+        return
+    print(table(["topic", "partition", "committed", "new"], [_row(each) for each in changes]))
+    if not options.execute:
+        print("Nothing was changed. Repeat the command with --execute to set these offsets.")
+
+
+def _row(change: Change) -> tuple[object, ...]:
+    committed = "-" if change.committed is None else change.committed
+    return change.topic, change.partition, committed, change.new
+
+
+async def _wanted(admin: Admin, topics: Sequence[str]) -> list[TopicPartition]:
+    """Return the partitions that the arguments name. Raises ConfigError."""
+    found: dict[TopicPartition, None] = {}
+    for text in topics:
+        name, colon, numbers = text.partition(":")
+        (topic,) = await admin.describe_topics([name])
+        known = [each.partition for each in topic.partitions]
+        if colon and not re.fullmatch(r"\d+(,\d+)*", numbers):
+            raise ConfigError("TOPIC", text, "must be TOPIC or TOPIC:PARTITION,...")
+        for each in map(int, numbers.split(",")) if colon else known:
+            if each not in known:
+                raise UnknownTopicOrPartitionError(f"topic {name!r} has no partition {each}")
+            found[TopicPartition(name, each)] = None
+    return list(found)
+
+
+async def _changes(
+    admin: Admin,
+    options: argparse.Namespace,
+    wanted: Sequence[TopicPartition],
+    committed: dict[TopicPartition, int],
+    timestamp_ms: int | None,
+) -> list[Change]:
+    starts = await admin.list_offsets(dict.fromkeys(wanted, OffsetSpec.EARLIEST))
+    ends = await admin.list_offsets(dict.fromkeys(wanted, OffsetSpec.LATEST))
+    at_time = {}
+    if timestamp_ms is not None:
+        at_time = await admin.list_offsets(dict.fromkeys(wanted, timestamp_ms))
+    changes: list[Change] = []
+    for tp in wanted:
+        start, end = starts[tp].offset, ends[tp].offset
+        if options.to_earliest:
+            new = start
+        elif options.to_offset is not None:
+            new = options.to_offset
+        elif options.shift_by is not None:
+            if tp not in committed:
+                raise ConfigError(
+                    "--shift-by",
+                    options.shift_by,
+                    f"needs a committed offset, which {tp.topic}-{tp.partition} does not have",
+                )
+            new = committed[tp] + options.shift_by
+        elif timestamp_ms is not None and at_time[tp].offset >= 0:
+            new = at_time[tp].offset
+        else:
+            new = end
+        changes.append(Change(*tp, committed.get(tp), min(max(new, start), end)))
+    return changes
+
+
+def _timestamp_ms(options: argparse.Namespace, now: datetime) -> int | None:
+    """Return the time that the options name, in ms since 1970. Raises ConfigError."""
+    if options.to_datetime is not None:
+        try:
+            time = datetime.fromisoformat(options.to_datetime)
+        except ValueError as error:
+            rule = "must be a date and time such as 2026-01-31T08:00:00"
+            raise ConfigError("--to-datetime", options.to_datetime, rule) from error
+        if time.tzinfo is None:
+            time = time.replace(tzinfo=UTC)
+    elif options.by_duration is not None:
+        found = _DURATION.fullmatch(options.by_duration)
+        if found is None or not any(found.groups()):
+            rule = "must be a duration such as P1DT2H3M4S or PT30M"
+            raise ConfigError("--by-duration", options.by_duration, rule)
+        days, hours, minutes, seconds = [float(each or 0) for each in found.groups()]
+        seconds += ((days * 24 + hours) * 60 + minutes) * 60
+        time = now - timedelta(seconds=min(seconds, now.timestamp()))
+    else:
+        return None
+    return max(round(time.timestamp() * 1000), 0)

@@ -1,0 +1,101 @@
+"""`duolog quota list|set|remove`: limit the rates of users, client ids and addresses."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import math
+from collections.abc import Sequence
+
+from duolog import Error, QuotaEntity
+
+from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.waiting import admin_of
+
+
+def run(words: Sequence[str]) -> int:
+    """Run one subcommand."""
+    options = _parser().parse_args(words)
+    if options.action is not _list and _entity(options) == QuotaEntity():
+        options.usage_error("give --user, --client-id, both, or --ip")
+    run_async(options.action(options))
+    return 0
+
+
+def _parser() -> argparse.ArgumentParser:
+    found = parser(
+        "quota",
+        "List, set and remove quotas. Each is a rate per second on each broker:\n\n"
+        "  producer_byte_rate, consumer_byte_rate   bytes of a user or client id\n"
+        "  controller_mutation_rate                 partitions that it creates or deletes\n"
+        "  connection_creation_rate                 new connections of an address\n\n"
+        "  duolog quota set --user alice producer_byte_rate=1000000",
+    )
+    verbs = found.add_subparsers(required=True, metavar="list|set|remove")
+    for name, text, action in (
+        ("list", "list all quotas", _list),
+        ("set", "set quotas of a user, a client id or an address", _set),
+        ("remove", "remove quotas of a user, a client id or an address", _remove),
+    ):
+        each = verbs.add_parser(name, help=text, description=sentence(text))
+        each.set_defaults(action=action, usage_error=each.error)
+        if action is _list:
+            each.add_argument("--json", action="store_true", help="print JSON")
+        else:
+            for flag in ("--user", "--client-id", "--ip"):
+                rule = "owner of the quotas; '<default>' means each one without its own"
+                each.add_argument(flag, metavar="NAME", help=rule)
+        if action is _set:
+            rule = "`duolog quota --help` has the names"
+            each.add_argument("quotas", nargs="+", type=_quota, metavar="QUOTA=RATE", help=rule)
+        if action is _remove:
+            each.add_argument("quotas", nargs="*", metavar="QUOTA", help="default: all")
+        add_bootstrap(each)
+    return found
+
+
+def _quota(text: str) -> tuple[str, float]:
+    name, _, number = text.partition("=")
+    try:
+        rate = float(number)
+    except ValueError:
+        rate = 0
+    if not 0 < rate < math.inf:
+        rule = "must have a positive number, such as producer_byte_rate=1000000"
+        raise argparse.ArgumentTypeError(f"{text!r} {rule}")
+    return name, rate
+
+
+def _entity(options: argparse.Namespace) -> QuotaEntity:
+    return QuotaEntity(options.user, options.client_id, options.ip)
+
+
+async def _list(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        found = await admin.describe_client_quotas()
+    if options.json:
+        print(json.dumps([{**each._asdict(), "quotas": quotas} for each, quotas in found.items()]))
+        return
+    rows = [
+        (*[part or "-" for part in entity], name, f"{rate:.15g}")
+        for entity, quotas in found.items()
+        for name, rate in quotas.items()
+    ]
+    print(table(["user", "client-id", "ip", "quota", "rate"], sorted(rows)))
+
+
+async def _set(options: argparse.Namespace) -> None:
+    quotas = dict(options.quotas)
+    async with admin_of(options) as admin:
+        await admin.alter_client_quotas(_entity(options), quotas)
+    print(f"set {', '.join(quotas)}")
+
+
+async def _remove(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        present = (await admin.describe_client_quotas()).get(_entity(options), {})
+        names = options.quotas or list(present)
+        if not names or set(names) - present.keys():
+            raise Error(f"no such quota; this owner has {', '.join(present) or 'none'}")
+        await admin.alter_client_quotas(_entity(options), dict.fromkeys(names))
+    print(f"removed {', '.join(names)}")

@@ -1,0 +1,194 @@
+"""`duolog reassign`: move partitions to other brokers, as `kafka-reassign-partitions` does."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import sys
+from collections.abc import Sequence
+from pathlib import PurePosixPath
+from typing import Final
+
+from duolog import Admin, TopicPartition
+from duolog_protocol.errors import Error
+
+from ...operations.throttles import remove_throttle, set_throttle
+from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.credentials import client_arguments
+from ..common.notices import notice
+from ..common.waiting import admin_of, connected
+from .reassignment_plan import Plan, balanced, plan_text, read_plan, read_plan_and_log_dirs
+
+_POLL_SECONDS: Final = 0.2
+
+
+def run(words: Sequence[str]) -> int:
+    """Run one subcommand."""
+    options = _parser().parse_args(words)
+    run_async(options.action(options))
+    return 0
+
+
+def _parser() -> argparse.ArgumentParser:
+    found = parser(
+        "reassign",
+        "Move partitions to other brokers while clients use them. A plan is Kafka's JSON:\n\n"
+        '  {"version": 1, "partitions": [{"topic": "orders", "partition": 0, "replicas": [2, 3]}]}',
+    )
+    verbs = found.add_subparsers(required=True, metavar="generate|execute|verify|list|cancel")
+
+    def subcommand(name: str, action: object, text: str) -> argparse.ArgumentParser:
+        verb = verbs.add_parser(name, help=text, description=sentence(text))
+        verb.set_defaults(action=action)
+        add_bootstrap(verb)
+        return verb
+
+    generate = subcommand("generate", _generate, "print a plan that spreads topics over brokers")
+    generate.add_argument("topics", nargs="*", metavar="TOPIC", help="default: all topics")
+    generate.add_argument(
+        "--brokers", type=broker_ids, metavar="ID,...", help="default: all running brokers"
+    )
+    generate.add_argument(
+        "-r", "--replication-factor", type=int, metavar="N", help="default: unchanged"
+    )
+    execute = subcommand("execute", _execute, "begin a plan, and print the plan that undoes it")
+    execute.add_argument(
+        "--throttle",
+        type=int,
+        metavar="BYTES",
+        help="maximum bytes per second that each broker sends or receives for new replicas",
+    )
+    verify = subcommand(
+        "verify", _verify, "fail unless a plan is complete; then remove its throttle"
+    )
+    subcommand("list", _list, "show the partitions that are moving")
+    cancel = subcommand(
+        "cancel", _cancel, "give the moving partitions of a plan their old replicas"
+    )
+    for each in (execute, verify, cancel):
+        each.add_argument("file", metavar="FILE", help="the plan; - means standard input")
+    for each in (execute, verify):
+        each.add_argument(
+            "--wait",
+            action="store_true",
+            help="wait until the plan is complete, then remove its throttle",
+        )
+    return found
+
+
+def broker_ids(text: str) -> list[int]:
+    """Convert the value of --brokers. Raises ValueError."""
+    return [int(each) for each in text.split(",")]
+
+
+async def _generate(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        current = await _replicas(admin, options.topics or await admin.list_topics())
+        racks = {each.node_id: each.rack for each in (await admin.describe_cluster()).brokers}
+    for each in options.brokers or ():
+        if each not in racks:
+            raise Error(f"broker {each} is not running: choose from {sorted(racks)}")
+    chosen = {each: racks[each] for each in options.brokers or racks}
+    print(plan_text(balanced(current, chosen, options.replication_factor)))
+
+
+async def _execute(options: argparse.Namespace) -> None:
+    plan, log_dirs = await read_plan_and_log_dirs(options.file)
+    if options.throttle is not None and options.throttle < 1:
+        raise Error(f"--throttle is {options.throttle}: give at least 1 byte per second")
+    async with admin_of(options) as admin:
+        before = await _replicas_of(admin, plan)
+        running = {each.node_id for each in (await admin.describe_cluster()).brokers}
+        for key, replicas in plan.items():
+            if unknown := {*replicas} - running - {*before[key]}:
+                raise Error(
+                    f"{_name(key)}: broker {min(unknown)} is not running: "
+                    f"choose from {sorted(running)}"
+                )
+        for broker_id, path in sorted(log_dirs):
+            if broker_id in running:
+                await _check_log_dir(admin, broker_id, path)
+        for key, each in (await admin.list_partition_reassignments(list(plan))).items():
+            before[key] = tuple([one for one in each.replicas if one not in each.adding_replicas])
+        if options.throttle is not None:
+            await set_throttle(admin, {key.topic for key in plan}, options.throttle)
+        print("the plan that undoes this move goes to standard output", file=sys.stderr)
+        print(plan_text(before), flush=True)
+        await admin.alter_partition_reassignments(plan)
+    if options.wait:
+        await _verify(options, plan)
+    else:
+        print(
+            f"started; to finish, run: duolog reassign verify --wait {options.file}",
+            file=sys.stderr,
+        )
+
+
+async def _check_log_dir(admin: Admin, broker_id: int, path: str) -> None:
+    (own,) = (await admin.describe_log_dirs(broker_id))[broker_id]
+    if PurePosixPath(path) != PurePosixPath(own.path):
+        raise Error(f'broker {broker_id} has no log directory {path}: write {own.path} or "any"')
+
+
+async def _verify(options: argparse.Namespace, plan: Plan | None = None) -> None:
+    plan = plan or await read_plan(options.file)
+    servers = options.bootstrap_servers
+    async with connected(Admin(**client_arguments(options)), servers) as admin:
+        with notice("waiting until the new replicas are in sync; Ctrl-C does not cancel the move"):
+            while moving := await admin.list_partition_reassignments(list(plan)):
+                if not options.wait:
+                    raise Error(
+                        f"{len(moving)} of {len(plan)} partitions are still moving: add --wait"
+                    )
+                await asyncio.sleep(_POLL_SECONDS)
+        await remove_throttle(admin, {key.topic for key in plan})
+        for _ in range(10):  # the broker that answers may learn the result after the controller
+            current = await _replicas_of(admin, plan)
+            if current == plan:
+                print("the plan is complete", file=sys.stderr)
+                return
+            await asyncio.sleep(_POLL_SECONDS)
+    key = next(key for key in plan if current[key] != plan[key])
+    raise Error(
+        f"{_name(key)} has the replicas {list(current[key])} instead of {list(plan[key])} "
+        "and is not moving: execute the plan"
+    )
+
+
+async def _list(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        moving = await admin.list_partition_reassignments()
+    rows = [
+        [*key, *[",".join(map(str, ids)) or "-" for ids in moving[key][2:]]]
+        for key in sorted(moving)
+    ]
+    print(table(["topic", "partition", "replicas", "adding", "removing"], rows))
+
+
+async def _cancel(options: argparse.Namespace) -> None:
+    plan = await read_plan(options.file)
+    async with admin_of(options) as admin:
+        moving = await admin.list_partition_reassignments(list(plan))
+        await admin.alter_partition_reassignments(dict.fromkeys(moving))
+        await remove_throttle(admin, {key.topic for key in plan})
+    print(f"cancelled {len(moving)} of {len(plan)} partitions", file=sys.stderr)
+
+
+async def _replicas(admin: Admin, topics: list[str]) -> Plan:
+    return {
+        TopicPartition(topic.name, each.partition): each.replicas
+        for topic in await admin.describe_topics(topics)
+        for each in topic.partitions
+    }
+
+
+async def _replicas_of(admin: Admin, plan: Plan) -> Plan:
+    """Return the present replicas of the partitions of a plan."""
+    current = await _replicas(admin, sorted({key.topic for key in plan}))
+    if unknown := plan.keys() - current.keys():
+        raise Error(f"{_name(min(unknown))} does not exist: remove it from the plan")
+    return {key: current[key] for key in plan}
+
+
+def _name(key: TopicPartition) -> str:
+    return f"{key.topic}-{key.partition}"

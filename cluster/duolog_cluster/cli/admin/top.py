@@ -1,0 +1,202 @@
+"""`duolog top`: show brokers, topics and consumer groups, with rates and lag, and refresh them.
+
+The numbers come from requests of the admin client. If no broker answers, the last numbers stay on
+the screen with a notice until one does.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+from collections.abc import Sequence
+from time import strftime
+from typing import Final
+
+from rich.console import Console
+from rich.live import Live
+from rich.text import Text
+
+from duolog import Admin, Error, GroupIdNotFoundError, TopicPartition
+from duolog.admin import any_group
+from duolog.values import GroupListing, OffsetSpec
+from duolog_protocol.errors import ConfigError, UnknownTopicOrPartitionError
+
+from ..common import add_bootstrap, parser, run_async
+from ..common.credentials import client_arguments
+from ..common.notices import say
+from ..common.waiting import connected
+from .top_tables import Sample, tables, text_of
+
+MIN_INTERVAL_S: Final = 0.2
+ONCE_S: Final = 1.0
+"""Time over which `--once` measures the rates."""
+ANSWER_S: Final = 3.0
+"""Time without an answer after which a notice is shown."""
+PARALLEL_REQUESTS: Final = 8
+_ATTEMPTS: Final = 3
+
+
+def run(words: Sequence[str]) -> int:
+    """Run the command."""
+    options = _parser().parse_args(words)
+    if options.interval < MIN_INTERVAL_S:
+        raise ConfigError("--interval", options.interval, f"must be at least {MIN_INTERVAL_S}")
+    run_async(_top(options))
+    return 0
+
+
+def _parser() -> argparse.ArgumentParser:
+    found = parser(
+        "top",
+        "Show brokers, topics and consumer groups, and refresh the numbers until Ctrl-C.\n\n"
+        "Topics with the most new records and groups with the highest lag come first. The lag is "
+        "the\nnumber of records after the committed offsets. Partitions are offline without a "
+        "leader, and\nout of sync if a replica is.\n\n"
+        "The column records counts offsets, including transaction markers and aborted records.\n"
+        "The column size includes all replicas on running brokers.",
+    )
+    add_bootstrap(found)
+    found.add_argument("--once", action="store_true", help="print the tables once, and end")
+    found.add_argument(
+        "-i",
+        "--interval",
+        type=float,
+        default=2.0,
+        metavar="SECONDS",
+        help="time between two refreshes (default: 2)",
+    )
+    found.add_argument("--internal", action="store_true", help="also show internal topics")
+    found.add_argument("--json", action="store_true", help="print each refresh as a line of JSON")
+    return found
+
+
+async def _top(options: argparse.Namespace) -> None:
+    servers = options.bootstrap_servers
+    async with connected(Admin(**client_arguments(options)), servers) as admin:
+        if options.once:
+            before = await take_sample(admin)
+            await asyncio.sleep(ONCE_S)
+            _print(options, await take_sample(admin), before)
+            return
+        console = Console(highlight=False)
+        if options.json or not console.is_terminal or console.is_dumb_terminal:
+            await _print_repeatedly(options, admin)
+        else:
+            await _refresh(options, admin, console)
+
+
+async def take_sample(admin: Admin) -> Sample:
+    """Ask the brokers for everything that the tables show. Raises Error."""
+    for _ in range(_ATTEMPTS - 1):
+        try:
+            return await _take_sample(admin)
+        except (UnknownTopicOrPartitionError, GroupIdNotFoundError):
+            continue  # deleted since it was listed
+    return await _take_sample(admin)
+
+
+async def _take_sample(admin: Admin) -> Sample:
+    cluster = await admin.describe_cluster(timeout=ANSWER_S)
+    names = await admin.list_topics(timeout=ANSWER_S)
+    topics = await admin.describe_topics(names, timeout=ANSWER_S) if names else []
+    led = [
+        TopicPartition(topic.name, each.partition)
+        for topic in topics
+        for each in topic.partitions
+        if each.leader_id >= 0
+    ]
+    limit = asyncio.Semaphore(PARALLEL_REQUESTS)
+
+    async def offsets(which: int) -> dict[TopicPartition, int]:
+        found = await admin.list_offsets(dict.fromkeys(led, which), timeout=ANSWER_S) if led else {}
+        return {tp: each.offset for tp, each in found.items()}
+
+    async def committed(group: GroupListing) -> dict[TopicPartition, int]:
+        is_share = group.group_type == any_group.SHARE
+        async with limit:
+            return await any_group.positions(admin, group.group_id, ANSWER_S, is_share=is_share)
+
+    log_dirs = await admin.describe_log_dirs(timeout=ANSWER_S)
+    listed = await admin.list_consumer_groups(timeout=ANSWER_S)
+    groups = await any_group.describe_listed(admin, listed, ANSWER_S)
+    # The ends are read last, so that no committed offset is beyond them.
+    read = await asyncio.gather(*map(committed, listed))
+    starts = await offsets(OffsetSpec.EARLIEST)
+    ends = await offsets(OffsetSpec.LATEST)
+    time_s = asyncio.get_running_loop().time()
+    by_group = {each.group_id: found for each, found in zip(listed, read, strict=True)}
+    return Sample(time_s, cluster, topics, starts, ends, log_dirs, groups, by_group)
+
+
+async def _print_repeatedly(options: argparse.Namespace, admin: Admin) -> None:
+    """Print complete tables, for a file or another program."""
+    before, said = None, ""
+    while True:
+        try:
+            sample = await take_sample(admin)
+        except Error as error:
+            text = f"no answer from {options.bootstrap_servers}: {error or type(error).__name__}"
+            if text != said:
+                say(text, as_json=options.json)
+            said = text
+        else:
+            _print(options, sample, before)
+            before, said = sample, ""
+        await asyncio.sleep(options.interval)
+
+
+def _print(options: argparse.Namespace, sample: Sample, before: Sample | None) -> None:
+    found = tables(sample, before, internal=options.internal)
+    if options.json:
+        print(json.dumps({name: table.rows for name, table in found.items()}), flush=True)
+        return
+    console = Console(highlight=False)
+    width = console.width if console.is_terminal else 1_000
+    blocks = ["\n".join(text_of(table, width)) for table in found.values() if table.rows]
+    print("\n\n".join(blocks), end="\n" if options.once else "\n\n", flush=True)
+
+
+async def _refresh(options: argparse.Namespace, admin: Admin, console: Console) -> None:
+    """Show the tables on the whole screen, which has its former content again at the end."""
+    before: Sample | None = None
+    sample: Sample | None = None
+    with Live(console=console, screen=True, auto_refresh=False) as live:
+        while True:
+            problem = ""
+            try:
+                newest = await take_sample(admin)
+            except Error as error:
+                problem = f"no answer: {error or type(error).__name__}"
+            else:
+                before, sample = sample, newest
+            live.update(_screen(options, sample, before, problem, console), refresh=True)
+            await asyncio.sleep(options.interval)
+
+
+def _screen(
+    options: argparse.Namespace,
+    sample: Sample | None,
+    before: Sample | None,
+    problem: str,
+    console: Console,
+) -> Text:
+    width, height = console.size
+    screen = Text(no_wrap=True, overflow="ellipsis")
+    screen.append(f"duolog top  {options.bootstrap_servers}  {strftime('%H:%M:%S')}\n", "dim")
+    screen.append(f"{problem}\n", "bold red")
+    if sample is None:
+        return screen
+    found = [
+        each for each in tables(sample, before, internal=options.internal).values() if each.rows
+    ]
+    left = height - 2 - 2 * len(found)  # without the headers and the empty lines after the tables
+    for at, table in enumerate(found):
+        # Later tables get the rows that a small table does not use.
+        rows = min(len(table.rows), max(left // (len(found) - at), 1))
+        left -= rows
+        head, *lines = text_of(table, width, rows)
+        screen.append(f"{head}\n", "bold")
+        screen.append("\n".join([*lines, "", ""]))
+    screen.rstrip()
+    return screen

@@ -1,0 +1,183 @@
+"""`duolog topic create|list|describe|alter|delete`: manage topics."""
+
+from __future__ import annotations
+
+import argparse
+import json
+from collections.abc import Sequence
+
+from duolog import NewTopic
+from duolog_protocol.errors import ConfigError
+
+from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.waiting import admin_of
+
+
+def run(words: Sequence[str]) -> int:
+    """Run one subcommand."""
+    options = _parser().parse_args(words)
+    run_async(options.action(options))
+    return 0
+
+
+def _parser() -> argparse.ArgumentParser:
+    found = parser("topic", "Create, list, describe, alter and delete topics.")
+    verbs = found.add_subparsers(required=True, metavar="create|list|describe|alter|delete")
+
+    def subcommand(name: str, text: str) -> argparse.ArgumentParser:
+        return verbs.add_parser(name, help=text, description=sentence(text))
+
+    create = subcommand("create", "create topics")
+    create.add_argument("names", nargs="+", metavar="TOPIC")
+    create.add_argument(
+        "-p",
+        "--partitions",
+        type=int,
+        default=-1,
+        metavar="N",
+        help="number of partitions (default: the broker's setting)",
+    )
+    create.add_argument(
+        "-r",
+        "--replication-factor",
+        type=int,
+        default=-1,
+        metavar="N",
+        help="number of replicas of each partition (default: the broker's setting)",
+    )
+    create.add_argument(
+        "-c",
+        "--config",
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help="topic setting, for example durability=replicated or retention.ms=60000; repeatable",
+    )
+    create.set_defaults(action=_create)
+    listing = subcommand("list", "list topics")
+    listing.set_defaults(action=_list)
+    describe = subcommand("describe", "show partitions, replicas and settings")
+    describe.add_argument("names", nargs="+", metavar="TOPIC")
+    describe.set_defaults(action=_describe)
+    alter = subcommand("alter", "change settings, and add partitions")
+    alter.add_argument("names", nargs="+", metavar="TOPIC")
+    alter.add_argument(
+        "-p",
+        "--partitions",
+        type=int,
+        metavar="N",
+        help="new total number of partitions; records with a key then go to other partitions",
+    )
+    alter.add_argument(
+        "-c",
+        "--config",
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help="new value of a topic setting; repeatable",
+    )
+    alter.add_argument(
+        "-d",
+        "--default",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="topic setting that returns to its default; repeatable",
+    )
+    alter.set_defaults(action=_alter)
+    delete = subcommand("delete", "delete topics and their records")
+    delete.add_argument("names", nargs="+", metavar="TOPIC")
+    delete.set_defaults(action=_delete)
+    for each in (create, listing, describe, alter, delete):
+        add_bootstrap(each)
+    for each in (listing, describe):
+        each.add_argument("--json", action="store_true", help="print JSON")
+    return found
+
+
+async def _create(options: argparse.Namespace) -> None:
+    configs = _settings(options.config)
+    async with admin_of(options) as admin:
+        topics = [
+            NewTopic(name, options.partitions, options.replication_factor, topic_configs=configs)
+            for name in options.names
+        ]
+        await admin.create_topics(topics)
+    for name in options.names:
+        print(f"created {name}")
+
+
+def _settings(given: Sequence[str]) -> dict[str, str]:
+    """Parse the values of --config. Raises ConfigError."""
+    configs: dict[str, str] = {}
+    for setting in given:
+        name, equals, value = setting.partition("=")
+        if not equals:
+            raise ConfigError("--config", setting, "must be NAME=VALUE")
+        configs[name] = value
+    return configs
+
+
+async def _alter(options: argparse.Namespace) -> None:
+    changes = {**dict.fromkeys(options.default), **_settings(options.config)}
+    if not changes and options.partitions is None:
+        raise ConfigError("TOPIC", options.names[0], "needs a change: use -p, -c or -d")
+    async with admin_of(options) as admin:
+        settings = dict.fromkeys(options.names, changes)
+        counts = dict.fromkeys(options.names, options.partitions)
+        for validate_only in (True, False):  # a refused command changes nothing
+            if changes:
+                await admin.alter_configs(settings, validate_only=validate_only)
+            if options.partitions is not None:
+                await admin.create_partitions(counts, validate_only=validate_only)
+    for name in options.names:
+        print(f"altered {name}")
+
+
+async def _list(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        names = sorted(await admin.list_topics())
+    print(json.dumps(names) if options.json else "\n".join(names))
+
+
+async def _describe(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        topics = await admin.describe_topics(options.names)
+        configs = await admin.describe_configs(options.names)
+    if options.json:
+        print(
+            json.dumps(
+                [
+                    {
+                        "name": topic.name,
+                        "topic_id": topic.topic_id,
+                        "partitions": [partition._asdict() for partition in topic.partitions],
+                        "configs": {name: each.value for name, each in configs[topic.name].items()},
+                    }
+                    for topic in topics
+                ]
+            )
+        )
+        return
+    for topic in topics:
+        print(f"topic {topic.name}  id {topic.topic_id}")
+        rows = [
+            (
+                partition.partition,
+                partition.leader_id,
+                partition.leader_epoch,
+                ",".join(map(str, partition.replicas)),
+                ",".join(map(str, partition.isr)),
+            )
+            for partition in topic.partitions
+        ]
+        print(table(["partition", "leader", "epoch", "replicas", "isr"], rows))
+        own = [f"{n}={c.value}" for n, c in configs[topic.name].items() if not c.is_default]
+        print("settings: " + (", ".join(own) or "all default"))
+
+
+async def _delete(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        await admin.delete_topics(options.names)
+    for name in options.names:
+        print(f"deleted {name}")

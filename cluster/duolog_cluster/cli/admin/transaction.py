@@ -1,0 +1,149 @@
+"""`duolog transaction list|describe|abort`: find and end transactions that block readers."""
+
+from __future__ import annotations
+
+import argparse
+import json
+from collections.abc import Sequence
+from datetime import UTC, datetime
+
+from duolog import TopicPartition
+from duolog.admin.transactions import OPEN_STATES
+
+from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.waiting import admin_of
+
+
+def run(words: Sequence[str]) -> int:
+    """Run one subcommand."""
+    options = _parser().parse_args(words)
+    if options.action is _describe and (options.id is None) == (options.topic is None):
+        options.usage_error("give either a transactional id or --topic")
+    if options.action is _abort:
+        place = (options.topic, options.partition, options.start_offset)
+        if place.count(None) != (0 if options.id is None else len(place)):
+            options.usage_error(
+                "give either a transactional id, or --topic, --partition and --start-offset"
+            )
+    run_async(options.action(options))
+    return 0
+
+
+def _parser() -> argparse.ArgumentParser:
+    found = parser("transaction", "List, describe and abort transactions.")
+    verbs = found.add_subparsers(required=True, metavar="list|describe|abort")
+
+    def subcommand(name: str, text: str, more: str = "") -> argparse.ArgumentParser:
+        return verbs.add_parser(name, help=text, description=f"{sentence(text)} {more}")
+
+    listing = subcommand("list", "list transactional ids and their states")
+    listing.add_argument(
+        "--state",
+        type=_state,
+        action="append",
+        default=[],
+        help="only this state, such as Ongoing; repeatable",
+    )
+    listing.add_argument(
+        "--min-duration-ms", type=int, metavar="MS", help="only transactions that began longer ago"
+    )
+    listing.set_defaults(action=_list)
+    describe = subcommand(
+        "describe",
+        "show the transaction of an id, or the open transactions of a topic",
+        "Readers with read_committed wait at the smallest start offset of each partition.",
+    )
+    describe.set_defaults(action=_describe, usage_error=describe.error)
+    abort = subcommand(
+        "abort",
+        "abort a transaction that blocks readers",
+        "With ID, the transaction is aborted in all its partitions and its producer is fenced. "
+        "--topic, --partition and --start-offset name a transaction that no coordinator knows.",
+    )
+    abort.set_defaults(action=_abort, usage_error=abort.error)
+    for each in (describe, abort):
+        each.add_argument("id", nargs="?", metavar="ID", help="transactional id")
+        each.add_argument("-t", "--topic", help="topic with open transactions, instead of ID")
+    abort.add_argument("-p", "--partition", type=int, metavar="N", help="partition of the topic")
+    abort.add_argument(
+        "--start-offset", type=int, metavar="N", help="as `describe --topic` shows it"
+    )
+    for each in (listing, describe, abort):
+        add_bootstrap(each)
+    for each in (listing, describe):
+        each.add_argument("--json", action="store_true", help="print JSON")
+    return found
+
+
+def _state(text: str) -> str:
+    """Return a state as Kafka spells it. The brokers refuse an unknown one."""
+    states = ("Empty", *OPEN_STATES, "CompleteCommit", "CompleteAbort", "Dead")
+    return next((each for each in states if each.lower() == text.lower()), text)
+
+
+async def _list(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        found = await admin.list_transactions(
+            states=options.state, min_duration_ms=options.min_duration_ms
+        )
+    if options.json:
+        print(json.dumps([each._asdict() for each in found]))
+    else:
+        print(table(["id", "producer", "state", "coordinator"], found))
+
+
+async def _describe(options: argparse.Namespace) -> None:
+    if options.id is None:
+        await _describe_topic(options)
+        return
+    async with admin_of(options) as admin:
+        (found,) = await admin.describe_transactions(options.id)
+    if options.json:
+        partitions = [each._asdict() for each in found.partitions]
+        print(json.dumps({**found._asdict(), "partitions": partitions}))
+        return
+    print(
+        f"id {found.transactional_id}  state {found.state}  producer {found.producer_id}  "
+        f"epoch {found.producer_epoch}  timeout {found.timeout_ms} ms"
+    )
+    if found.start_time_ms is not None:
+        began = datetime.fromtimestamp(found.start_time_ms // 1000, UTC)
+        print(f"began {began.isoformat()}")
+    if found.partitions:
+        print(table(["topic", "partition"], found.partitions))
+
+
+async def _describe_topic(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        (topic,) = await admin.describe_topics(options.topic)
+        producers = await admin.describe_producers(
+            [TopicPartition(topic.name, each.partition) for each in topic.partitions]
+        )
+        ids = {each.producer_id: each.transactional_id for each in await admin.list_transactions()}
+    found = [
+        {**tp._asdict(), **each._asdict(), "transactional_id": ids.get(each.producer_id)}
+        for tp, states in producers.items()
+        for each in states
+        if each.transaction_start_offset is not None
+    ]
+    if options.json:
+        print(json.dumps(found))
+        return
+    numbers = ("partition", "transaction_start_offset", "producer_id", "producer_epoch")
+    rows = [[*[each[name] for name in numbers], each["transactional_id"] or "-"] for each in found]
+    print(table(["partition", "start-offset", "producer", "epoch", "id"], rows))
+
+
+async def _abort(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        if options.id is None:
+            topic, partition, offset = options.topic, options.partition, options.start_offset
+            await admin.abort_transaction(TopicPartition(topic, partition), offset)
+            print(f"aborted the transaction at offset {offset} of {topic}-{partition}")
+            return
+        (found,) = await admin.describe_transactions(options.id)
+        if found.state != "Ongoing":
+            print(f"{options.id} has no transaction to abort: its state is {found.state}")
+            return
+        await admin.fence_producers(options.id)
+    print(f"ended the transaction of {options.id} and fenced its producer")

@@ -1,0 +1,79 @@
+"""`duolog user list|set|delete`: manage the users that log in with a password."""
+
+from __future__ import annotations
+
+import argparse
+import getpass
+import json
+import sys
+from collections.abc import Sequence
+
+from duolog import Error
+from duolog_runtime.text_files import read_secret
+
+from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.waiting import admin_of
+
+
+def run(words: Sequence[str]) -> int:
+    """Run one subcommand."""
+    options = _parser().parse_args(words)
+    if options.action is _set:
+        options.password = _new_password(options)
+    run_async(options.action(options))
+    return 0
+
+
+def _parser() -> argparse.ArgumentParser:
+    found = parser("user", "List, create and delete the users of PLAIN and SCRAM.")
+    verbs = found.add_subparsers(required=True, metavar="list|set|delete")
+    for name, text, action in (
+        ("list", "list the users, except those in the brokers' sasl_users_file", _list),
+        ("set", "create a user, or change its password", _set),
+        ("delete", "delete a user; its ACLs and quotas stay", _delete),
+    ):
+        each = verbs.add_parser(name, help=text, description=sentence(text))
+        each.set_defaults(action=action)
+        if action is _list:
+            each.add_argument("--json", action="store_true", help="print JSON")
+        else:
+            each.add_argument("name", metavar="NAME", help="name of the user")
+        if action is _set:
+            each.add_argument(
+                "--new-password-file",
+                metavar="FILE",
+                help="file with the password (default: ask on a terminal, otherwise read stdin)",
+            )
+        add_bootstrap(each)
+    return found
+
+
+def _new_password(options: argparse.Namespace) -> str:
+    if options.new_password_file or not sys.stdin.isatty():
+        return read_secret("new_password_file", options.new_password_file or "/dev/stdin")
+    try:
+        password = getpass.getpass(f"new password of {options.name}: ")
+        if getpass.getpass("again: ") == password:
+            return password
+    except EOFError:
+        raise Error("no password was entered: nothing is changed") from None
+    raise Error("the two passwords differ: nothing is changed")
+
+
+async def _list(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        found = await admin.describe_users()
+    rows = [(user, ",".join(sorted(mechanisms))) for user, mechanisms in found.items()]
+    print(json.dumps(found) if options.json else table(["user", "mechanisms"], rows))
+
+
+async def _set(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        await admin.set_password(options.name, options.password)
+    print(f"set the password of {options.name}")
+
+
+async def _delete(options: argparse.Namespace) -> None:
+    async with admin_of(options) as admin:
+        await admin.delete_user(options.name)
+    print(f"deleted {options.name}")

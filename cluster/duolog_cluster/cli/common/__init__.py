@@ -1,0 +1,165 @@
+"""Code that the subcommands share: address options, running a coroutine, tables."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import re
+import sys
+from collections.abc import Coroutine, Sequence
+from typing import Any, Final, TypeVar
+
+from ..interrupts import cancel_on_interrupt
+from .credentials import add_credentials, file_settings
+
+T = TypeVar("T")
+ESCAPE: Final = r"\\x[0-9a-fA-F]{2}|\\."
+"""Pattern of an escape; see `escape`."""
+_ESCAPES: Final = {"n": b"\n", "r": b"\r", "t": b"\t", "0": b"\0", "\\": b"\\"}
+DEFAULT_BOOTSTRAP: Final = "127.0.0.1:9092"
+DEFAULT_ZOOKEEPER: Final = "127.0.0.1:2181"
+
+
+class _Fallback(str):
+    """A default that a settings file can replace."""
+
+
+class Parser(argparse.ArgumentParser):
+    """Accepts options before, between and after the other arguments, also before a subcommand.
+
+    `--` ends the options.
+    """
+
+    _is_interleaving = False
+
+    def parse_args(  # type: ignore[override]
+        self, args: Sequence[str] | None = None, namespace: Any = None
+    ) -> Any:
+        """Parse the arguments. Addresses that no option gives can come from --command-config."""
+        options = super().parse_args(args, namespace)
+        if isinstance(getattr(options, "bootstrap_servers", None), _Fallback):
+            servers = file_settings(options).get("bootstrap.servers")
+            options.bootstrap_servers = servers or DEFAULT_BOOTSTRAP
+        return options
+
+    def parse_known_args(  # type: ignore[override]
+        self, args: Sequence[str] | None = None, namespace: Any = None
+    ) -> tuple[Any, list[str]]:
+        """Called by argparse, also for the arguments of a subcommand."""
+        words = list(sys.argv[1:] if args is None else args)
+        if subcommands := _subcommands(self):
+            words = _subcommand_first(words, subcommands)
+        if self._is_interleaving or subcommands or "--" in words:
+            return super().parse_known_args(words, namespace)
+        self._is_interleaving = True  # argparse calls this method again, twice
+        try:
+            return self.parse_known_intermixed_args(words, namespace)
+        finally:
+            self._is_interleaving = False
+
+
+def _subcommands(of: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+    for each in of._actions:
+        if isinstance(each, argparse._SubParsersAction):
+            return each.choices
+    return {}
+
+
+def _takes_value(command: argparse.ArgumentParser, flag: str) -> bool:
+    if any(flag in each.option_strings and each.nargs != 0 for each in command._actions):
+        return True
+    return any(_takes_value(each, flag) for each in _subcommands(command).values())
+
+
+def _subcommand_first(words: list[str], known: dict[str, argparse.ArgumentParser]) -> list[str]:
+    """Move a subcommand to the front if only options and their values precede it."""
+    for at, word in enumerate(words):
+        if word in known:
+            end = 0
+            while end < at and words[end].startswith("-") and words[end] != "--":
+                end += 2 if _takes_value(known[word], words[end]) else 1
+            if end == at:
+                return [word, *words[:at], *words[at + 1 :]]
+    return words
+
+
+def parser(verb: str, description: str) -> argparse.ArgumentParser:
+    """Create the argument parser of one subcommand."""
+    return Parser(
+        prog=f"duolog {verb}",
+        description=description,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+
+
+def sentence(text: str) -> str:
+    """Return the help text of a subcommand as a sentence, for its own `--help`."""
+    return f"{text[0].upper()}{text[1:]}."
+
+
+def add_bootstrap(to: argparse.ArgumentParser) -> None:
+    """Add --bootstrap-servers, with its default from DUOLOG_BOOTSTRAP_SERVERS, and credentials."""
+    to.add_argument(
+        "-b",
+        "--bootstrap-servers",
+        default=os.environ.get("DUOLOG_BOOTSTRAP_SERVERS", _Fallback(DEFAULT_BOOTSTRAP)),
+        metavar="HOST:PORT[,...]",
+        help="addresses of one or more brokers, which name the others "
+        "(default: $DUOLOG_BOOTSTRAP_SERVERS, or %(default)s)",
+    )
+    add_credentials(to)
+
+
+def add_zookeeper(to: argparse.ArgumentParser) -> None:
+    """Add --zookeeper, with its default from DUOLOG_ZOOKEEPER."""
+    to.add_argument(
+        "-z",
+        "--zookeeper",
+        default=os.environ.get("DUOLOG_ZOOKEEPER", DEFAULT_ZOOKEEPER),
+        metavar="HOST:PORT[,...][/chroot]",
+        help="addresses of the zkservers (default: $DUOLOG_ZOOKEEPER, or %(default)s)",
+    )
+
+
+def run_async(work: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine on the fastest event loop that is installed, and return its result.
+
+    Raises KeyboardInterrupt after Ctrl-C.
+    """
+    from duolog_runtime.tasks import loop_factory
+
+    with asyncio.Runner(loop_factory=loop_factory("auto")) as runner:
+        return runner.run(cancel_on_interrupt(work))
+
+
+def escape(token: str) -> bytes | None:
+    """Return the byte of an escape such as `\\t` or `\\x1f`; None if it is unknown."""
+    if re.fullmatch(r"\\x[0-9a-fA-F]{2}", token):
+        return bytes([int(token[2:], 16)])
+    return _ESCAPES.get(token[1:])
+
+
+def unescaped(text: str) -> bytes:
+    """Replace the escapes in a separator, as kcat does. Unknown ones stay as they are."""
+    parts = re.split(f"({ESCAPE})", text, flags=re.DOTALL)  # every second one is an escape
+    return b"".join([(at % 2 and escape(each)) or each.encode() for at, each in enumerate(parts)])
+
+
+def table(head: Sequence[str], rows: Sequence[Sequence[object]]) -> str:
+    """Format rows as aligned columns under a header line. Numeric columns are right-aligned."""
+    texts = [[str(cell) for cell in row] for row in rows]
+    widths = [max(len(cell) for cell in column) for column in zip(head, *texts, strict=True)]
+    numeric = [
+        bool(texts) and all(row[at].lstrip("-").isdecimal() for row in texts)
+        for at in range(len(head))
+    ]
+
+    def line(cells: Sequence[str]) -> str:
+        aligned = [
+            cell.rjust(width) if right else cell.ljust(width)
+            for cell, width, right in zip(cells, widths, numeric, strict=True)
+        ]
+        return "  ".join(aligned).rstrip()
+
+    return "\n".join([line(head), *map(line, texts)])

@@ -1,0 +1,136 @@
+"""No command waits silently: after a second it says on stderr what it waits for.
+
+A command gives up after a few seconds if nothing listens at the address of its server.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import re
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import asynccontextmanager
+from typing import Any, Final, TypeVar
+
+from duolog import Admin, Consumer, Error, Producer, TopicPartition, ZkClient
+from duolog.brokers.connection import parse_servers
+from duolog.core.zk_session import parse_hosts
+from duolog_runtime.connection import describe_os_error
+
+from .credentials import client_arguments
+from .notices import NOTICE_S, notice, say
+
+GIVE_UP_S: Final = 4.0
+_PROBE_S: Final = 1.0
+_REPEAT_S: Final = 4.0
+"""Interval between two checks of an idle consumer."""
+Address = tuple[str, int]
+Client = TypeVar("Client", Admin, Consumer, Producer)
+
+
+@asynccontextmanager
+async def admin_of(options: argparse.Namespace) -> AsyncIterator[Admin]:
+    """Return an `Admin`, whose calls in the block are reported if they take over a second."""
+    servers = options.bootstrap_servers
+    async with connected(Admin(**client_arguments(options)), servers) as admin:
+        with notice(f"waiting for the answer of the brokers at {servers}"):
+            yield admin
+
+
+@asynccontextmanager
+async def connected(client: Client, servers: str) -> AsyncIterator[Client]:
+    """Start a client of the brokers, and stop it at the end. Raises Error."""
+    advice = "start a broker with `duolog up`, or give the address of one with -b"
+    with notice(f"waiting for a broker at {servers}"):
+        await _started(client.start(), broker_addresses(servers), servers, advice)
+    try:
+        yield client
+    finally:
+        await client.stop()
+
+
+@asynccontextmanager
+async def zk_connected(client: ZkClient, hosts: str, *, as_json: bool) -> AsyncIterator[ZkClient]:
+    """Open the session of a client, and close it at the end. Raises Error."""
+    advice = "start a server with `duolog up`, or give the address of one with -z"
+    with notice(f"waiting for a zkserver at {hosts}", as_json=as_json):
+        await _started(client.start(), parse_hosts(hosts).addresses, hosts, advice)
+    try:
+        yield client
+    finally:
+        await client.close()
+
+
+@asynccontextmanager
+async def reported_idleness(
+    consumer: Consumer, partitions: Sequence[TopicPartition], servers: str
+) -> AsyncIterator[Callable[[], None]]:
+    """Report a consumer that gets no records for a second: none are new, or no broker answers.
+
+    Yields the function to call for new records.
+    """
+    has_records = asyncio.Event()
+
+    async def report() -> None:
+        said = ""
+        while True:
+            has_records.clear()
+            try:
+                async with asyncio.timeout(NOTICE_S):
+                    await has_records.wait()
+            except TimeoutError:
+                text = "waiting for new records; Ctrl-C ends the command"
+                try:
+                    await consumer.end_offsets(partitions, timeout=_PROBE_S)
+                except Error as error:
+                    text = f"waiting for the brokers at {servers}: {error}"
+                if text != said:
+                    say(text)
+                    said = text
+                await asyncio.sleep(_REPEAT_S)
+
+    reporting = asyncio.create_task(report(), name="report idleness")
+    try:
+        yield has_records.set
+    finally:
+        reporting.cancel()
+
+
+async def _started(
+    work: Coroutine[Any, Any, None], addresses: Sequence[Address], shown: str, advice: str
+) -> None:
+    """Await the start of a client, but only for GIVE_UP_S if nothing listens at any address."""
+    starting = asyncio.ensure_future(work)
+    try:
+        await asyncio.wait({starting}, timeout=GIVE_UP_S)
+        if not starting.done():
+            problem = await problem_of(addresses)
+            if problem is not None:
+                raise Error(f"nothing listens at {shown} ({problem}): {advice}")
+        await starting
+    finally:
+        if not starting.done():
+            starting.cancel()
+            await asyncio.wait({starting})
+
+
+def broker_addresses(servers: str) -> list[Address]:
+    """Parse addresses that a client has accepted; each can begin with its security protocol."""
+    return parse_servers(re.sub(r"\w+://", "", servers))
+
+
+async def problem_of(addresses: Sequence[Address]) -> str | None:
+    """Return why no server can be reached at these addresses; None if one can."""
+    problem = "no address"
+    for host, port in addresses:
+        try:
+            async with asyncio.timeout(_PROBE_S):
+                _, writer = await asyncio.open_connection(host, port)
+        except TimeoutError:
+            problem = "no answer"
+        except OSError as error:
+            problem = describe_os_error(error)
+        else:
+            writer.close()
+            return None
+    return problem

@@ -1,0 +1,1 @@
+"""The subcommands that send and print records."""

@@ -1,0 +1,286 @@
+"""`duolog consume TOPIC`: print records, from a chosen place or as a member of a consumer group."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import sys
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from duolog import (
+    Admin,
+    CommitFailedError,
+    ConfigError,
+    Consumer,
+    ConsumerRecord,
+    OffsetOutOfRangeError,
+    TopicPartition,
+    UnknownTopicOrPartitionError,
+)
+
+from ..common import ESCAPE, add_bootstrap, escape, parser, run_async
+from ..common.credentials import client_arguments
+from ..common.notices import notice
+from ..common.waiting import admin_of, connected, reported_idleness
+from .schema_options import add_registry, decoded, serde_for
+
+Show = Callable[[Sequence[ConsumerRecord]], Awaitable[bytes]]
+_FORMATS: Final[dict[str, Callable[[ConsumerRecord], bytes]]] = {
+    "s": lambda record: record.value or b"",
+    "S": lambda record: b"%d" % (-1 if record.value is None else len(record.value)),
+    "k": lambda record: record.key or b"",
+    "K": lambda record: b"%d" % (-1 if record.key is None else len(record.key)),
+    "t": lambda record: record.topic.encode(),
+    "p": lambda record: b"%d" % record.partition,
+    "o": lambda record: b"%d" % record.offset,
+    "T": lambda record: b"%d" % record.timestamp,
+    "h": lambda record: b",".join(
+        name.encode() + b"=" + (value if value is not None else b"NULL")
+        for name, value in record.headers
+    ),
+    "%": lambda _record: b"%",
+}
+
+
+def run(words: Sequence[str]) -> int:
+    """Print records until the end of the topic (-e), the maximum count (-c), or Ctrl-C."""
+    options = _parser().parse_args(words)
+    return run_async(_run(options, formatter(options.format)))
+
+
+async def _run(options: argparse.Namespace, line_of: Callable[[ConsumerRecord], bytes]) -> int:
+    async with serde_for(options, options.decode or bool(options.registry)) as serde:
+
+        async def show(records: Sequence[ConsumerRecord]) -> bytes:
+            return b"".join(map(line_of, await decoded(serde, records) if serde else records))
+
+        return await _consume(options, show)
+
+
+def _parser() -> argparse.ArgumentParser:
+    found = parser(
+        "consume",
+        "Print the records of a topic, and wait for new ones until Ctrl-C.\n\n"
+        "-f FORMAT uses the tokens of kcat:\n"
+        "  %s value      %S length of the value (-1: null)    %t topic        %T timestamp in ms\n"
+        "  %k key        %K length of the key (-1: null)      %p partition    %h headers\n"
+        "  %o offset     %% percent sign\n"
+        r"It also accepts the escapes \n \r \t \0 \\ and \xNN (one byte in hexadecimal).",
+    )
+    found.add_argument("topic", metavar="TOPIC")
+    found.add_argument(
+        "-p",
+        "--partition",
+        type=int,
+        action="append",
+        metavar="N",
+        help="partition to read; repeatable (default: all)",
+    )
+    found.add_argument(
+        "-o",
+        "--offset",
+        default="beginning",
+        metavar="WHERE",
+        help="where to start: beginning (default), end, an offset, -N (the last N records of each "
+        "partition), or @MS (the first record at or after that time, in ms since 1970)",
+    )
+    found.add_argument(
+        "-g",
+        "--group",
+        metavar="GROUP",
+        help="read as a member of this consumer group: continue where the group has stopped, share "
+        "the partitions with its other members, and commit what was printed; -o beginning or end "
+        "applies to partitions that the group has not read yet",
+    )
+    found.add_argument(
+        "-c", "--count", type=int, metavar="N", help="exit after printing this number of records"
+    )
+    found.add_argument(
+        "-e", "--exit", action="store_true", help="exit at the current end of the topic"
+    )
+    found.add_argument(
+        "-f", "--format", default=r"%s\n", help=r"output format of a record (default: %%s\n)"
+    )
+    found.add_argument(
+        "--isolation-level",
+        choices=["read_uncommitted", "read_committed"],
+        default="read_uncommitted",
+        help="read_committed skips aborted transactions, and the topic ends for it before the "
+        "first open one (default: %(default)s)",
+    )
+    found.add_argument(
+        "-d",
+        "--decode",
+        action="store_true",
+        help="print keys and values that have a schema in the registry as JSON; -r implies this",
+    )
+    add_registry(found)
+    add_bootstrap(found)
+    return found
+
+
+def formatter(text: str) -> Callable[[ConsumerRecord], bytes]:
+    """Compile a format string. Raises ConfigError for an unknown token or escape."""
+    parts: list[Callable[[ConsumerRecord], bytes]] = []
+
+    def literal(data: bytes) -> None:
+        parts.append(lambda _record: data)
+
+    for token in re.findall(rf"{ESCAPE}|%.|[^%\\]+|.", text, re.DOTALL):
+        if token[0] == "\\":
+            escaped = escape(token)
+            if escaped is None:
+                raise ConfigError("--format", text, f"has the unknown escape {token!r}")
+            literal(escaped)
+        elif token[0] == "%":
+            if token[1:] not in _FORMATS:
+                raise ConfigError("--format", text, f"has the unknown token {token!r}")
+            parts.append(_FORMATS[token[1:]])
+        else:
+            literal(token.encode())
+    return lambda record: b"".join([part(record) for part in parts])
+
+
+async def _consume(options: argparse.Namespace, show: Show) -> int:
+    if options.group is not None:
+        await _consume_in_group(options, show)
+        return 0
+    servers = options.bootstrap_servers
+    async with admin_of(options) as admin:
+        (topic,) = await admin.describe_topics([options.topic])  # fails fast if it does not exist
+    numbers = [each.partition for each in topic.partitions]
+    # If retention deletes records before they are read, continue with the oldest remaining ones.
+    client = Consumer(
+        **client_arguments(options),
+        auto_offset_reset="earliest",
+        isolation_level=options.isolation_level,
+    )
+    async with connected(client, servers) as consumer:
+        wanted = options.partition or numbers
+        missing = [each for each in wanted if each not in numbers]
+        if missing:
+            raise UnknownTopicOrPartitionError(
+                f"topic {options.topic!r} has no partition {missing[0]}"
+            )
+        partitions = [TopicPartition(options.topic, each) for each in wanted]
+        consumer.assign(partitions)
+        with notice(f"waiting for the offsets of topic {options.topic!r}"):
+            ends = await consumer.end_offsets(partitions) if options.exit else {}
+            await _seek(consumer, partitions, options.offset)
+        async with reported_idleness(consumer, partitions, servers) as on_records:
+            await _print(consumer, partitions, ends, options, show, on_records)
+    return 0
+
+
+async def _consume_in_group(options: argparse.Namespace, show: Show) -> None:
+    resets = {"beginning": "earliest", "end": "latest"}
+    if options.offset not in resets:
+        rule = "must be beginning or end with --group; `duolog group reset-offsets` sets offsets"
+        raise ConfigError("--offset", options.offset, rule)
+    if options.partition:
+        rule = "cannot be used with --group, which assigns the partitions"
+        raise ConfigError("--partition", options.partition[0], rule)
+    servers = options.bootstrap_servers
+    client = Consumer(
+        options.topic,
+        **client_arguments(options),
+        client_id="duolog-consume",
+        group_id=options.group,
+        auto_offset_reset=resets[options.offset],
+        enable_auto_commit=False,
+        isolation_level=options.isolation_level,
+    )
+    async with connected(Admin(**client_arguments(options)), servers) as admin:
+        (topic,) = await admin.describe_topics([options.topic])  # fails fast if it does not exist
+        partitions = [TopicPartition(options.topic, each.partition) for each in topic.partitions]
+        async with (
+            connected(client, servers) as consumer,
+            reported_idleness(consumer, partitions, servers) as on_records,
+        ):
+            ends = await consumer.end_offsets(partitions) if options.exit else {}
+            left = options.count
+            while left is None or left > 0:
+                left = await _print_and_commit(consumer, left, show, on_records)
+                if ends:
+                    # Other members may read some of the partitions.
+                    offsets = await admin.list_consumer_group_offsets(options.group, partitions)
+                    if all([tp in offsets and offsets[tp].offset >= ends[tp] for tp in ends]):
+                        return
+
+
+async def _print_and_commit(
+    consumer: Consumer,
+    left: int | None,
+    show: Show,
+    on_records: Callable[[], None],
+) -> int | None:
+    """Print the next records, up to `left`, and commit. Returns how many are left."""
+    batches = await consumer.getmany(timeout_ms=500, max_records=left)
+    records = [record for batch in batches.values() for record in batch]
+    if records:
+        on_records()
+    sys.stdout.buffer.write(await show(records))
+    sys.stdout.buffer.flush()
+    try:
+        await consumer.commit()
+    except CommitFailedError as error:
+        print(f"duolog: {error}", file=sys.stderr)
+    return None if left is None else left - len(records)
+
+
+async def _seek(consumer: Consumer, partitions: list[TopicPartition], where: str) -> None:
+    if where == "beginning":
+        await consumer.seek_to_beginning(*partitions)
+    elif where == "end":
+        await consumer.seek_to_end(*partitions)
+    elif re.fullmatch(r"@\d+", where):
+        found = await consumer.offsets_for_times(
+            {partition: int(where[1:]) for partition in partitions}
+        )
+        ends = await consumer.end_offsets(partitions)
+        for partition in partitions:
+            at = found[partition]
+            consumer.seek(partition, ends[partition] if at is None else at.offset)
+    elif re.fullmatch(r"-\d+", where):
+        starts = await consumer.beginning_offsets(partitions)
+        ends = await consumer.end_offsets(partitions)
+        for partition in partitions:
+            consumer.seek(partition, max(starts[partition], ends[partition] + int(where)))
+    elif where.isdecimal():
+        starts = await consumer.beginning_offsets(partitions)
+        ends = await consumer.end_offsets(partitions)
+        for partition in partitions:
+            start, end = starts[partition], ends[partition]
+            if not start <= int(where) <= end:
+                raise OffsetOutOfRangeError(
+                    f"partition {partition.partition} of topic {partition.topic!r} has the "
+                    f"offsets from {start} to {end}, not {where}; -p picks partitions"
+                )
+            consumer.seek(partition, int(where))
+    else:
+        raise ConfigError("--offset", where, "must be beginning, end, N, -N or @MS")
+
+
+async def _print(
+    consumer: Consumer,
+    partitions: list[TopicPartition],
+    ends: dict[TopicPartition, int],
+    options: argparse.Namespace,
+    show: Show,
+    on_records: Callable[[], None],
+) -> None:
+    left = options.count
+    out = sys.stdout.buffer
+    while left is None or left > 0:
+        if ends and all([await consumer.position(each) >= ends[each] for each in partitions]):
+            return
+        batches = await consumer.getmany(timeout_ms=500, max_records=left)
+        for partition, records in batches.items():
+            wanted = [each for each in records if not ends or each.offset < ends[partition]]
+            out.write(await show(wanted))
+            if left is not None:
+                left -= len(wanted)
+        if batches:
+            on_records()
+            out.flush()

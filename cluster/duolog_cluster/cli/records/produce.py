@@ -1,0 +1,279 @@
+"""`duolog produce TOPIC`: send each line of stdin or of files as a record."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from duolog import Error, Producer, RecordMetadata, UnknownTopicOrPartitionError
+
+from ...operations.cluster_state import counted
+from ..common import add_bootstrap, parser, run_async, unescaped
+from ..common.credentials import client_arguments
+from ..common.notices import NOTICE_S, say
+from ..common.text_input import STDIN, Line, read_lines
+from ..common.waiting import broker_addresses, connected, problem_of
+from .schema_options import add_registry, serde_for
+
+if TYPE_CHECKING:
+    from duolog_registry.serde import Serde
+
+_REQUEST_MS: Final = 10_000
+_DELIVERY_MS: Final = 30_000
+_INTERRUPTED_SECONDS: Final = 0.3
+"""Time after Ctrl-C in which records can still be acknowledged."""
+_TOPIC_SECONDS: Final = 3.0
+"""Maximum wait for the topic, in case another client is just creating it."""
+
+
+def run(words: Sequence[str]) -> int:
+    """Send every line. Raises Error if a record was not acknowledged."""
+    options = _parser().parse_args(words)
+    return run_async(_produce(options))
+
+
+def _parser() -> argparse.ArgumentParser:
+    found = parser(
+        "produce",
+        "Send each line of stdin or of the files as one record, without its line ending.\n"
+        "An empty line is a record with an empty value. A byte-order mark at the start of a file\n"
+        "is not part of the first record, and text in UTF-16 is converted to UTF-8.",
+    )
+    found.add_argument("topic", metavar="TOPIC")
+    found.add_argument(
+        "files", nargs="*", metavar="FILE", help="file to read; - is stdin (default)"
+    )
+    found.add_argument(
+        "-K",
+        "--key-separator",
+        metavar="SEP",
+        help=r"text between the key and the value in each line, also with the escapes \t \n \r \0 "
+        r"\\ and \xNN; a line without it has no key, nor has any line if SEP is empty",
+    )
+    found.add_argument(
+        "-p",
+        "--partition",
+        type=int,
+        metavar="N",
+        help="partition to send to (default: chosen by the key; records without a key are "
+        "distributed over all partitions)",
+    )
+    found.add_argument(
+        "-a",
+        "--acks",
+        default="all",
+        choices=["0", "1", "all"],
+        help="acknowledgements to wait for: of all in-sync replicas (default), of the leader (1), "
+        "or none (0)",
+    )
+    found.add_argument(
+        "-C",
+        "--compression",
+        choices=["gzip", "snappy", "lz4", "zstd"],
+        help="compression of the record batches (default: none)",
+    )
+    found.add_argument(
+        "--linger-ms",
+        type=int,
+        default=20,
+        metavar="MS",
+        help="maximum time to collect records into a batch (default %(default)s)",
+    )
+    found.add_argument(
+        "-q", "--quiet", action="store_true", help="print no progress bar and no summary"
+    )
+    found.add_argument(
+        "--encode",
+        action="store_true",
+        help="read values as JSON and encode them with the latest schema of their subject in the "
+        "registry; an empty value is a tombstone. The next four options imply this",
+    )
+    found.add_argument("--value-subject", metavar="NAME", help="(default: TOPIC-value)")
+    found.add_argument("--key-subject", metavar="NAME", help="also encode keys, with this subject")
+    found.add_argument(
+        "--message", default="", metavar="NAME", help="Protobuf type of values (default: the first)"
+    )
+    add_registry(found)
+    add_bootstrap(found)
+    return found
+
+
+class _Results:
+    """Counts the records of a command and keeps the first error."""
+
+    def __init__(self) -> None:
+        self.sent = self.acknowledged = self.failed = self.without_key = 0
+        self.first_error = ""
+        self.first_binary: Line | None = None
+        """The first line that is not UTF-8."""
+
+    def on_done(self, line: Line, future: asyncio.Future[RecordMetadata]) -> None:
+        """Record the outcome of one record."""
+        error = future.exception()
+        if error is None:
+            self.acknowledged += 1
+            return
+        self.failed += 1
+        self.first_error = self.first_error or f"{line.place}: {error}"
+
+    def failure(self) -> str:
+        """Return the message about the failed records."""
+        sent, verb = counted(self.sent, "record"), "was" if self.failed == 1 else "were"
+        return f"{self.failed} of {sent} {verb} not acknowledged: {self.first_error}"
+
+    def notes(self, separator: bytes) -> Iterator[str]:
+        """Yield what the user may not expect in the stored records."""
+        if self.without_key:
+            yield (
+                f"{self.without_key} of {self.sent} lines do not contain the key separator "
+                f"{separator.decode(errors='backslashreplace')!r}: their records have no key"
+            )
+        if self.first_binary is not None:
+            yield f"{self.first_binary.place} is not UTF-8: such lines are sent unchanged"
+
+
+async def _produce(options: argparse.Namespace) -> int:
+    servers = options.bootstrap_servers
+    for name in options.files:
+        if name != STDIN:
+            os.stat(name)  # report a missing file before the first record is sent
+    results = _Results()
+    producer = Producer(
+        **client_arguments(options),
+        acks=options.acks if options.acks == "all" else int(options.acks),
+        compression_type=options.compression,
+        linger_ms=options.linger_ms,
+        batch_size=64 * 1024,
+        request_timeout_ms=_REQUEST_MS,
+        delivery_timeout_ms=_DELIVERY_MS + options.linger_ms,
+    )
+    choices = (options.value_subject, options.key_subject, options.message, options.registry)
+    is_encoded = options.encode or any(choices)
+    async with serde_for(options, is_encoded) as serde, connected(producer, servers):
+        reporting = asyncio.create_task(_report_problems(results, servers))
+        try:
+            await _send_lines(producer, options, results, serde)
+            await producer.flush()
+        except asyncio.CancelledError:
+            with suppress(Error):
+                await producer.stop(timeout=_INTERRUPTED_SECONDS)
+            raise
+        finally:
+            reporting.cancel()
+    if results.failed:
+        raise Error(results.failure())
+    if not options.quiet:
+        for note in results.notes(unescaped(options.key_separator or "")):
+            say(note)
+        print(f"{counted(results.sent, 'record')} acknowledged", file=sys.stderr)
+    return 0
+
+
+async def _send_lines(
+    producer: Producer, options: argparse.Namespace, results: _Results, serde: Serde | None
+) -> None:
+    """Send every line of the input. Raises Error."""
+    topic, partition = options.topic, options.partition
+    separator = unescaped(options.key_separator or "")
+    known = await producer.partitions_for(topic, timeout=_TOPIC_SECONDS)
+    if partition is not None and partition not in known:
+        raise UnknownTopicOrPartitionError(f"topic {topic!r} has no partition {partition}")
+    with _progress(options) as advance:
+        async for lines in read_lines(options.files, advance):
+            for line in lines:
+                key, value = _split(line.data, separator)
+                if key is None and separator:
+                    results.without_key += 1
+                if results.first_binary is None and not _is_text(line.data):
+                    results.first_binary = line
+                try:
+                    if serde is not None and key is None and not value.strip():
+                        continue  # an empty line is no JSON
+                    parts = await _encoded(serde, options, value, key) if serde else (value, key)
+                    future = await producer.send(topic, *parts, partition=partition)
+                except Error as error:
+                    raise Error(f"{line.place}: {error}") from error
+                future.add_done_callback(partial(results.on_done, line))
+                results.sent += 1
+
+
+async def _encoded(
+    serde: Serde, options: argparse.Namespace, value: bytes, key: bytes | None
+) -> tuple[bytes | None, bytes | None]:
+    if not _is_text(value) or (key and options.key_subject and not _is_text(key)):
+        raise Error("the line is not UTF-8, which JSON must be")
+    if key is not None and options.key_subject:
+        key = await serde.encode(options.key_subject, key.decode())
+    subject = options.value_subject or f"{options.topic}-value"
+    return await serde.encode(subject, value.decode(), options.message) if value else None, key
+
+
+async def _report_problems(results: _Results, servers: str) -> None:
+    """Report a second without acknowledgements, and failed records: the input may never end."""
+    is_reported = False
+    reported_failures = 0
+    while True:
+        failed = results.failed
+        before = results.acknowledged + failed
+        await asyncio.sleep(NOTICE_S)
+        if failed > reported_failures:
+            say(results.failure())
+            reported_failures = results.failed
+        is_stalled = before == results.acknowledged + results.failed < results.sent
+        if is_stalled and not is_reported:
+            waiting = results.sent - before
+            problem = await problem_of(broker_addresses(servers))
+            say(
+                f"waiting for the brokers at {servers} to acknowledge {counted(waiting, 'record')}"
+                + (f": {problem}" if problem else "")
+            )
+        is_reported = is_stalled
+
+
+def _split(line: bytes, separator: bytes) -> tuple[bytes | None, bytes]:
+    if not separator:
+        return None, line
+    key, found, value = line.partition(separator)
+    return (key, value) if found else (None, line)
+
+
+def _is_text(line: bytes) -> bool:
+    try:
+        return line.isascii() or bool(line.decode())
+    except UnicodeDecodeError:
+        return False
+
+
+@contextmanager
+def _progress(options: argparse.Namespace) -> Iterator[Callable[[int], None]]:
+    """Show a progress bar by bytes if stderr is a terminal and the records are not typed there."""
+    typed = STDIN in (options.files or [STDIN]) and sys.stdin.isatty()
+    if options.quiet or typed or not sys.stderr.isatty():
+        yield lambda _size: None
+        return
+    from rich.console import Console
+    from rich.progress import DownloadColumn, Progress, TransferSpeedColumn
+
+    # The size of a pipe is unknown: the bar then shows activity without a percentage.
+    is_known = options.files and STDIN not in options.files
+    total = sum(os.path.getsize(name) for name in options.files) if is_known else None
+    columns = (*Progress.get_default_columns(), DownloadColumn(), TransferSpeedColumn())
+    with Progress(*columns, console=Console(stderr=True), transient=True) as bar:
+        task = bar.add_task(options.topic, total=total)
+        unshown = 0
+
+        def advance(size: int) -> None:
+            nonlocal unshown
+            unshown += size
+            if unshown > 64 * 1024:
+                bar.advance(task, unshown)
+                unshown = 0
+
+        yield advance
+        bar.advance(task, unshown)

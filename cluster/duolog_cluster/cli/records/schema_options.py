@@ -1,0 +1,56 @@
+"""The options with which `duolog consume` and `duolog produce` use a schema registry."""
+
+from __future__ import annotations
+
+import argparse
+import os
+from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import TYPE_CHECKING
+
+from duolog import ConsumerRecord
+
+from ...extras import require
+from ..common.notices import say
+
+if TYPE_CHECKING:
+    from duolog_registry.serde import Serde
+
+
+def add_registry(to: argparse.ArgumentParser) -> None:
+    """Add --registry."""
+    to.add_argument(
+        "-r",
+        "--registry",
+        metavar="URL",
+        help="address of the schema registry, which may contain USER:PASSWORD@ "
+        "(default: $SCHEMA_REGISTRY_URL, or http://127.0.0.1:8081)",
+    )
+
+
+def serde_for(
+    options: argparse.Namespace, is_wanted: bool
+) -> AbstractAsyncContextManager[Serde | None]:
+    """Use the registry during a block, if it is wanted. Raises Error."""
+    if not is_wanted:
+        return nullcontext()
+    require("registry")
+    from duolog_registry.remote import serde_of
+
+    return serde_of(options.registry or os.environ.get("SCHEMA_REGISTRY_URL", "127.0.0.1:8081"))
+
+
+async def decoded(serde: Serde, records: Sequence[ConsumerRecord]) -> list[ConsumerRecord]:
+    """Replace the keys and values that have a schema by JSON, and report values that fail."""
+    found = await serde.decode([part for each in records for part in (each.key, each.value)])
+    texts: dict[bytes | None, bytes] = {
+        data: each.text.encode() for data, each in found.items() if each.text is not None
+    }
+    failed = [each for each in records if each.value in found and each.value not in texts]
+    for each in failed[:3]:
+        place = f"offset {each.offset} of partition {each.partition}"
+        say(f"{place} is printed undecoded: {found[each.value or b''].problem}")
+    return [
+        each._replace(key=texts.get(each.key, each.key), value=texts.get(each.value, each.value))
+        for each in records
+    ]

@@ -1,0 +1,39 @@
+"""`duolog registry`: run a schema registry."""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Sequence
+from typing import Final
+
+from ...extras import require
+from ..common import parser
+from .web_servers import Server, add_server_options, serve, settings_of
+
+PORT: Final = 8081
+
+
+def run(words: Sequence[str]) -> int:
+    """Serve until Ctrl-C or SIGTERM."""
+    options = _parser().parse_args(words)
+    return serve("registry", server_of(options), options)
+
+
+def _parser() -> argparse.ArgumentParser:
+    found = parser(
+        "registry",
+        "Serve Confluent's Schema Registry API for Avro, JSON Schema and Protobuf.\n"
+        "The schemas are stored in the topic _schemas; several registries can share it.\n\n"
+        "If the brokers need SASL, each request carries its user's credentials (HTTP Basic).\n"
+        "The registry then ignores a user and a password in its own options.",
+    )
+    add_server_options(found, PORT)
+    return found
+
+
+def server_of(options: argparse.Namespace) -> Server:
+    """Return the server. Raises Error."""
+    require("registry")
+    from duolog_registry.server import serving
+
+    return serving(*settings_of(options))

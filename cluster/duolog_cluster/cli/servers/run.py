@@ -1,0 +1,146 @@
+"""`duolog run`: run a command with a temporary cluster.
+
+The servers run in this process. A shell outlives it, even after SIGKILL, to end the command's
+process group and to delete the data.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from contextlib import AsyncExitStack, closing, suppress
+from typing import IO, Final
+
+from duolog_runtime.tasks import loop_factory, raise_file_limit
+
+from ..common import parser
+from . import fault
+from .start_options import add_start_options, broker_settings, create_topics, topic_of
+
+_SIGNALS: Final = (
+    *(signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT),
+    *(signal.SIGUSR1, signal.SIGUSR2, signal.SIGWINCH),
+)
+_GUARD: Final = """
+read -r group; read -r _
+if [ -n "$group" ] && kill -TERM "-$group"; then
+  for _ in 1 2 3 4 5 6 7 8 9 10; do sleep 0.2; kill -0 "-$group" || break; done
+  kill -KILL "-$group"
+fi
+rm -rf -- "$0"
+"""
+"""Shell script that reads the id of a process group, and cleans up at the end of its input."""
+
+
+def _parser() -> argparse.ArgumentParser:
+    found = parser(
+        "run",
+        "Start a temporary cluster on free ports, run a command, and remove the cluster:\n\n"
+        "  duolog run --topic orders:3 -- npm test\n\n"
+        "The command finds the addresses in KAFKA_BOOTSTRAP_SERVERS and ZOOKEEPER_CONNECT.",
+    )
+    found.usage = "%(prog)s [OPTION ...] -- COMMAND ..."
+    found.add_argument("--brokers", type=int, default=1, metavar="N", help="number of brokers")
+    found.add_argument("--zk", type=int, default=1, choices=(1, 3, 5), help="number of zkservers")
+    add_start_options(found)
+    found.add_argument("--faults", action="store_true", help="let the command use `duolog fault`")
+    found.add_argument(
+        "--registry", action="store_true", help="also run a schema registry: SCHEMA_REGISTRY_URL"
+    )
+    return found
+
+
+def run(words: Sequence[str]) -> int:
+    """Return the exit status of the command, as a shell reports it."""
+    found = _parser()
+    end = words.index("--") if "--" in words else len(words)
+    options, command = found.parse_args(words[:end]), words[end + 1 :]
+    if not command:
+        found.error("name the command after --")
+    if options.brokers < 1:
+        found.error("--brokers must be at least 1")
+    raise_file_limit()
+    data = tempfile.mkdtemp(prefix="duolog-")
+    with (
+        subprocess.Popen(
+            ["/bin/sh", "-c", _GUARD, data],
+            bufsize=0,
+            stdin=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            start_new_session=True,
+        ) as guard,
+        asyncio.Runner(loop_factory=loop_factory("auto")) as runner,
+    ):
+        assert guard.stdin is not None
+        return runner.run(_with_cluster(options, command, data, guard.stdin))
+
+
+async def _with_cluster(
+    options: argparse.Namespace, command: Sequence[str], data: str, guard: IO[bytes]
+) -> int:
+    from ...testing.cluster import Cluster
+    from ...testing.temporary_files import TemporaryFiles
+
+    topics = [topic_of(each) for each in options.topic]
+    usual = {"ipv6_loopback": True, "default_replication_factor": min(options.brokers, 3)}
+    cluster = Cluster(
+        brokers=options.brokers,
+        zk=options.zk,
+        data=data,
+        files=TemporaryFiles(),
+        broker_settings=usual | broker_settings(options.override),
+        zk_settings={"ipv6_loopback": True},
+        threads=options.faults,
+    )
+    async with cluster, AsyncExitStack() as stack:
+        for each in cluster.brokers:  # a clean stop would wait for the servers that have faults
+            stack.push_async_callback(cluster.kill, each)
+        await create_topics(cluster.client_settings(), topics)
+        for topic in topics:
+            await cluster.wait_isr(topic.name)
+        environ = dict(os.environ)
+        for name in (fault.VARIABLE, "DUOLOG_COMMAND_CONFIG"):  # they belong to another cluster
+            environ.pop(name, None)
+        for name in ("KAFKA", "SPRING_KAFKA", "DUOLOG"):
+            environ[f"{name}_BOOTSTRAP_SERVERS"] = cluster.bootstrap_servers
+        environ["KAFKA_BROKERS"] = cluster.bootstrap_servers
+        environ["ZOOKEEPER_CONNECT"] = environ["DUOLOG_ZOOKEEPER"] = cluster.zookeeper
+        if options.registry:
+            url = await asyncio.to_thread(lambda: cluster.schema_registry_url)
+            environ["SCHEMA_REGISTRY_URL"] = url
+        if options.faults:
+            environ[fault.VARIABLE] = path = f"{data}/faults"
+            stack.enter_context(closing(await fault.serve(cluster, path)))
+        return await _run_command(command, environ, guard)
+
+
+async def _run_command(command: Sequence[str], environ: dict[str, str], guard: IO[bytes]) -> int:
+    def forward(number: int) -> None:
+        with suppress(ProcessLookupError, PermissionError):
+            if process is not None:
+                os.killpg(process.pid, number)
+
+    process = None
+    for number in _SIGNALS:
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            asyncio.get_running_loop().add_signal_handler(number, forward, number)
+    try:
+        # No await precedes the assignment, so that no signal is lost.
+        process = subprocess.Popen(  # noqa: ASYNC220
+            command,
+            env=environ,
+            start_new_session=True,
+            # The child reports its group itself, because this process can be killed at any time.
+            preexec_fn=lambda: os.write(guard.fileno(), b"%d\n" % os.getpid()),  # noqa: PLW1509
+        )
+    except OSError as error:
+        print(f"duolog: cannot run {command[0]}: {error.strerror}", file=sys.stderr)
+        return 127 if isinstance(error, FileNotFoundError) else 126
+    code = await asyncio.to_thread(process.wait)
+    return code if code >= 0 else 128 - code

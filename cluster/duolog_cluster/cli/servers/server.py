@@ -1,0 +1,145 @@
+"""`duolog server`: a broker and its zkserver in one process. The image starts this command."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from duolog_protocol.errors import Error
+from duolog_runtime.config import exit_on_config_error, load_config, require
+from duolog_runtime.heap import set_survivors_aside
+from duolog_runtime.logs import DaemonLogs
+from duolog_runtime.tasks import announce, refuse_optimized_python, run_daemon
+
+from ...launch import image_settings
+
+if TYPE_CHECKING:
+    import argparse
+
+    from kbroker.config import BrokerConfig
+
+_BROKERS_WAIT_S: Final = 600
+"""Maximum time that a topic of the start waits for the brokers of its replicas."""
+
+
+def _parser() -> argparse.ArgumentParser:
+    """Describe the arguments for help and completion. A start does not pay for argparse."""
+    from ..common import parser
+    from .start_options import add_start_options
+
+    found = parser(
+        "server",
+        "Run a broker and its zkserver in one process, until Ctrl-C:\n\n"
+        "  duolog server --data DIR --topic orders:3\n\n"
+        "With controller.quorum.voters, several such processes form a cluster. With\n"
+        "zookeeper.connect, the process runs only the broker. The flags and variables of\n"
+        "`kbroker --help` apply, and the variables of `zkserver --help`.",
+    )
+    found.add_argument("file", nargs="?", metavar="FILE", help="server.properties, before flags")
+    found.add_argument("--data", metavar="DIR", help="data directory of both servers")
+    add_start_options(found)
+    found.add_argument(
+        "--image",
+        action="store_true",
+        help="read the variables of Kafka's and ZooKeeper's images, and listen on all interfaces",
+    )
+    return found
+
+
+def run(words: Sequence[str]) -> int:
+    """Serve until SIGINT or SIGTERM, and return the exit status."""
+    if {"-h", "--help"} & {*words}:
+        _parser().parse_args(["--help"])
+    refuse_optimized_python()
+    set_survivors_aside()
+    if "--image" not in words:
+        return _run_node(words, os.environ, is_image=False)
+    words = [each for each in words if each != "--image"]
+    environ = {
+        key: text for key, text in os.environ.items() if image_settings.DATA.get(key) != text
+    }
+    if not image_settings.is_zookeeper(environ):
+        return _run_node(words, environ, is_image=True)
+    from zkserver.__main__ import run_server
+    from zkserver.zoo_config import ZooSettings
+
+    given = image_settings.zookeeper_settings(environ)
+    return run_server(words, environ, ZooSettings(given, "0.0.0.0"))
+
+
+def _run_node(words: Sequence[str], environ: Mapping[str, str], *, is_image: bool) -> int:
+    from kbroker.__main__ import serve
+    from kbroker.settings.kafka_config import KafkaSettings, separate, take_option
+    from kbroker.settings.security_config import listener_security
+
+    from ...launch.node import Node, local_host
+    from .start_options import create_topic_at, topic_of
+
+    texts, words = take_option("--topic", words)
+    given, flags, environ = separate(words, environ)
+    may_be_zookeeper = is_image and not given and image_settings.has_no_settings(environ)
+    if is_image:
+        given = image_settings.kafka_settings(environ, given)
+        texts += image_settings.topics(environ)
+    topics = [topic_of(each) for each in texts]
+    settings = KafkaSettings(given)
+    settings.fields.setdefault("ipv6_loopback", "true")
+    node = exit_on_config_error("duolog", lambda: Node(settings, flags, environ))
+    first = next(iter(listener_security(node.broker).values()))
+    rule = "needs a first listener with PLAINTEXT: use `duolog topic create` with a login"
+    require(not topics or first.protocol == "PLAINTEXT", "topic", texts, rule)
+    logs = DaemonLogs(node.broker.log_level)
+    settings.report(logs.logger(service="kbroker"))
+
+    async def main(tasks: asyncio.TaskGroup, stop: asyncio.Event) -> None:
+        async def prepare(values: dict[str, Any]) -> None:
+            wait_s = _BROKERS_WAIT_S if node.zk is None or node.zk[0].servers else 1
+            for each in topics:
+                try:
+                    await create_topic_at(local_host(values["host"]), values["port"], each, wait_s)
+                except Error as error:
+                    if stop.is_set():
+                        return
+                    if not is_image:
+                        raise
+                    # As in wurstmeister's image, this does not end a broker that serves clients.
+                    logs.logger().error("topic_not_created", topic=each.name, error=str(error))
+            announce(**values)
+
+        async def serve_broker(config: BrokerConfig) -> None:
+            await serve(config, logs, stop, lambda **values: tasks.create_task(prepare(values)))
+
+        if may_be_zookeeper and not settings.is_secured(node.broker):
+            host = next(iter(node.broker.opened_listeners().values())).host
+            spare = tasks.create_task(_serve_zookeeper(environ, host, logs, stop))
+            await node.serve(tasks, logs, serve_broker)
+            await spare
+        else:
+            await node.serve(tasks, logs, serve_broker)
+
+    return run_daemon(main, logs=logs, loop=node.broker.loop)
+
+
+async def _serve_zookeeper(
+    environ: Mapping[str, str], host: str, logs: DaemonLogs, stop: asyncio.Event
+) -> None:
+    """Run a zkserver for other containers, apart from that of the broker.
+
+    The ZooKeeper service of many Compose files has no variables, and so has a minimal Kafka
+    service. The broker continues if this server fails.
+    """
+    from zkserver.__main__ import serve
+    from zkserver.config import ServerConfig
+    from zkserver.core.config import CoreConfig
+    from zkserver.zoo_config import ZooSettings
+
+    zoo = ZooSettings(image_settings.zookeeper_settings(environ), host)
+    zoo.report(logs.logger())
+    settings = load_config((ServerConfig, CoreConfig), (), {}, "ZKSERVER_", inherited=zoo.fields)
+    own_stop = asyncio.Event()  # a failed server sets it
+    stopping = asyncio.ensure_future(stop.wait())
+    stopping.add_done_callback(lambda _: own_stop.set())
+    await serve(*settings, logs, own_stop, lambda **_: None)
+    stopping.cancel()

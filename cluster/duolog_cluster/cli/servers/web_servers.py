@@ -1,0 +1,98 @@
+"""The options and the life cycle that `duolog registry` and `duolog console` share."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import ipaddress
+import json
+import signal
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from typing import TYPE_CHECKING, Any
+
+from duolog_protocol.errors import ConfigError, Error
+
+from ..common import add_bootstrap, run_async
+from ..common.credentials import login_arguments
+
+if TYPE_CHECKING:
+    from duolog_registry.web.site import Listener
+
+Server = AbstractAsyncContextManager[str]
+"""Serves during its block, and yields its URL."""
+
+
+def add_server_options(to: argparse.ArgumentParser, port: int) -> None:
+    """Add the options for the HTTP port and for the brokers."""
+    add = to.add_argument
+    add("--host", default="127.0.0.1", help="address to listen on (default %(default)s)")
+    add("--port", type=int, default=port, help="0 means any free port (default %(default)s)")
+    add(
+        "--allow-host",
+        action="append",
+        default=[],
+        metavar="NAME",
+        help="host name by which clients reach this server, besides localhost; repeatable",
+    )
+    add("--tls-certificate-file", metavar="FILE", help="serve HTTPS with this PEM certificate")
+    add("--tls-key-file", metavar="FILE", default="", help="its key, if that is a separate file")
+    add(
+        "--insecure",
+        action="store_true",
+        help="allow a non-loopback address without HTTPS or without logins",
+    )
+    add("--json", action="store_true", help="print the address as one line of JSON")
+    add_bootstrap(to)
+
+
+def settings_of(options: argparse.Namespace) -> tuple[dict[str, Any], Listener]:
+    """Return the arguments for clients of the brokers, and the listener. Raises ConfigError."""
+    from duolog_registry.web.site import Listener
+    from duolog_runtime.tls_context import TlsFiles, server_tls_context
+
+    client, tls = login_arguments(options), None
+    if not 0 <= options.port <= 65535:
+        raise ConfigError("--port", options.port, "must be from 0 to 65535")
+    if options.tls_certificate_file:
+        tls = server_tls_context(TlsFiles(options.tls_certificate_file, options.tls_key_file))
+    is_secured = tls and client.get("security_protocol", "").startswith("SASL")
+    if not (is_secured or options.insecure or _is_loopback(options.host)):
+        rule = "needs brokers with SASL and --tls-certificate-file, or else --insecure"
+        raise ConfigError("--host", options.host, rule)
+    return client, Listener(options.host, options.port, options.allow_host, tls)
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return host == "localhost" or ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
+
+
+@asynccontextmanager
+async def started(name: str, server: Server, flag: str) -> AsyncIterator[str]:
+    """Run a server. If it cannot listen, raise Error with the flag that chooses its port."""
+    async with AsyncExitStack() as stack:
+        try:
+            url = await stack.enter_async_context(server)
+        except OSError as error:
+            text = f"the {name} cannot listen: {error.strerror}; {flag} chooses another port"
+            raise Error(text) from error
+        yield url
+
+
+def serve(name: str, server: Server, options: argparse.Namespace) -> int:
+    """Print the address of a server, and run it until Ctrl-C or SIGTERM."""
+
+    async def run() -> int:
+        stop = asyncio.Event()
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+        async with started(name, server, "--port") as url:
+            ready = {"url": url, "host": options.host, "port": int(url.rpartition(":")[2])}
+            text = f"{name}  {url}  (brokers: {options.bootstrap_servers})\nCtrl-C stops it."
+            print(json.dumps(ready) if options.json else text, flush=True)
+            await stop.wait()
+        return 0
+
+    return run_async(run())

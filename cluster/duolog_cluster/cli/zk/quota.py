@@ -1,0 +1,159 @@
+"""`duolog zk quota`: set, show and remove limits of a subtree.
+
+The znodes and their data have the format of ZooKeeper 3.8. The limits of `/a` are in
+`/zookeeper/quota/a/zookeeper_limits`, and its usage is in `zookeeper_stats` beside them. A server
+enforces only hard limits, and only if its configuration says so. It logs a warning when a soft
+limit is exceeded.
+
+Source: ZooKeeper `SetQuotaCommand`, `StatsTrack`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+from typing import Any, Final
+
+from duolog import ZkClient
+from duolog_protocol.errors import ConfigError, Error, NodeExistsError, NoNodeError, NotEmptyError
+from duolog_protocol.zk.paths import parent_of
+
+from .verbs import show
+
+ROOT: Final = "/zookeeper/quota"
+LIMITS: Final = "zookeeper_limits"
+STATS: Final = "zookeeper_stats"
+OPTIONS: Final = (
+    ("-n", "count", "number of znodes, soft limit"),
+    ("-b", "bytes", "bytes of data, soft limit"),
+    ("-N", "countHardLimit", "number of znodes, hard limit"),
+    ("-B", "byteHardLimit", "bytes of data, hard limit"),
+)
+_FIELDS: Final = tuple(field for _, field, _ in OPTIONS)
+
+
+def parse(data: bytes | None) -> dict[str, int]:
+    """Parse the data of a limits or stats znode; -1 means unlimited."""
+    found: dict[str, int] = {}
+    for part in (data or b"").decode(errors="replace").replace(";", ",").split(","):
+        name, _, value = part.partition("=")
+        digits = value.strip("= ")
+        if digits.lstrip("-").isdecimal():
+            found[name.strip()] = int(digits)
+    return found
+
+
+def limits_text(limits: dict[str, int]) -> bytes:
+    """Format limits as ZooKeeper 3.8 does, which ZooKeeper 3.6 can read too."""
+    value = {field: limits.get(field, -1) for field in _FIELDS}
+    return (
+        f"count={value['count']},bytes={value['bytes']}=;"
+        f"byteHardLimit={value['byteHardLimit']};countHardLimit={value['countHardLimit']}"
+    ).encode()
+
+
+async def set_quota(zk: ZkClient, options: argparse.Namespace) -> None:
+    """Set the given limits; the others stay as they are."""
+    wanted = {field: getattr(options, field) for field in _FIELDS}
+    given = {field: value for field, value in wanted.items() if value is not None}
+    if not given:
+        raise Error("no limit given: use -n, -b, -N or -B")
+    path = options.path
+    quota_path = _quota_path(zk, path)
+    if await zk.exists(path) is None:
+        raise NoNodeError(f"{path} does not exist")
+    await _refuse_nested(zk, path)
+    try:
+        data, _ = await zk.get(f"{quota_path}/{LIMITS}")
+        limits = parse(data) | given
+        await zk.set(f"{quota_path}/{LIMITS}", limits_text(limits))
+    except NoNodeError:
+        limits = given
+        await zk.ensure_path(quota_path)
+        await zk.create(f"{quota_path}/{LIMITS}", limits_text(limits))
+    with contextlib.suppress(NodeExistsError):
+        await zk.create(f"{quota_path}/{STATS}", b"count=0,bytes=0")  # the server updates it
+    _show(options, limits, None)
+
+
+def _quota_path(zk: ZkClient, path: str) -> str:
+    """Return the path of the znode with the quota of `path`. Raises ConfigError."""
+    if path == "/":
+        raise ConfigError("path", path, "the root has no quota")
+    if zk.chroot:
+        raise ConfigError(
+            "zookeeper",
+            zk.chroot,
+            "is not supported for quotas: they are stored outside the chroot",
+        )
+    return ROOT + path
+
+
+async def _refuse_nested(zk: ZkClient, path: str) -> None:
+    """Raise Error if an ancestor or a descendant has a quota; ZooKeeper forbids that too."""
+    above = path
+    while above != "/":
+        above = parent_of(above)
+        if above != "/" and await zk.exists(f"{ROOT}{above}/{LIMITS}") is not None:
+            raise Error(f"{path} has a parent with a quota: {above}")
+    if await zk.exists(ROOT + path) is None:
+        return
+    waiting = [path]
+    while waiting:
+        each = waiting.pop()
+        for name in await zk.get_children(ROOT + each):
+            if name == LIMITS and each != path:
+                raise Error(f"{path} has a child with a quota: {each}")
+            if name not in {LIMITS, STATS}:
+                waiting.append(f"{each}/{name}")
+
+
+async def list_quota(zk: ZkClient, options: argparse.Namespace) -> None:
+    """Print the limits and the usage."""
+    quota_path = _quota_path(zk, options.path)
+    try:
+        limits, _ = await zk.get(f"{quota_path}/{LIMITS}")
+        usage, _ = await zk.get(f"{quota_path}/{STATS}")
+    except NoNodeError:
+        raise NoNodeError(f"{options.path} has no quota") from None
+    _show(options, parse(limits), parse(usage))
+
+
+def _show(
+    options: argparse.Namespace, limits: dict[str, int], usage: dict[str, int] | None
+) -> None:
+    value: dict[str, Any] = {"path": options.path, "limits": limits}
+    if usage is not None:
+        value["usage"] = usage
+    known = {field: number for field, number in limits.items() if number >= 0}
+    lines = [f"limit  {field} {number}" for field, number in known.items()]
+    lines += [f"usage  {field} {number}" for field, number in (usage or {}).items()]
+    show(options, value, "\n".join(lines) or "no limits")
+
+
+async def delete_quota(zk: ZkClient, options: argparse.Namespace) -> None:
+    """Remove the given limits; without options, remove the whole quota."""
+    quota_path = _quota_path(zk, options.path)
+    named = [field for field in _FIELDS if getattr(options, field)]
+    try:
+        data, _ = await zk.get(f"{quota_path}/{LIMITS}")
+    except NoNodeError:
+        raise NoNodeError(f"{options.path} has no quota") from None
+    if named:
+        limits = parse(data) | dict.fromkeys(named, -1)
+        await zk.set(f"{quota_path}/{LIMITS}", limits_text(limits))
+        _show(options, limits, None)
+        return
+    for name in (LIMITS, STATS):
+        try:
+            await zk.delete(f"{quota_path}/{name}")
+        except NoNodeError:
+            continue
+    while quota_path != ROOT:
+        try:
+            await zk.delete(quota_path)
+        except (NotEmptyError, NoNodeError):
+            break
+        quota_path = parent_of(quota_path)
+    if options.json:
+        show(options, {"path": options.path, "limits": None}, "")

@@ -1,0 +1,239 @@
+"""`duolog zk status` and `duolog zk reconfig`: show and change the members of an ensemble.
+
+`status` sends four-letter words to the given servers and to the other members at the same time; a
+server that hangs or is down becomes a row of the result. The list of members comes from the word
+`conf`. If the server does not allow `conf`, which is the default of Apache ZooKeeper, the list
+comes from the znode `/zookeeper/config`.
+
+Source: ZooKeeper `org.apache.zookeeper.server.command`.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import contextlib
+import json
+import socket
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from duolog import ZkClient
+from duolog.core.zk_session import parse_hosts
+from duolog_protocol.errors import ConfigError, Error
+from zkserver.zab.members import Member, parse_config
+
+from ...operations.zk_words import Reach, ServerState, address_of, ask, state_of
+from ..common import table
+from ..common.credentials import zk_arguments
+from .verbs import show
+
+CONFIG_PATH: Final = "/zookeeper/config"
+_PAUSE_SECONDS: Final = 0.2
+"""Interval between two queries with `--wait`."""
+_VOTING_ROLES: Final = ("leader", "follower", "standalone")
+
+Address = tuple[str, int]
+
+
+class Members(NamedTuple):
+    """The members of an ensemble. `version` is the zxid of the change that set them."""
+
+    members: tuple[Member, ...]
+    version: int
+
+
+class Server(NamedTuple):
+    """One server and its state."""
+
+    state: ServerState
+    member: Member | None
+    """None if the server is not a known member."""
+
+
+class Ensemble:
+    """The states of all servers that were queried."""
+
+    def __init__(self, servers: Sequence[Server], members: Members | None) -> None:
+        self.servers = servers
+        self.members = members
+        """None if no server reported the members."""
+        leaders = [each for each in servers if each.state.role in ("leader", "standalone")]
+        self.leader = max(leaders, key=lambda each: each.state.epoch, default=None)
+
+    @property
+    def voters(self) -> int:
+        """Number of voting members; 0 if the members are unknown."""
+        return 0 if self.members is None else sum(each.is_voter for each in self.members.members)
+
+    @property
+    def voters_serving(self) -> int:
+        """Number of voting members that serve."""
+        return sum(
+            each.state.role in _VOTING_ROLES and (each.member is not None or not self.voters)
+            for each in self.servers
+        )
+
+    @property
+    def serves(self) -> bool:
+        """Whether a quorum serves. If the members are unknown, one serving server proves it."""
+        if not self.voters:
+            return any(each.state.reach is Reach.SERVING for each in self.servers)
+        return self.leader is not None and self.voters_serving > self.voters // 2
+
+    @property
+    def all_serve(self) -> bool:
+        """Whether every member serves; if they are unknown, every server that was queried."""
+        members = [each for each in self.servers if each.member is not None or self.members is None]
+        return self.serves and all(each.state.reach is Reach.SERVING for each in members)
+
+    def lag(self, server: Server) -> int | None:
+        """Return how many transactions the server is behind the leader; None if unknown."""
+        if self.leader is None or server.state.reach is not Reach.SERVING:
+            return None
+        leader_zxid, zxid = self.leader.state.zxid, server.state.zxid
+        if leader_zxid >> 32 != zxid >> 32:
+            return None  # it has no transaction of the leader's epoch: the distance is unknown
+        # The server may have answered a moment after the leader, with a newer zxid.
+        return max(0, leader_zxid - zxid)
+
+
+async def status(options: argparse.Namespace) -> int:
+    """Print the state of the ensemble, and return 0 if it serves, else 1.
+
+    With `--all`, every member must serve. Raises ConfigError.
+    """
+    hosts = parse_hosts(options.zookeeper)
+    if hosts.chroot:
+        raise ConfigError("zookeeper", options.zookeeper, "must not have a chroot")
+    loop = asyncio.get_running_loop()
+    end = loop.time() + options.wait
+    while True:
+        ensemble = await look(hosts.addresses, options)
+        good = ensemble.all_serve if options.all else ensemble.serves
+        if good or loop.time() >= end:
+            break
+        await asyncio.sleep(_PAUSE_SECONDS)
+    print(json.dumps(_json(ensemble)) if options.json else _text(ensemble))
+    return 0 if good else 1
+
+
+async def reconfig(zk: ZkClient, options: argparse.Namespace) -> None:
+    """Change the members and print the new configuration. Raises ConfigError."""
+    if not (options.add or options.remove or options.members):
+        raise ConfigError("reconfig", "", "needs --add, --remove or --members")
+    data, _ = await zk.reconfig(
+        ",".join(options.add or ()) or None,
+        ",".join(options.remove or ()) or None,
+        options.members,
+        -1 if options.version is None else options.version,
+    )
+    show(options, data.decode().splitlines(), data.decode())
+
+
+async def look(given: Sequence[Address], options: argparse.Namespace) -> Ensemble:
+    """Query the given servers, find the other members, then query all of them concurrently.
+
+    The second query makes their zxids comparable.
+    """
+    found = None
+    first = await asyncio.gather(*(state_of(*each, options.timeout) for each in given))
+    for address, state in zip(given, first, strict=True):
+        if found is None and state.role not in ("", "standalone"):
+            found = await _members(address, options)
+    unmatched = {each: await _resolved(each) for each in given}
+    wanted: list[tuple[Address, Member | None]] = []
+    for member in found.members if found is not None else ():
+        address = member.client_address
+        resolved = await _resolved(address)
+        known = [each for each in unmatched if resolved & unmatched[each]]
+        for each in known:
+            del unmatched[each]
+        wanted.append((known[0] if known else address, member))
+    wanted += [(each, None) for each in unmatched]
+    states = await asyncio.gather(*(state_of(*each, options.timeout) for each, _ in wanted))
+    servers = [Server(state, member) for state, (_, member) in zip(states, wanted, strict=True)]
+    return Ensemble(servers, found)
+
+
+async def _resolved(address: Address) -> set[tuple[Any, ...]]:
+    """Resolve an address, so that different names of one server compare equal."""
+    host, port = address
+    with contextlib.suppress(OSError):
+        loop = asyncio.get_running_loop()
+        found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        return {(each[4][0], port) for each in found}
+    return {address}
+
+
+async def _members(address: Address, options: argparse.Namespace) -> Members | None:
+    """Read the members from a server; None if it does not report them."""
+    host, port = address
+    with contextlib.suppress(OSError):
+        text = (await ask(host, port, "conf", options.timeout)).partition("membership: \n")[2]
+        if text:
+            return _parsed(text.strip().encode())
+    with contextlib.suppress(Error):
+        async with ZkClient(
+            address_of(host, port),
+            session_timeout=options.session_timeout,
+            **zk_arguments(options),
+        ) as zk:
+            return _parsed((await zk.get(CONFIG_PATH))[0] or b"")
+    return None
+
+
+def _parsed(data: bytes) -> Members | None:
+    try:
+        return Members(*parse_config(data))
+    except ValueError:
+        return None
+
+
+def _text(ensemble: Ensemble) -> str:
+    rows: list[list[object]] = []
+    for each in ensemble.servers:
+        state, member = each.state, each.member
+        row: list[object] = [member.server_id if member else "-", state.address]
+        if state.role:
+            lag = ensemble.lag(each)
+            progress: list[object] = [state.epoch, f"{state.zxid:#x}", "?" if lag is None else lag]
+            row += [state.role, *progress, state.clients]
+        else:
+            row += [state.reach.value, "", "", "", ""]
+        rows.append([*row, state.problem])
+    heads = ["server", "address", "role", "epoch", "zxid", "lag", "clients", ""]
+    return f"{table(heads, rows)}\n{_verdict(ensemble)}"
+
+
+def _verdict(ensemble: Ensemble) -> str:
+    leader = ensemble.leader
+    verdict = "a quorum serves" if ensemble.serves else "no quorum serves"
+    if leader is not None and leader.state.role == "standalone":
+        return "the server is standalone and serves"
+    if ensemble.voters:
+        verdict += f": {ensemble.voters_serving} of {ensemble.voters} voters"
+    elif ensemble.serves:
+        verdict += "; the other members are unknown"
+    return verdict
+
+
+def _json(ensemble: Ensemble) -> dict[str, Any]:
+    leader = ensemble.leader
+    return {
+        "serves": ensemble.serves,
+        "leader_id": leader.member.server_id if leader is not None and leader.member else None,
+        "voters": ensemble.voters or None,
+        "voters_serving": ensemble.voters_serving,
+        "config_version": ensemble.members.version if ensemble.members else None,
+        "servers": [
+            {
+                "server_id": each.member.server_id if each.member else None,
+                "voter": each.member.is_voter if each.member else None,
+                "lag": ensemble.lag(each),
+                **each.state._asdict(),
+                "reach": each.state.reach.value,
+            }
+            for each in ensemble.servers
+        ],
+    }

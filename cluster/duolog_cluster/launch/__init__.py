@@ -1,0 +1,1 @@
+"""Starts servers as processes: on this machine, or in the image."""

@@ -1,0 +1,143 @@
+"""One process with a broker and its zkserver, alone or as a member of an ensemble.
+
+The broker uses only the zkserver of its own process, so that server accepts clients on loopback
+only. The voters of a KRaft configuration become the members of the ensemble.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+from duolog_protocol.errors import ConfigError, Error
+from duolog_runtime.config import is_loopback, load_config, require
+from duolog_runtime.files import RealFiles
+from duolog_runtime.logs import DaemonLogs
+from kbroker.config import BrokerConfig
+from kbroker.settings.kafka_config import KafkaSettings
+from kbroker.settings.security_config import split
+from zkserver.__main__ import serve as serve_zkserver
+from zkserver.config import ServerConfig
+from zkserver.core.config import CoreConfig
+
+DIRECTORY: Final = "metadata"
+"""Folder of the zkserver inside the broker's directory, so that one volume keeps both."""
+_OWN: Final = "own-zkserver:1"
+"""Value of the setting `zookeeper` until the zkserver has a port."""
+_QUORUM_WAIT_MS: Final = 86_400_000
+
+
+class Node:
+    """The checked settings of both servers."""
+
+    def __init__(
+        self, settings: KafkaSettings, flags: Sequence[str], environ: Mapping[str, str]
+    ) -> None:
+        """Raises the errors of `load_config`."""
+        settings.fields.setdefault("zookeeper", _OWN)
+        self.broker = broker = settings.load(flags, environ)
+        self.zk: tuple[ServerConfig, CoreConfig] | None = None
+        """None if the settings name other zkservers."""
+        if broker.zookeeper != _OWN:
+            settings.check_metadata_protection(broker)
+            return
+        inherited = {"data": os.path.join(broker.data, DIRECTORY), "port": "0"}
+        inherited |= _ensemble(settings.given, broker)
+        self.zk = load_config(
+            (ServerConfig, CoreConfig), (), environ, "ZKSERVER_", inherited=inherited
+        )
+        zk = self.zk[0]
+        if not zk.servers and os.path.exists(os.path.join(broker.data, "meta.properties")):
+            rule = "has logs of Kafka or of a broker with separate zkservers: use a new directory"
+            require(os.path.isdir(zk.data_directory), "data", broker.data, rule)
+        self.broker = replace(broker, zookeeper_connection_timeout_ms=_QUORUM_WAIT_MS)
+        identity = os.path.join(zk.data_directory, "broker-identity")
+        if settings.is_secured(broker) or os.path.exists(identity):
+            self._protect(zk, identity)
+
+    def _protect(self, zk: ServerConfig, identity: str) -> None:
+        """Close the znodes, which contain users and ACLs, to everybody but the brokers."""
+        if zk.servers:
+            rule = "is required between secured nodes; `duolog secure` creates the settings"
+            has_tls = bool(zk.peer_tls_certificate_file)
+            require(has_tls, "ZKSERVER_PEER_TLS_CERTIFICATE_FILE", "", rule)
+            require(self.broker.zookeeper_set_acl, "zookeeper.set.acl", False, rule)
+        os.makedirs(zk.data_directory, exist_ok=True)
+        os.chmod(zk.data_directory, 0o700)
+        if self.broker.zookeeper_set_acl:
+            return
+        if not os.path.exists(identity):
+            with open(os.open(f"{identity}.new", os.O_WRONLY | os.O_CREAT, 0o600), "w") as file:
+                print(f"kbroker:{os.urandom(24).hex()}", file=file, flush=True)
+                os.fsync(file)
+            os.replace(f"{identity}.new", identity)
+            RealFiles().sync_dir(zk.data_directory)
+        self.broker = replace(self.broker, zookeeper_set_acl=True, zookeeper_digest_file=identity)
+
+    async def serve(
+        self,
+        tasks: asyncio.TaskGroup,
+        logs: DaemonLogs,
+        serve_broker: Callable[[BrokerConfig], Coroutine[Any, Any, None]],
+    ) -> None:
+        """Run the zkserver as long as `serve_broker`. A failure of one server ends both."""
+        if self.zk is None:
+            await serve_broker(self.broker)
+            return
+        config, core = self.zk
+        stop = asyncio.Event()
+        port: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+
+        async def run_zkserver() -> None:
+            if await serve_zkserver(
+                config, core, logs, stop, lambda **at: port.set_result(at["port"])
+            ):
+                raise Error("the zkserver of this process has failed: see the error above")
+
+        running = tasks.create_task(run_zkserver(), name="zkserver")
+        host = local_host(config.host)
+        host = f"[{host}]" if ":" in host else host
+        await serve_broker(replace(self.broker, zookeeper=f"{host}:{await port}"))
+        stop.set()
+        await running
+
+
+def local_host(host: str) -> str:
+    """Return the host at which this machine reaches one of its listeners."""
+    return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
+
+
+def _ensemble(given: Mapping[str, str], broker: BrokerConfig) -> dict[str, str]:
+    """Return the settings of zkserver for KRaft's voters. Raises ConfigError."""
+    roles = given.get("process.roles") or "broker,controller"
+    rule = "must be broker,controller; a broker without a zkserver needs zookeeper.connect"
+    require({*split(roles)} == {"broker", "controller"}, "process.roles", roles, rule)
+    name, voters = "controller.quorum.voters", {}
+    for each in split(given.get(name, "")):
+        if not (parts := re.fullmatch(r"(\d{1,10})@(.+:\d+)", each)):
+            raise ConfigError(name, each, "must be ID@HOST:PORT")
+        voters[int(parts[1])] = parts[2]
+    if not voters:
+        own = split(f"{given.get('listeners', '')},{given.get('advertised.listeners', '')}")
+        addresses = {each.partition("://")[2] for each in own}
+        for each in split(given.get("controller.quorum.bootstrap.servers", "")):
+            host, _, port = each.rpartition(":")
+            is_local = is_loopback(host) or host == os.uname().nodename
+            is_own = each in addresses or (is_local and any(e.endswith(f":{port}") for e in own))
+            rule = f"names another node: list all nodes in {name}"
+            require(is_own, "controller.quorum.bootstrap.servers", each, rule)
+        return {}
+    require(broker.broker_id in voters, "node.id", broker.broker_id, f"must be an id in {name}")
+    if len(voters) == 1:
+        return {}
+    ids = sorted(voters)  # zkserver's ids are 1 to 255, and Kafka's begin at 0
+    return {
+        "servers": ",".join(f"{at}={voters[each]}" for at, each in enumerate(ids, 1)),
+        "server_id": str(ids.index(broker.broker_id) + 1),
+        "ensemble_id": "1",
+        "insecure": str(broker.insecure),
+    }

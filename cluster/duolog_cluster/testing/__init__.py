@@ -1,0 +1,1 @@
+"""Clusters for tests: `Cluster`, `BlockingCluster`, their faults and the pytest fixtures."""

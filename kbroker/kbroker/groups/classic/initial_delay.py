@@ -1,0 +1,54 @@
+"""The time for which an empty group collects members before its next generation.
+
+The group first waits for `group.initial.rebalance.delay.ms`, and again while members keep joining
+(KIP-134). It then waits briefly for the clients that `arrivals` expects.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ..surroundings import Surroundings
+from .members import Members
+
+ARRIVALS_WAIT_MS: Final = 250
+"""Maximum time that the first generation waits for clients that are about to join.
+
+Consumers that start together then need one rebalance. Kafka has `group.initial.rebalance.delay.ms`
+for this purpose only, which delays a single consumer as well."""
+
+
+class InitialDelay:
+    """The delay of one rebalance that began in an empty group."""
+
+    __slots__ = ("_around", "_arrivals_end_ms", "_left_ms", "has_new_member")
+
+    def __init__(self, around: Surroundings, rebalance_timeout_ms: int) -> None:
+        self._around = around
+        self._left_ms = rebalance_timeout_ms - around.settings.group_initial_rebalance_delay_ms
+        """Time by which the configured delay may still be extended."""
+        self._arrivals_end_ms: int | None = None
+        """End of the wait for expected clients; None during the configured delay."""
+        self.has_new_member = False
+        """A member joined during the configured delay, which extends it."""
+
+    def extend(self) -> int:
+        """Return the extension of the configured delay when its timer fires; 0 ends the delay."""
+        if self._arrivals_end_ms is not None:
+            return 0
+        delay_ms = min(self._around.settings.group_initial_rebalance_delay_ms, self._left_ms)
+        if self.has_new_member and delay_ms > 0:
+            self.has_new_member = False
+            self._left_ms -= delay_ms
+            return delay_ms
+        self._arrivals_end_ms = self._around.clock.now_ms() + ARRIVALS_WAIT_MS
+        return 0
+
+    def arrivals_wait_ms(self, group_id: str, members: Members) -> int | None:
+        """Return the remaining wait for expected clients; None during the configured delay."""
+        if self._arrivals_end_ms is None:
+            return None
+        wait_ms = self._arrivals_end_ms - self._around.clock.now_ms()
+        if members.have_all_joined:
+            wait_ms = min(wait_ms, self._around.arrivals.wait_ms(group_id, len(members)))
+        return max(wait_ms, 0)

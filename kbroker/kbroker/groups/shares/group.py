@@ -1,0 +1,270 @@
+"""The members of a share group and their partitions.
+
+Members may share a partition, so none waits for another: each heartbeat returns the assignment that
+follows from the current members and topics. The log stores members and subscriptions, but no
+assignments.
+
+Source: KIP-932, Kafka `GroupMetadataManager.shareGroupHeartbeat`.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, insort
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+from zlib import crc32
+
+from duolog_protocol.broker.share_messages import (
+    FINAL_EPOCH,
+    FIRST_EPOCH,
+    AssignedTopic,
+    DescribedAssignment,
+    DescribedShareGroup,
+    DescribedShareMember,
+    DescribedTopic,
+    ShareAssignment,
+    ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import BrokerError, InvalidRequestError
+
+from ...coordinator_common.record_fields import MAX_STRING_BYTES
+from ...coordinator_common.timers import Timer
+from ..classic.members import Client
+from ..group_store import GroupStore
+from ..offsets_topic_records import KindKey
+from ..surroundings import Surroundings
+from .progress import GroupProgress
+from .records import (
+    GROUP_KEY,
+    MEMBER_KEY,
+    Subscriber,
+    decode_subscriber,
+    encode_epoch,
+    encode_subscriber,
+    reader_of,
+)
+from .settings import ShareSettings
+
+MAX_MEMBER_ID_LENGTH: Final = 36
+MAX_SUBSCRIPTION_BYTES: Final = 256 * 1024
+MAX_EPOCH: Final = 2**31 - 1
+
+
+def partitions_of(rank: int, members_count: int, partitions_count: int) -> tuple[int, ...]:
+    """Return the partitions of one subscriber. It shares them only if they are fewer."""
+    return tuple(range(rank % partitions_count, partitions_count, members_count))
+
+
+def check_heartbeat(request: ShareGroupHeartbeatRequest, client: Client) -> None:
+    """Raise InvalidRequestError for a heartbeat that no group can accept."""
+    group_id, member_id, epoch, rack_id, topics = request
+    check_member(group_id, member_id)
+    if rack_id is not None and not rack_id.strip():
+        raise InvalidRequestError("the rack id is empty: give a name, or null")
+    if epoch < FINAL_EPOCH:
+        raise InvalidRequestError(f"the member epoch is {epoch}, must be at least -1")
+    if epoch == FIRST_EPOCH and not topics:
+        raise InvalidRequestError("the first heartbeat must name the subscribed topics")
+    sizes = [len(each.encode()) for each in (client.client_id, rack_id or "", *(topics or ()))]
+    if max(sizes) > MAX_STRING_BYTES or sum(sizes) + 2 * len(sizes) > MAX_SUBSCRIPTION_BYTES:
+        raise InvalidRequestError(
+            f"the names in the heartbeat have {sum(sizes)} bytes; the limits are "
+            f"{MAX_STRING_BYTES} for each and {MAX_SUBSCRIPTION_BYTES} for all"
+        )
+
+
+def check_member(group_id: str, member_id: str) -> None:
+    """Raise InvalidRequestError unless a share group and its member can have these ids."""
+    if not group_id.strip() or len(group_id.encode()) > MAX_STRING_BYTES:
+        raise InvalidRequestError(f"the group id must have 1 to {MAX_STRING_BYTES} bytes")
+    if not member_id.strip() or len(member_id) > MAX_MEMBER_ID_LENGTH:
+        raise InvalidRequestError(
+            f"the member id is {member_id[:50]!r}, must have 1 to {MAX_MEMBER_ID_LENGTH} characters"
+        )
+
+
+class ShareMember:
+    """One member, with the result of its last heartbeat."""
+
+    __slots__ = ("assignment", "epoch", "previous_epoch", "seen_topics", "subscriber", "timer")
+
+    def __init__(self, timer: Timer) -> None:
+        self.timer = timer
+        self.subscriber = Subscriber("", "", None, ())
+        self.epoch = self.previous_epoch = FIRST_EPOCH
+        self.assignment: tuple[DescribedTopic, ...] = ()
+        self.seen_topics: object = None
+        """The topics of the image from which `assignment` was computed; None after a replay."""
+
+
+class ShareGroup:
+    """A share group. `kinds.Kind` describes the methods for the host."""
+
+    group_type: Final = "share"
+
+    def __init__(self, group_id: str, around: Surroundings, store: GroupStore) -> None:
+        self.group_id = group_id
+        self.store = store
+        self.epoch = 0
+        self.members: dict[str, ShareMember] = {}
+        self.progress = GroupProgress(group_id, store, around.new_uuid)
+        self._subscribers: dict[str, list[str]] = {}
+        """The sorted member ids, by topic."""
+        self._around = around
+
+    @property
+    def state(self) -> str:
+        """See `kinds.Kind`."""
+        return "Stable" if self.members else "Empty"
+
+    def restore(self, key: KindKey, value: bytes) -> None:
+        """See `kinds.Kind`."""
+        reader = reader_of(value)
+        if key.version == GROUP_KEY:
+            self.epoch = reader.i32()
+        elif key.version == MEMBER_KEY:
+            self._subscribe(key.name or "", decode_subscriber(reader))
+        else:
+            self.progress.restore(key.version, key.name or "", reader)
+
+    def start(self) -> None:
+        """See `kinds.Kind`."""
+        for member_id, member in self.members.items():
+            member.epoch, member.assignment = self.epoch, self._assignment_of(member_id)
+            self._extend_session(member)
+
+    def abandon(self) -> None:
+        """See `kinds.Kind`."""
+        for member in self.members.values():
+            self._around.timers.discard(member.timer)
+
+    def stored_keys(self) -> Iterator[bytes]:
+        """See `kinds.Kind`."""
+        yield from self.progress.stored_keys()
+        yield from map(self._member_key, self.members)
+        yield KindKey(GROUP_KEY, self.group_id).encode()
+
+    def heartbeat(
+        self, request: ShareGroupHeartbeatRequest, client: Client
+    ) -> ShareGroupHeartbeatResponse:
+        """Apply a heartbeat that `check_heartbeat` has accepted. Raises BrokerError."""
+        _, member_id, epoch, rack_id, topics = request
+        member = self._checked_member(member_id, epoch)
+        if epoch == FINAL_EPOCH:
+            self._remove(member_id, "left")
+            return ShareGroupHeartbeatResponse(0, None, member_id, FINAL_EPOCH)
+        old = Subscriber("", "", None, ()) if member is None else member.subscriber
+        names = old.topics if topics is None else tuple(sorted(set(topics)))
+        subscriber = Subscriber(*client, rack_id or old.rack_id, names)
+        if member is None or subscriber != old:
+            member = self._subscribe(member_id, subscriber)
+            self.store.add([(self._member_key(member_id), encode_subscriber(subscriber))])
+            if names != old.topics:
+                self.raise_epoch()
+        is_unknown = epoch != member.epoch or member.seen_topics is None
+        is_changed = self._reconcile(member_id, member)
+        if epoch not in {FIRST_EPOCH, member.epoch}:
+            member.previous_epoch = epoch
+        self._extend_session(member)
+        assignment = None
+        if is_changed or is_unknown:
+            assigned = [AssignedTopic(x.topic_id, x.partitions) for x in member.assignment]
+            assignment = ShareAssignment(tuple(assigned))
+        interval_ms = self._settings().heartbeat_interval_ms
+        return ShareGroupHeartbeatResponse(
+            0, None, member_id, member.epoch, interval_ms, assignment
+        )
+
+    def describe(self) -> DescribedShareGroup:
+        """Describe the group with its members."""
+        members = [
+            DescribedShareMember(
+                *(member_id, each.subscriber.rack_id, each.epoch, *each.subscriber[:2]),
+                *(each.subscriber.topics, DescribedAssignment(each.assignment)),
+            )
+            for member_id, each in self.members.items()
+        ]
+        return DescribedShareGroup(
+            0, None, self.group_id, self.state, self.epoch, self.epoch, "simple", tuple(members)
+        )
+
+    def raise_epoch(self) -> None:
+        """Store the next epoch, in which each member gets a new assignment."""
+        self.epoch = self.epoch % MAX_EPOCH + 1
+        self.store.add([(KindKey(GROUP_KEY, self.group_id).encode(), encode_epoch(self.epoch))])
+
+    def _checked_member(self, member_id: str, epoch: int) -> ShareMember | None:
+        member, limit = self.members.get(member_id), self._around.settings.shares.max_size
+        if member is None and epoch != FIRST_EPOCH:
+            text = f"{member_id!r} is not a member of the group: join with the epoch 0"
+            raise BrokerError(text, KafkaErrorCode.UNKNOWN_MEMBER_ID)
+        if member is None and len(self.members) >= limit:
+            text = f"the share group has {limit} members: raise group.share.max.size"
+            raise BrokerError(text, KafkaErrorCode.GROUP_MAX_SIZE_REACHED)
+        if member is None or epoch in {FINAL_EPOCH, FIRST_EPOCH, member.epoch}:
+            return member
+        if epoch > member.epoch or not (
+            member.seen_topics is None or epoch == member.previous_epoch
+        ):
+            text = f"the member has the epoch {member.epoch}, not {epoch}: join with the epoch 0"
+            raise BrokerError(text, KafkaErrorCode.FENCED_MEMBER_EPOCH)
+        return member
+
+    def _reconcile(self, member_id: str, member: ShareMember) -> bool:
+        """Give a member the epoch of the group. Returns whether its assignment has changed."""
+        topics = self._around.image().topics
+        if member.epoch == self.epoch and member.seen_topics is topics:
+            return False
+        assignment = self._assignment_of(member_id)
+        is_changed = assignment != member.assignment
+        if is_changed and member.epoch == self.epoch:
+            self.raise_epoch()
+        for each in assignment:
+            self.progress.add_topic(topics[each.topic])
+        member.epoch, member.assignment, member.seen_topics = self.epoch, assignment, topics
+        return is_changed
+
+    def _assignment_of(self, member_id: str) -> tuple[DescribedTopic, ...]:
+        topics, found = self._around.image().topics, []
+        for name in self.members[member_id].subscriber.topics:
+            if (topic := topics.get(name)) is not None and topic.partitions:
+                members = self._subscribers[name]
+                # The hash gives the surplus partitions of different topics to different members.
+                rank = (bisect_left(members, member_id) + crc32(name.encode())) % len(members)
+                partitions = partitions_of(rank, len(members), len(topic.partitions))
+                found.append(DescribedTopic(topic.topic_id, name, partitions))
+        return tuple(found)
+
+    def _subscribe(self, member_id: str, subscriber: Subscriber) -> ShareMember:
+        member = self.members.get(member_id)
+        if member is None:
+            timer = Timer(partial(self._remove, member_id, "expired"))
+            member = self.members[member_id] = ShareMember(timer)
+        for name in member.subscriber.topics:
+            self._subscribers[name].remove(member_id)
+            if not self._subscribers[name]:
+                del self._subscribers[name]
+        for name in subscriber.topics:
+            insort(self._subscribers.setdefault(name, []), member_id)
+        member.subscriber = subscriber
+        return member
+
+    def _remove(self, member_id: str, reason: str) -> None:
+        self._subscribe(member_id, Subscriber("", "", None, ()))
+        self._around.timers.discard(self.members.pop(member_id).timer)
+        self.store.add([(self._member_key(member_id), None)])
+        self.raise_epoch()
+        self._around.log.info(f"share_member_{reason}", group=self.group_id, member=member_id)
+
+    def _extend_session(self, member: ShareMember) -> None:
+        self._around.timers.arm(member.timer, self._settings().session_timeout_ms)
+
+    def _settings(self) -> ShareSettings:
+        configs = self._around.image().group_configs.get(self.group_id, {})
+        return self._around.settings.shares.of_group(configs)
+
+    def _member_key(self, member_id: str) -> bytes:
+        return KindKey(MEMBER_KEY, self.group_id, member_id).encode()

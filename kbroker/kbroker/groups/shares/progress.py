@@ -1,0 +1,146 @@
+"""The durable progress of one share group in all its partitions.
+
+The leader of a partition claims the state, gets a random number, and sends it with its numbered
+snapshots. A later claim or a reset ends the earlier claim, so a deposed leader changes nothing. The
+state belongs to the id of a topic, so a new topic with the same name starts without one.
+
+Source: KIP-932, Kafka `ShareCoordinatorShard`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from struct import error as StructError
+from typing import Final
+
+from duolog_protocol.broker.share_messages import (
+    ShareProgress,
+    StoreShareStateRequest,
+    StoreShareStateResponse,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
+
+from ...controller.metadata_image import MetadataImage, TopicImage
+from ...coordinator_common.record_fields import FieldReader, UnreadableRecordError
+from ..group_store import GroupStore
+from ..offsets_topic_records import KindKey
+from .records import (
+    PARTITION_KEY,
+    TOPIC_KEY,
+    PartitionState,
+    decode_state,
+    encode_state,
+    encode_topic,
+)
+
+NO_STATE: Final = PartitionState(0, 0, 0, ShareProgress(-1))
+MAX_RANGES: Final = 40_000
+"""Limit of a snapshot. It exceeds every window, and its record fits into one append."""
+
+
+class GroupProgress:
+    """The topics that the group has been assigned, and the states of their partitions."""
+
+    def __init__(self, group_id: str, store: GroupStore, new_uuid: Callable[[], str]) -> None:
+        self.names: dict[str, str] = {}
+        """The names of the topics, by their ids."""
+        self._states: dict[str, dict[int, PartitionState]] = {}
+        self._missing: set[str] = set()
+        """Ids that the image did not have at the last `clean_up`."""
+        self._group_id = group_id
+        self._store = store
+        self._new_uuid = new_uuid
+
+    def restore(self, version: int, name: str, reader: FieldReader) -> None:
+        """Take a record of the replay. Raises UnreadableRecordError."""
+        if version == TOPIC_KEY:
+            self.names[name] = reader.string()
+            return
+        topic_id, _, number = name.partition(":")
+        if not number.isdecimal():
+            raise UnreadableRecordError(f"{name[:100]!r} names no partition")
+        self._states.setdefault(topic_id, {})[int(number)] = decode_state(reader)
+
+    def stored_keys(self) -> Iterator[bytes]:
+        """Yield the keys of all records."""
+        for topic_id in self.names:
+            yield from self._keys_of(topic_id)
+
+    def state_of(self, topic_id: str, partition: int) -> PartitionState:
+        """Return the state of a partition; its start offset is -1 before the first claim."""
+        return self._states.get(topic_id, {}).get(partition, NO_STATE)
+
+    def add_topic(self, topic: TopicImage) -> None:
+        """Allow claims of the partitions of a topic."""
+        if topic.topic_id not in self.names:
+            self.names[topic.topic_id] = topic.name
+            key = KindKey(TOPIC_KEY, self._group_id, topic.topic_id)
+            self._store.add([(key.encode(), encode_topic(topic.name))])
+
+    def remove_topic(self, topic_id: str) -> None:
+        """Delete the states of a topic."""
+        self._store.add([(key, None) for key in self._keys_of(topic_id)])
+        del self.names[topic_id]
+        self._states.pop(topic_id, None)
+
+    def reset(self, topic: TopicImage, partition: int, start_offset: int) -> None:
+        """Replace the state of a partition. Its leader must claim it again."""
+        self.add_topic(topic)
+        epoch = self.state_of(topic.topic_id, partition).leader_epoch
+        state = PartitionState(epoch, 0, 0, ShareProgress(start_offset))
+        self._put(topic.topic_id, partition, state)
+
+    def store(self, request: StoreShareStateRequest) -> StoreShareStateResponse:
+        """Apply a claim or a snapshot. The response is valid once the store has written it."""
+        _, topic_id, partition, leader_epoch, claim, sequence, progress = request
+        if topic_id not in self.names:
+            return StoreShareStateResponse(KafkaErrorCode.GROUP_ID_NOT_FOUND)
+        old = self.state_of(topic_id, partition)
+        if partition < 0 or len(progress.ranges) > MAX_RANGES:
+            return StoreShareStateResponse(KafkaErrorCode.INVALID_REQUEST)
+        if leader_epoch < old.leader_epoch:
+            return StoreShareStateResponse(KafkaErrorCode.FENCED_LEADER_EPOCH)
+        if claim and claim != old.claim:
+            return StoreShareStateResponse(KafkaErrorCode.FENCED_STATE_EPOCH)
+        if not claim:
+            # The coordinator chooses the number, so a late claim cannot revive an earlier one.
+            claim, sequence = int(self._new_uuid().replace("-", "")[-15:], 16) + 1, 0
+            progress = old.progress if old.progress.start_offset >= 0 else progress
+        if progress.start_offset < 0:
+            return StoreShareStateResponse(KafkaErrorCode.OFFSET_NOT_AVAILABLE)
+        if claim != old.claim or sequence > old.sequence:  # else the request is a late copy
+            try:
+                self._put(
+                    topic_id, partition, PartitionState(leader_epoch, claim, sequence, progress)
+                )
+            except StructError:
+                return StoreShareStateResponse(KafkaErrorCode.INVALID_REQUEST)
+        return StoreShareStateResponse(0, claim, None if request.claim else progress)
+
+    def clean_up(self, image: MetadataImage) -> None:
+        """Delete the states of the topics that were missing in this call and the previous one.
+
+        The image of a new coordinator may lack a topic that its predecessor knew.
+        """
+        missing = {
+            topic_id
+            for topic_id, name in self.names.items()
+            if name not in image.unreadable
+            and (name not in image.topics or image.topics[name].topic_id != topic_id)
+        }
+        for topic_id in sorted(missing & self._missing):
+            self.remove_topic(topic_id)
+        self._missing = missing - self._missing
+
+    def _put(self, topic_id: str, partition: int, state: PartitionState) -> None:
+        self._store.add([(self._key_of(topic_id, partition), encode_state(state))])
+        self._states.setdefault(topic_id, {})[partition] = state
+
+    def _key_of(self, topic_id: str, partition: int) -> bytes:
+        return KindKey(PARTITION_KEY, self._group_id, f"{topic_id}:{partition}").encode()
+
+    def _keys_of(self, topic_id: str) -> Iterator[bytes]:
+        """Yield the topic's key last: an interrupted deletion must leave no state without it."""
+        for partition in self._states.get(topic_id, ()):
+            yield self._key_of(topic_id, partition)
+        yield KindKey(TOPIC_KEY, self._group_id, topic_id).encode()

@@ -1,0 +1,61 @@
+"""Reads the files that the security settings name. Errors never contain their content."""
+
+from __future__ import annotations
+
+import os
+
+from duolog_protocol.errors import ConfigError
+from duolog_runtime.logs import Logger
+from duolog_runtime.tls_context import TlsFiles
+from duolog_runtime.users_file import read_users
+
+from ..access.users import Users
+from .security_config import ListenerSecurity
+
+
+class UsersFile:
+    """Keeps the passwords equal to `sasl_users_file`. An invalid new content is ignored."""
+
+    def __init__(self, path: str, users: Users, log: Logger) -> None:
+        """Raises ConfigError."""
+        self._path = path
+        self._users = users
+        self._log = log
+        self._read_state = self._state()
+        if path:
+            self._read()
+
+    def _read(self) -> None:
+        passwords = self._users.passwords = read_users(self._path)
+        if padded := [user for user, text in passwords.items() if text != text.strip()]:
+            self._log.warning("passwords_begin_or_end_with_spaces", users=padded[:10])
+
+    def current(self) -> Users:
+        """Return the users, after reading the file again if it has changed."""
+        if (state := self._state()) != self._read_state:
+            self._read_state = state
+            try:
+                self._read()
+            except ConfigError as error:
+                self._log.warning("users_file_not_read", reason=str(error))
+        return self._users
+
+    def _state(self) -> tuple[int, ...]:
+        try:
+            found = os.stat(self._path)
+        except OSError:
+            return ()
+        return found.st_ctime_ns, found.st_size, found.st_ino
+
+
+def tls_files(listener: ListenerSecurity) -> TlsFiles:
+    """Return the files of a listener."""
+    mode = listener.ssl_client_auth
+    return TlsFiles(
+        listener.ssl_keystore_location,
+        listener.ssl_key_location,
+        listener.ssl_key_password_file,
+        listener.ssl_truststore_location,
+        "need" if mode == "required" else "want" if mode == "requested" else "none",
+        prefix="ssl_",
+    )

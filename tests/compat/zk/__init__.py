@@ -1,0 +1,1 @@
+"""Programs written for ZooKeeper, run with Apache ZooKeeper and with zkserver; see README.md."""

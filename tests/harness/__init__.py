@@ -1,0 +1,1 @@
+"""Starts servers and waits for them, for tests and benchmarks."""

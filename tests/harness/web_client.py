@@ -1,0 +1,58 @@
+"""A small HTTP client for the registry and the console."""
+
+import base64
+import json
+from contextlib import AsyncExitStack, closing, contextmanager
+from functools import partialmethod
+from http.client import HTTPConnection
+
+from duolog_cluster.cli.servers import console
+from duolog_cluster.testing.server_thread import ServerThread
+
+
+class Http:
+    """Each call returns the JSON of the response, also that of an error."""
+
+    def __init__(self, url, login=None, **headers):
+        self.address, self.headers = url.removeprefix("http://"), headers
+        if login:
+            headers["Authorization"] = f"Basic {base64.b64encode(login.encode()).decode()}"
+
+    def call(self, method, path, body=None):
+        data = body if isinstance(body, bytes | None) else json.dumps(body)
+        with closing(HTTPConnection(self.address, timeout=60)) as connection:
+            connection.request(method, path, data, self.headers)
+            self.response = response = connection.getresponse()
+            return json.loads(response.read())
+
+    get = partialmethod(call, "GET")
+    put = partialmethod(call, "PUT")
+    post = partialmethod(call, "POST")
+    delete = partialmethod(call, "DELETE")
+
+    def register(self, subject, schema, kind="AVRO", **more):
+        text = schema if isinstance(schema, str) else json.dumps(schema)
+        body = {"schema": text, "schemaType": kind, **more}
+        return self.post(f"/subjects/{subject}/versions", body)
+
+
+def record(name="Order", /, **fields):
+    """Return an Avro schema. A field is a type, or a tuple of a type and its default."""
+    parts = {key: each if isinstance(each, tuple) else (each,) for key, each in fields.items()}
+    listed = [
+        dict(zip(("name", "type", "default"), (n, *p), strict=False)) for n, p in parts.items()
+    ]
+    return {"type": "record", "name": name, "fields": listed}
+
+
+@contextmanager
+def console_of(cluster, *flags):
+    """Run a console for a `BlockingCluster`, and yield its URL."""
+    words = ["-b", cluster.bootstrap_servers, "-z", cluster.zookeeper, "--port=0", *flags]
+    words += ["--command-config", cluster.environment.get("DUOLOG_COMMAND_CONFIG", "")]
+    server, stack = console.server_of(console._parser().parse_args(words)), AsyncExitStack()
+    with closing(ServerThread("console")) as thread:
+        try:
+            yield thread.call(stack.enter_async_context(server))
+        finally:
+            thread.call(stack.aclose())

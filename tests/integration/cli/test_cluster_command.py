@@ -1,0 +1,130 @@
+"""`duolog cluster` and the methods of `Cluster` for replicas, while brokers fail."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+
+from duolog_cluster.testing.cluster import Cluster
+from duolog_protocol.errors import Error
+from tests.harness.waits import until
+
+from .test_command import Shell
+
+pytestmark = pytest.mark.one_loop
+
+
+@pytest.fixture
+async def duolog(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> AsyncIterator[Shell]:
+    settings = {
+        "default_replication_factor": 3,
+        "min_insync_replicas": 2,
+        "broker_session_timeout_ms": 30_000,
+        "zookeeper_session_timeout_ms": 30_000,
+    }
+    async with Cluster(
+        brokers=3, topics={"t": 1}, broker_settings=settings, threads=True
+    ) as cluster:
+        monkeypatch.setenv("DUOLOG_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
+        monkeypatch.setenv("DUOLOG_ZOOKEEPER", cluster.zookeeper)
+        yield Shell(cluster, capsys, monkeypatch, tmp_path)
+
+
+async def problems(duolog: Shell, *words: str) -> list[str]:
+    done = await duolog.try_("cluster", "health", *words)
+    assert done.code == 1, done
+    return done.out.splitlines()
+
+
+async def test_health_names_each_consequence_of_a_dead_broker(duolog: Shell) -> None:
+    cluster = duolog.cluster
+    await duolog("topic", "create", "single", "-r", "1")
+    await duolog("topic", "create", "strict", "-c", "min.insync.replicas=3")
+    await cluster.wait_isr("strict")
+    assert await duolog("cluster", "health") == "healthy: 3 brokers, 3 partitions\n"
+    assert await problems(duolog, "--brokers", "4") == ["only 3 of 4 brokers are running"]
+
+    dead = await cluster.leader("single")
+    await cluster.kill(dead)
+    await cluster.wait_isr("t", size=2)
+    await cluster.wait_isr("strict", size=2)
+    assert await problems(duolog) == [
+        f"broker {dead.broker_id} is down",
+        "1 partition without a leader: single-0",
+        "1 partition below min.insync.replicas: strict-0",
+        "1 partition with replicas out of sync: t-0",
+    ]
+    brokers = json.loads(await duolog("cluster", "describe", "--json"))["brokers"]
+    replicas = {each["state"]: each["replicas"] for each in brokers}
+    assert replicas == {"controller": 2, "running": 2, "down": 3}
+    brokers = json.loads(await duolog("top", "--once", "--json"))["brokers"]
+    assert [each["broker"] for each in brokers if each["role"] == "down"] == [dead.broker_id]
+    with pytest.raises(Error, match="topic 't' does not have all replicas in sync after 0 s"):
+        await cluster.wait_isr("t", timeout=0)
+
+    await cluster.restart(dead)
+    found = await duolog("cluster", "health", "--wait", "30", "--json")
+    assert json.loads(found) == {"healthy": True, "problems": []}
+
+
+async def test_health_names_servers_that_do_not_answer(duolog: Shell) -> None:
+    cluster = duolog.cluster
+    await cluster.kill(cluster.zk)  # so the dead broker stays registered
+    await cluster.kill(cluster.brokers[2])
+    zkserver, *_, broker = await problems(duolog, "--timeout", "2")
+    assert zkserver.startswith(f"zkserver {cluster.zookeeper} does not serve: ")
+    assert broker.startswith("broker 1003 does not answer: ")
+    assert broker.count(cluster.brokers[2].address) <= 1
+    for each in cluster.brokers:
+        await cluster.kill(each)
+    _, brokers = await problems(duolog, "--timeout", "0.1")
+    assert brokers.startswith("the state of the brokers is unknown: ")
+
+
+async def test_health_names_the_unclean_election_after_all_data_is_lost(duolog: Shell) -> None:
+    cluster = duolog.cluster
+    for each in cluster.brokers:
+        await cluster.stop(each)
+        shutil.rmtree(each.server.config.data)
+    for each in cluster.brokers:
+        cluster._broker_settings["broker_id"] = each.broker_id
+        await cluster.restart(each)
+    await until(lambda: all(len(each.brokers) == 3 for each in cluster.images()))
+    offline, advice = await problems(duolog)
+    assert offline == "1 partition without a leader: t-0"
+    assert await duolog(*advice.split("`")[1].split()[1:]) == "elected 1 new leader\n"
+    await duolog("cluster", "health", "--wait", "30")
+
+
+async def test_a_restarted_leader_is_elected_again_on_request(duolog: Shell) -> None:
+    cluster = duolog.cluster
+    first = await cluster.leader("t")
+    await cluster.restart(first)
+    await cluster.wait_isr("t")
+    assert await cluster.leader("t") is not first
+    assert await duolog("cluster", "elect-leaders", "t") == "elected 1 new leader\n"
+    assert await cluster.leader("t") is first
+
+
+async def test_move_leader_chooses_among_the_running_replicas(duolog: Shell) -> None:
+    cluster = duolog.cluster
+    first = await cluster.leader("t")
+    for target in (None, first, first):
+        leader = await cluster.move_leader("t", to=target)
+        assert (leader is first) == (target is first)
+        (topic,) = json.loads(await duolog("topic", "describe", "t", "--json"))
+        assert topic["partitions"][0]["leader_id"] == leader.broker_id
+    await cluster.kill(first)
+    with pytest.raises(Error, match=f"{first.name} has no running replica of t-0: use broker-"):
+        await cluster.move_leader("t", to=first)
+    with pytest.raises(Error, match="no running broker knows partition t-7"):
+        await cluster.move_leader("t", 7)
+    await duolog("topic", "create", "single", "-r", "1")
+    with pytest.raises(Error, match="single-0 has no other running replica"):
+        await cluster.move_leader("single")

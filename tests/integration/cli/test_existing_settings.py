@@ -1,0 +1,241 @@
+"""The settings of Kafka, ZooKeeper and their images are converted, reported or refused."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from duolog_cluster.launch import image_settings
+from duolog_cluster.launch.node import Node
+from duolog_protocol.errors import ConfigError
+from duolog_runtime.users_file import read_users
+from kbroker import __main__ as kbroker_command
+from kbroker.config import BrokerConfig, field_of
+from kbroker.server.control.broker_settings import BrokerSettings
+from kbroker.server.control.zk_access import ZkAccess
+from kbroker.settings.kafka_config import KafkaSettings, separate
+from kbroker.settings.kafka_settings import markdown, row_of
+from kbroker.settings.security_config import listener_security
+from zkserver.zoo_config import ZooSettings
+
+ROOT = Path(__file__).resolve().parents[3]
+THREE = "node.id=0 controller.quorum.voters=2@localhost:3,0@localhost:1,1@localhost:2"
+
+
+def pairs(text):
+    return dict(each.split("=", 1) for each in text.split())
+
+
+def node_of(text, data):
+    return Node(KafkaSettings({"log.dirs": str(data)} | pairs(text)), [], {})
+
+
+def test_each_setting_of_kafka_is_a_field_or_in_the_documented_table():
+    """The file has the names of `KafkaConfig.configDef()` in Kafka 3.9.1 and 4.4.0."""
+    names = (ROOT / "tests/data/kafka-broker-settings.txt").read_text().lower().split()
+    assert len(names) == 424
+    assert [e for e in names if hasattr(BrokerConfig, field_of(e)) == bool(row_of(e))] == [
+        "controller.quota.window.num",  # a field has priority over a pattern
+        "log.cleaner.dedupe.buffer.size",
+        "log.flush.offset.checkpoint.interval.ms",
+        "quota.window.size.seconds",
+    ]
+    assert markdown() in (ROOT / "docs/use/existing-settings.md").read_text()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_file_is_converted_and_other_sources_override_it(tmp_path, encoding):
+    file = tmp_path / "server.properties"
+    file.write_text(
+        "# é\r\nlog.dirs = /logs \r\nlog.retention.minutes:2\r\nlog.retention.hours=1\r\n"
+        "listeners=PLAINTEXT://localhost:1,\\\r\n  C://:2\r\ncontroller.listener.names=C\r\n"
+        "advertised.listeners=PLAINTEXT://:1\nnum.io.threads=8\ncolor=red\nnode.id=4\nbroker.rack=a",
+        encoding,
+    )
+    environ = pairs(
+        "KBROKER_LOG_ROLL_HOURS=1 KBROKER_PORT=tcp://127.0.0.1:1 KBROKER_SERVICE_PORT=1"
+    )
+    given, *rest = separate([str(file), "--override", "node.id=5", "--rack", "b"], environ)
+    settings = KafkaSettings(given)
+    config = settings.load(*rest)
+    assert (config.data, config.broker_id, config.rack) == ("/logs", 5, "b")
+    assert (config.log_retention_ms, config.log_roll_ms) == (120_000, 3_600_000)
+    assert (config.listeners, config.insecure) == ("PLAINTEXT://localhost:1", False)
+    assert config.advertised()["PLAINTEXT"].host == os.uname().nodename
+    assert (settings.without_effect, settings.unknown) == (["num.io.threads"], ["color"])
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("listener.name.a.scram-sha-256.sasl.jaas.config=hunter2", "sasl.users.file"),
+        ("listener.name.a.plain.sasl.jaas.config=hunter2", "no listener has SASL"),
+        ("ssl.key.password=hunter2", "ssl.key.password.file"),
+        ("listener.name.a.connections.max.reauth.ms=1", "may protect"),
+        ("listener.name.a.sasl.oauthbearer.expected.audience=x", "may protect"),
+        ("authorizer.clas.name=hunter2", "may protect"),
+        ("ssl.enabled.protocols=TLSv1.3", "TLS 1.2"),
+        ("create.topic.policy.class.name=x", "Java classes"),
+        ("listeners=SECURE://localhost:1", "no protocol for the listener"),
+        ("listeners=SASL_PLAINTEXT://localhost:1", "Kerberos"),
+        ("log.flush.interval.messages=1 durability=replicated", "durability=fsync"),
+        ("log.dirs=/a,/b", "single directory"),
+        ("process.roles=broker", "zookeeper.connect"),
+        ("controller.quorum.bootstrap.servers=localhost:1", "another node"),
+        (f"{THREE} node.id=7", "must be an id"),
+        (f"{THREE} authorizer.class.name=StandardAuthorizer", "PEER_TLS"),
+        (f"{THREE} controller.listener.names=C listener.security.protocol.map=C:SSL", "PEER_TLS"),
+    ],
+)
+def test_a_promise_that_is_not_kept_stops_the_start(tmp_path, text, cause):
+    with pytest.raises(ConfigError, match=cause) as refused:
+        node_of(text, tmp_path)
+    assert "hunter2" not in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("words", "variables", "cause"),
+    [
+        ("", "KBROKER_ADVERTISED_HOST_NAME=kafka", "add --insecure"),
+        ("", "KBROKER_HOST_NAME=", "add --insecure"),
+        ("--override listeners=PLAINTEXT://:1 --host 127.0.0.1", "", "use --listeners"),
+        ("--override listeners=PLAINTEXT://:1", "KBROKER_HOST=localhost", "use --listeners"),
+    ],
+)
+def test_no_listener_is_exposed_by_surprise(words, variables, cause):
+    given, *rest = separate(words.split(), pairs(f"KBROKER_DATA=/d {variables}"))
+    with pytest.raises(ConfigError, match=cause):
+        KafkaSettings(given).load(*rest)
+
+
+def test_a_file_with_acls_gets_the_warning_about_open_znodes():
+    text = "log.dirs=/d listeners=PLAINTEXT://:1 authorizer.class.name=AclAuthorizer"
+    log = Mock()
+    ZkAccess(KafkaSettings(pairs(text)).load([], {}), Mock(), log)
+    assert log.warning.call_args.args == ("znodes_left_open",)
+
+
+def test_the_settings_of_one_listener_apply(tmp_path):
+    text = (
+        "listeners=A_B://localhost:1 listener.security.protocol.map=A_B:SSL "
+        "ssl.keystore.location=k ssl.truststore.location=t "
+        "listener.name.a.b.ssl.client.auth=required"
+    )
+    assert listener_security(node_of(text, tmp_path).broker)["A_B"].authenticates
+
+
+SASL = pairs(
+    "listeners=A://localhost:1,B://localhost:2 sasl.enabled.mechanisms=PLAIN "
+    "listener.security.protocol.map=A:SASL_PLAINTEXT,B:SASL_PLAINTEXT "
+    "sasl.mechanism.inter.broker.protocol=PLAIN"
+)
+PLAIN = 'x.PlainLoginModule required username="k" password="1" user_k="1" user_a.b="hunter2//}";'
+
+
+def jaas_settings(tmp_path, more):
+    file = tmp_path / "jaas.conf"
+    file.write_text(f'Client {{ user_z="1"; }};\nKafkaServer {{\n// user_old="1"\n{PLAIN}\n}};')
+    given = {"log.dirs": str(tmp_path / "logs"), "java.security.auth.login.config": str(file)}
+    return KafkaSettings(SASL | given | more).load([], {})
+
+
+def test_the_plain_users_of_jaas_become_the_users_file(tmp_path):
+    config = jaas_settings(tmp_path, {"listener.name.b.plain.sasl.jaas.config": PLAIN})
+    assert read_users(config.sasl_users_file) == {"k": "1", "a.b": "hunter2//}"}
+    assert config.sasl_inter_broker_user == "k"
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "cause"),
+    [
+        ("listener.name.b.plain.sasl.jaas.config", PLAIN.replace("a.b", "c"), "same users"),
+        ("listener.name.b.plain.sasl.jaas.config", PLAIN.replace("Plain", "Ldap"), "only if"),
+        ("authorizer.class.name", "StandardAuthorizer", "must contain User:k"),
+        ("sasl.users.file", "users", "cannot be combined"),
+    ],
+)
+def test_jaas_gives_no_more_access_than_in_kafka(tmp_path, name, value, cause):
+    with pytest.raises(ConfigError, match=cause) as refused:
+        jaas_settings(tmp_path, {name: value})
+    assert "hunter2" not in str(refused.value)
+
+
+def test_lines_that_unset_a_setting_have_no_effect(tmp_path):
+    text = (
+        "broker.id=-1 node.id=3 sasl.mechanism.inter.broker.protocol= security.protocol=PLAINTEXT"
+    )
+    assert node_of(text, tmp_path).broker.broker_id == 3
+
+
+@pytest.mark.parametrize("flags", [[], ["--zookeeper", "127.0.0.1:1"]])
+def test_kbroker_names_the_command_for_a_kraft_file(monkeypatch, tmp_path, flags):
+    logs = Mock()
+    for name in ("run_daemon", "set_survivors_aside"):
+        monkeypatch.setattr(kbroker_command, name, Mock())
+    monkeypatch.setattr(kbroker_command, "DaemonLogs", lambda _: logs)
+    roles = "process.roles=broker,controller"
+    kbroker_command.main(["--override", roles, "--data", str(tmp_path), *flags])
+    assert ("duolog server FILE" in str(logs.mock_calls)) == (not flags)
+
+
+def test_voters_become_an_ensemble(tmp_path):
+    server, core = node_of(THREE, tmp_path).zk
+    assert server.servers == ("1=localhost:1", "2=localhost:2", "3=localhost:3")
+    assert (server.host, core.server_id) == ("127.0.0.1", 1)
+
+
+def test_tools_see_and_alter_settings_without_effect():
+    settings = BrokerSettings(BrokerConfig(data="/", log_retention_ms=7_200_000))
+    assert settings.set_dynamic({"num.io.threads": "9"}, {}) == []
+    assert [settings.value(e) for e in ("num.io.threads", "log.retention.hours")] == ["9", "2"]
+    assert settings.dynamic_topic_defaults() == {}
+
+
+def test_the_variables_of_kafkas_images():
+    environ = pairs(
+        "KAFKA_ADVERTISED_LISTENERS=A://localhost:1,B://[::1]:2 KAFKA_CFG_NUM_PARTITIONS=3 "
+        "KAFKA_NUM_PARTITIONS=2 KAFKA_PORT=tcp://127.0.0.1:1 KAFKA_A__B___C=1 KAFKA_BROKER_RACK="
+    )
+    assert not image_settings.is_zookeeper(environ | {"ZOOKEEPER_HOST": "localhost"})
+    assert image_settings.kafka_settings(environ, {"log.dir": "/d"}) == pairs(
+        "advertised.listeners=A://localhost:1,B://[::1]:2 listeners=A://:1,B://:2 "
+        "num.partitions=3 a_b-c=1 log.dir=/d"
+    )
+    with pytest.raises(ConfigError, match="may protect"):
+        image_settings.kafka_settings({"KAFKA_OPTS": "-Djava.security.manager=f"}, {})
+
+
+@pytest.mark.parametrize(
+    "environ",
+    [
+        {"ZOO_MY_ID": "2", "ZOO_SERVERS": "server.1=localhost:1:2 server.2=localhost:3:4"},
+        {"ZOO_SERVER_ID": "2", "ZOO_SERVERS": "localhost:1:2::1,localhost:3:4::2"},
+        {"ZOOKEEPER_SERVER_ID": "2", "ZOOKEEPER_SERVERS": "localhost:1:2;localhost:3:4"},
+    ],
+)
+def test_the_variables_of_zookeepers_images(environ):
+    assert image_settings.is_zookeeper(environ)
+    fields = ZooSettings(image_settings.zookeeper_settings(environ)).fields
+    assert (fields["server_id"], fields["servers"]) == ("2", "1=localhost:1:2,2=localhost:3:4")
+
+
+def test_only_a_container_without_settings_serves_both_roles():
+    assert image_settings.has_no_settings(pairs("TZ=UTC KAFKA_PORT=tcp://127.0.0.1:1"))
+    for each in ("KAFKA_BROKER_ID=1", "KBROKER_CONFIG=f", "ZKSERVER_PORT=1"):
+        assert not image_settings.has_no_settings(pairs(each))
+
+
+def test_zoo_cfg_with_myid(tmp_path):
+    (tmp_path / "myid").write_text("2\r\n")
+    text = f"datadir={tmp_path} ticktime=300 synclimit=5 server.1=[::1]:1:2 server.2=[::1]:3:4;5"
+    fields = ZooSettings(pairs(text)).fields
+    assert fields.items() >= pairs("server_id=2 port=5 sync_limit_ms=1500 host=127.0.0.1").items()
+    for line in ("sslquorum=true", "secureclientport=1", "enable_auth=yes", "group.1=1:2"):
+        with pytest.raises(ConfigError, match=line.partition("=")[0]):
+            ZooSettings(pairs(line))
+    (tmp_path / "version-2/log.1").mkdir(parents=True)
+    with pytest.raises(ConfigError, match="zkserver import"):
+        ZooSettings(pairs(text))

@@ -1,0 +1,89 @@
+"""duolog outside of its checkout, installed from a wheel.
+
+The wheel is built from the source distribution, so this tests both.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import tarfile
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[3]
+TEST = """
+import kbroker
+from confluent_kafka import Producer
+
+
+def test_the_installed_plugin_starts_the_installed_broker(duolog_cluster):
+    print(kbroker.__file__)
+    producer = Producer({"bootstrap.servers": duolog_cluster.bootstrap_servers})
+    producer.produce("orders", b"x")
+    assert producer.flush(20) == 0
+"""
+
+
+def readme_test() -> str:
+    """Return the test file that the README shows."""
+    text = (ROOT / "README.md").read_text()
+    (found,) = re.findall(r"```python\n(# test_shop.py.*?)```", text, re.DOTALL)
+    return found
+
+
+def run(*words: str | Path, directory: Path, environment: dict[str, str] | None = None) -> str:
+    done = subprocess.run(
+        [str(word) for word in words],
+        cwd=directory,
+        env=environment,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=120,
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A directory with only the installed files."""
+    base = tmp_path_factory.mktemp("installation")
+    run(sys.executable, "-m", "hatchling", "build", "-t", "sdist", "-d", base, directory=ROOT)
+    (source,) = base.glob("*.tar.gz")
+    with tarfile.open(source) as archive:
+        archive.extractall(base, filter="data")
+    (unpacked,) = [each for each in base.iterdir() if each.is_dir()]
+    build = (sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", base)
+    run(*build, directory=unpacked, environment={**os.environ, "DUOLOG_COMPILE": "never"})
+    (wheel,) = base.glob("*.whl")
+    target = base / "installed"
+    pip = (sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
+    run(*pip, "--no-deps", "--no-index", "--target", target, wheel, directory=base)
+    return target
+
+
+@pytest.mark.parametrize("command", ["zkserver", "kbroker", "duolog"])
+@pytest.mark.long
+def test_each_command_runs(installed: Path, command: str) -> None:
+    environment = {**os.environ, "PYTHONPATH": str(installed)}
+    found = run(
+        installed / "bin" / command, "--version", directory=installed, environment=environment
+    )
+    assert found.startswith(f"{command} 0.")
+    assert ("(record walk: " in found) == (command != "zkserver")
+
+
+@pytest.mark.long
+def test_the_fixtures_work(installed: Path, tmp_path: Path) -> None:
+    (tmp_path / "test_orders.py").write_text(TEST)
+    (tmp_path / "test_shop.py").write_text(readme_test())
+    environment = {**os.environ, "PYTHONPATH": str(installed)}
+    command = (sys.executable, "-m", "pytest", "-q", "-s", "-p", "no:cacheprovider", "--rootdir")
+    found = run(*command, tmp_path, tmp_path, directory=tmp_path, environment=environment)
+    assert "3 passed" in found
+    assert str(installed / "kbroker") in found

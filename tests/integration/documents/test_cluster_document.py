@@ -1,0 +1,82 @@
+"""The examples in `docs/operate/kbroker-cluster.md` print what the document shows.
+
+A cluster in this process takes the place of the containers. `tests/deploy/check_compose.py` runs
+the Docker commands on an engine.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from duolog_cluster.testing.cluster import Cluster, Member
+from duolog_runtime.config import load_config
+from kbroker.config import BrokerConfig
+from tests.harness.waits import until
+from tests.integration.cli.test_command import Shell
+
+TEXT = (Path(__file__).resolve().parents[3] / "docs/operate/kbroker-cluster.md").read_text()
+
+
+class Containers(Cluster):
+    """Brokers with the ids and the settings of docker-compose.yml."""
+
+    async def start_broker(self, broker: Member) -> None:
+        broker_id = self.brokers.index(broker) + 1
+        self._broker_settings = {
+            "broker_id": broker_id,
+            "default_replication_factor": 3,
+            "min_insync_replicas": 2,
+        }
+        await super().start_broker(broker)
+
+    async def docker(self, command: str) -> None:
+        broker = self.brokers[int(command[-1]) - 1]
+        match command.split()[1:3]:
+            case ["compose", "kill" | "rm"]:
+                await self.kill(broker)
+                await self.wait_isr("orders", size=2)
+            case ["volume", "rm"]:
+                shutil.rmtree(f"{self._directory}/{broker.name}")
+            case ["compose", "up"]:
+                await self.restart(broker)
+            case _:
+                pytest.fail(f"unknown command: {command}")
+
+
+@pytest.mark.one_loop
+async def test_the_commands_print_what_the_document_shows(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    examples = re.findall(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", TEXT, re.MULTILINE)
+    assert len(examples) >= 15
+    monkeypatch.chdir(tmp_path)
+    async with Containers(brokers=3) as cluster:
+        monkeypatch.setenv("DUOLOG_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
+        shell = Shell(cluster, capsys, monkeypatch, tmp_path)
+        for line, expected in examples:
+            command, _, file = line.partition(" > ")
+            if command.startswith("docker "):
+                await cluster.docker(command)
+                continue
+            await until(
+                lambda: all(e.topics == cluster.images()[0].topics for e in cluster.images())
+            )
+            done = await shell.try_(*command.split()[1:])
+            assert done.code == (1 if "is down" in expected else 0), (line, done)
+            if file:
+                Path(file).write_text(done.out)
+            printed = re.sub("duolog: waiting .*", "", done.errors) + ("" if file else done.out)
+            for port, broker in enumerate(cluster.brokers, 9092):
+                printed = printed.replace(broker.address, f"127.0.0.1:{port}")
+            pattern = ".*".join(map(re.escape, " ".join(expected.split()).split("...")))
+            assert re.fullmatch(pattern, " ".join(printed.split())), (line, printed)
+
+
+def test_the_settings_for_several_machines_are_valid() -> None:
+    (text,) = re.findall(r"```toml\n(.*?)```", TEXT, re.DOTALL)
+    (config,) = load_config((BrokerConfig,), ["--config", "x"], {}, "KBROKER_", lambda _: text)
+    assert [each.host for each in config.advertised().values()] == ["kafka1.example"]

@@ -1,0 +1,137 @@
+"""The examples in the documents run as printed."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from duolog import Admin, Consumer, ZkClient
+from duolog_cluster.testing.cluster import Cluster
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+def programs_of(document: str) -> list[dict[str, Any]]:
+    """The names that each Python program of a document defines."""
+    found: list[dict[str, Any]] = []
+    for program in re.findall(r"```python\n(.*?)```", (ROOT / document).read_text(), re.DOTALL):
+        names: dict[str, Any] = {"__name__": "example"}
+        exec(compile(program, document, "exec"), names)
+        found.append(names)
+    return found
+
+
+async def test_the_examples_of_consumer_groups_run(capsys: pytest.CaptureFixture[str]) -> None:
+    bill, ship, count, audit, show_last = programs_of("docs/use/consumer-groups.md")
+    async with asyncio.timeout(60), Cluster() as cluster:
+        await bill["bill"](cluster.bootstrap_servers)
+        await ship["ship"](cluster.bootstrap_servers)
+        await count["count"](cluster.bootstrap_servers)
+        await audit["audit"](cluster.bootstrap_servers)
+        await show_last["show_last"](cluster.bootstrap_servers)
+    assert capsys.readouterr().out.splitlines() == [
+        "b'anna' b'2 chairs'",
+        "shipped b'2 chairs'",
+        "1 record",
+        "audit b'2 chairs'",
+        "last b'2 chairs'",
+    ]
+
+
+async def test_the_examples_of_producer_and_admin_run(capsys: pytest.CaptureFixture[str]) -> None:
+    order, upload = programs_of("docs/use/producer.md")
+    prepare, replay = programs_of("docs/use/admin.md")
+    async with asyncio.timeout(60), Cluster() as cluster:
+        for example in (order["order"], upload["upload"], prepare["prepare"], replay["replay"]):
+            await example(cluster.bootstrap_servers)
+    assert capsys.readouterr().out.splitlines() == [
+        "offsets 0 to 100",
+        "MessageTooLargeError not stored",
+        "orders exists",
+        "3 partitions",
+        "0 lag 101",
+    ]
+
+
+def test_the_guide_of_admin_names_all_its_methods() -> None:
+    named = set(re.findall(r"`(\w+)`", (ROOT / "docs/use/admin.md").read_text()))
+    assert {each for each in dir(Admin) if each[0] != "_"} - named == {"start", "stop"}
+
+
+async def test_the_example_of_share_groups_runs(capsys: pytest.CaptureFixture[str]) -> None:
+    (work,) = programs_of("docs/use/share-groups.md")
+    async with Cluster() as cluster:
+        await work["work"](cluster.bootstrap_servers)
+    assert capsys.readouterr().out.splitlines() == [f"b'resize photo 7' delivery {n}" for n in "12"]
+
+
+async def test_the_examples_of_transactions_run() -> None:
+    transfer, notify = programs_of("docs/use/transactions.md")
+    async with asyncio.timeout(60), Cluster() as cluster, asyncio.TaskGroup() as tasks:
+        await transfer["transfer"](cluster.bootstrap_servers)
+        pipeline = tasks.create_task(notify["notify"](cluster.bootstrap_servers))
+        async with Consumer(
+            "messages",
+            bootstrap_servers=cluster.bootstrap_servers,
+            auto_offset_reset="earliest",
+            isolation_level="read_committed",
+        ) as consumer:
+            assert (await consumer.getone()).value == b"received: ben 30"
+        pipeline.cancel()
+
+
+def test_the_example_for_kafka_programs_runs(capsys: pytest.CaptureFixture[str]) -> None:
+    (program,) = programs_of("docs/use/point-your-kafka-program-at-kbroker.md")
+    program["main"]()
+    assert capsys.readouterr().out == "b'42'\n"
+
+
+async def test_the_examples_of_the_recipes_run() -> None:
+    text = (ROOT / "docs/use/zk-recipes.md").read_text()
+    programs = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    assert len(programs) == 7
+    for program in programs:
+        (name,) = re.findall(r"^async def (\w+)\(zk", program, re.MULTILINE)
+        names: dict[str, Any] = {"__name__": "recipes"}
+        exec(compile(program, f"zk-recipes.md: {name}", "exec"), names)
+        async with (
+            asyncio.timeout(30),
+            Cluster(brokers=0) as cluster,
+            ZkClient(cluster.zookeeper) as zk,
+        ):
+            await names[name](zk)
+
+
+def test_the_examples_of_the_simulation_run() -> None:
+    text = (ROOT / "docs/test/simulation.md").read_text()
+    programs = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    assert len(programs) == 3
+    for program in programs:
+        exec(compile(program, "simulation.md", "exec"), {"__name__": "simulation"})
+
+
+def test_every_setting_of_the_daemons_is_documented() -> None:
+    from duolog_runtime.config import field_docs
+    from kbroker.config import BrokerConfig
+    from kbroker.partitions.topic_config import TopicConfig, documentation, kafka_name
+    from zkserver.config import ServerConfig
+    from zkserver.core.config import CoreConfig
+
+    for settings in (BrokerConfig, ServerConfig, CoreConfig):
+        missing = set(settings.__dataclass_fields__) - field_docs(settings).keys()
+        assert not missing, (settings.__name__, missing)
+    topic_settings = {kafka_name(name) for name in TopicConfig.__dataclass_fields__}
+    assert documentation().keys() == topic_settings
+
+
+def test_the_document_of_settings_names_those_without_effect() -> None:
+    from kbroker.partitions.topic_config import documentation
+
+    text = (ROOT / "docs/operate/kbroker-settings.md").read_text().partition("## Brokers")[0]
+    first_cells = [line.split("|")[1] for line in text.splitlines() if line.startswith("| `")]
+    listed = {name for cell in first_cells for name in re.findall(r"`([^`]+)`", cell)}
+    assert listed == {name for name, doc in documentation().items() if "No effect" in doc}

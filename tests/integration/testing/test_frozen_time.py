@@ -1,0 +1,38 @@
+"""Servers inside a test keep the real time while the test freezes or moves its own."""
+
+import time
+from datetime import UTC, datetime
+
+import freezegun
+import pytest
+import time_machine
+from confluent_kafka import Consumer, Producer
+
+from duolog_cluster.testing.blocking import BlockingCluster
+
+PAST, FUTURE = datetime(2001, 1, 1, tzinfo=UTC), datetime(2201, 1, 1, tzinfo=UTC)
+
+
+@pytest.mark.parametrize(
+    "frozen",
+    [freezegun.freeze_time, lambda moment: time_machine.travel(moment, tick=False)],
+    ids=["freezegun", "time-machine"],
+)
+def test_a_group_reads_and_commits_while_time_stands_still_and_jumps(frozen):
+    began_ms = int(time.time() * 1000)
+    settings = {"log_message_timestamp_type": "LogAppendTime"}
+    with frozen(PAST) as now, BlockingCluster(topics={"t": 1}, broker_settings=settings) as cluster:
+        client = {"bootstrap.servers": cluster.bootstrap_servers}
+        group = {"group.id": "g", "auto.offset.reset": "earliest", "fetch.wait.max.ms": 10}
+        producer, consumer = Producer(client), Consumer(client | group)
+        consumer.list_topics("t", 20)
+        consumer.subscribe(["t"])
+        stamps = []
+        for moment in (PAST, FUTURE, PAST):
+            now.move_to(moment)
+            producer.produce("t", b"due")
+            assert producer.flush(20) == 0
+            stamps.append(consumer.poll(20).timestamp()[1])
+            assert consumer.commit(asynchronous=False)[0].offset == len(stamps)
+        consumer.close()
+    assert began_ms <= min(stamps) <= max(stamps) <= time.time() * 1000

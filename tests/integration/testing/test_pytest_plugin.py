@@ -1,0 +1,91 @@
+"""The pytest fixtures, in a separate run of pytest as a user has it."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+
+TESTS = """
+import sys
+
+import pytest
+from confluent_kafka.admin import AdminClient
+
+
+def partitions(cluster):
+    admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers})
+    topics = admin.list_topics(timeout=20).topics
+    return {name: len(topic.partitions) for name, topic in topics.items()}
+
+
+def test_nothing_is_imported_before_a_fixture_is_used():
+    assert not {"kbroker", "zkserver", "duolog", "duolog_protocol"} & set(sys.modules)
+
+
+def test_each_test_has_a_new_cluster(duolog_cluster):
+    assert partitions(duolog_cluster) == {}
+
+
+@pytest.mark.duolog(topics={"orders": 3})
+def test_the_mark_configures_the_cluster(duolog_cluster):
+    assert partitions(duolog_cluster) == {"orders": 3}
+
+
+addresses = set()
+
+
+@pytest.mark.parametrize("number", [1, 2])
+def test_a_module_shares_a_cluster(duolog_module_cluster, duolog_session_cluster, number):
+    addresses.add((duolog_module_cluster.zookeeper, duolog_session_cluster.zookeeper))
+    assert len(addresses) == 1
+
+
+@pytest.mark.duolog(brokers=3, topics={"orders": 1})
+def test_a_failure_shows_the_cluster(duolog_cluster):
+    duolog_cluster.kill(duolog_cluster.brokers[0])
+    assert False, "on purpose"
+
+
+@pytest.mark.duolog({"orders": 3})
+def test_a_wrong_mark_is_explained(duolog_cluster):
+    pass
+"""
+
+
+def test_the_fixtures_start_clusters_and_report_their_state(tmp_path: Path) -> None:
+    (tmp_path / "test_orders.py").write_text(TESTS)
+    command = [sys.executable, "-m", "pytest", "-p", "no:asyncio", "-p", "no:cacheprovider"]
+    done = subprocess.run(
+        [*command, "--strict-markers", "-n", "2", "--dist", "loadfile", str(tmp_path)],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=120,
+    )
+    assert "5 passed" in done.stdout and "1 failed" in done.stdout, done.stdout + done.stderr
+    assert "1 error" in done.stdout
+    assert "broker-1 127.0.0.1:" in done.stdout and "stopped" in done.stdout
+    assert re.search(r"partition orders-0: leader \d+, replicas \[\d+, \d+, \d+\]", done.stdout)
+    assert "only named arguments, not {'orders': 3}" in done.stdout
+
+
+def test_the_examples_of_the_guides_run(tmp_path: Path) -> None:
+    guides = ("test-your-program.md", "replace-your-kafka-container.md")
+    text = "".join((ROOT / "docs/test" / each).read_text() for each in guides)
+    programs = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    for number, program in enumerate(programs):
+        (tmp_path / f"test_example_{number}.py").write_text(program)
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", str(tmp_path)],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=120,
+    )
+    assert f"{len(programs)} passed" in done.stdout, done.stdout + done.stderr

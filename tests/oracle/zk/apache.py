@@ -1,0 +1,64 @@
+"""Start Apache ZooKeeper with the settings of the comparison."""
+
+from __future__ import annotations
+
+import contextlib
+from pathlib import Path
+
+from tests.harness import apache_zookeeper as apache_support
+from tests.harness.originals import ApacheZooKeeper
+from tests.harness.processes import StartError
+
+from .jute_client import Closed, JuteConnection, Silence
+from .settings import MAX_BUFFER, MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, SUPER_DIGEST, TICK_MS
+
+
+def serves(port: int) -> bool:
+    """Whether a session can be opened. Apache ZooKeeper answers `imok` slightly earlier."""
+    with contextlib.suppress(OSError, Silence), JuteConnection(port, 1.0) as connection:
+        if not isinstance(connection.connect(MIN_TIMEOUT_MS), Closed):
+            connection.call("close")
+            return True
+    return False
+
+
+class Apache(ApacheZooKeeper):
+    """Apache ZooKeeper with all optional features that zkserver has.
+
+    By default it never deletes empty containers and expired TTL nodes, because the time of these
+    deletions is random. Other tests cover them.
+    """
+
+    name = "apache"
+
+    def __init__(self, directory: Path, *, reaper_interval_ms: int = 3_600_000) -> None:
+        classpath = apache_support.classpath()
+        assert classpath is not None, apache_support.problem()
+        self.directory = directory
+        super().__init__(
+            apache_support.java(),
+            classpath,
+            directory,
+            settings=(
+                f"tickTime={TICK_MS}\nminSessionTimeout={MIN_TIMEOUT_MS}\n"
+                f"maxSessionTimeout={MAX_TIMEOUT_MS}"
+            ),
+            flags=(
+                *("-Xmx512m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1"),
+                f"-Djute.maxbuffer={MAX_BUFFER}",
+                "-Dzookeeper.extendedTypesEnabled=true",
+                "-Dzookeeper.enforceQuota=true",
+                f"-Dznode.container.checkIntervalMs={reaper_interval_ms}",
+                f"-Dzookeeper.DigestAuthenticationProvider.superDigest={SUPER_DIGEST}",
+            ),
+        )
+        try:
+            self.wait_for(lambda: serves(self.port))
+        except StartError:
+            self.stop()
+            raise
+
+    @property
+    def log_directory(self) -> Path:
+        """Directory of the transaction logs."""
+        return self.directory / "data" / "version-2"

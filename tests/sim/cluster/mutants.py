@@ -1,0 +1,357 @@
+"""Plant known bugs of replication in kbroker, one at a time. The invariants must find each of them.
+
+python -m tests.sim.cluster.mutants --table docs/internals/kbroker-mutants.md      all mutants
+python -m tests.sim.cluster.mutants --only NAME --seeds 100              one mutant in more seeds
+
+An `Edit` of a function that is imported by its name has the importing module as its owner.
+"""
+
+from __future__ import annotations
+
+import argparse
+import re
+import sys
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from kbroker.controller import leader_election, planning, reassignment
+from kbroker.controller.metadata_image import BrokerInfo
+from kbroker.partitions.partition import Partition
+from kbroker.server.control import znode_writer
+from kbroker.server.control.isr_writer import IsrWriter
+from kbroker.server.control.topic_changes import TopicChanges
+from kbroker.server.control.znode_writer import ZnodeWriter
+from kbroker.server.logs.log_manager import LogManager
+from kbroker.server.replication import replica, replica_fetcher
+from kbroker.server.replication.follower_fetches import FollowerFetches
+from kbroker.server.replication.replica import Replica
+from kbroker.server.replication.replica_fetcher import ReplicaFetcher
+from kbroker.server.replication.replica_roles import ReplicaRoles
+from tests.sim.violation import Violation
+from tests.sim.zk.core_mutants import CoreMutant, Edit
+
+from . import scenarios
+from .scenarios import Scenario, Scene
+from .world import FAMILY_SIZE, ClusterWorld
+
+TABLE_HEAD: Final = """\
+# Planted bugs of the simulated cluster
+
+`tests/sim/cluster/mutants.py` plants these bugs in kbroker, one at a time. Many are modelled on
+bugs of Kafka. Each runs with three brokers and three zkservers: in a scenario of
+`tests/sim/cluster/scenarios.py` that was written for it, and in a few random histories. The same
+scenarios and seeds have no violation without a planted bug. To write the table again:
+
+    python -m tests.sim.cluster.mutants --table docs/internals/kbroker-mutants.md
+
+| Mutant | Bug | Scenario | Violated invariant | Found in seeds |
+|---|---|---|---|---|
+"""
+MUTANTS: Final[dict[str, tuple[CoreMutant, Scenario]]] = {}
+
+
+def _mutant(name: str, bug: str, scenario: Scenario, *edits: Edit) -> None:
+    MUTANTS[name] = CoreMutant(name, bug, edits), scenario
+
+
+_mutant(
+    "truncates_to_high_watermark",
+    "A restarted replica truncates its log to its high watermark (KIP-101).",
+    scenarios.blackout,
+    Edit(
+        Replica,
+        "__init__",
+        "self.appends_count = 0",
+        "self.appends_count = 0; log.truncate_to(known)",
+    ),
+)
+_mutant(
+    "follower_fetches_before_sync",
+    "With `durability=fsync`, a follower reports records before their sync.",
+    scenarios.blackout,
+    Edit(ReplicaFetcher, "next_request", "if not replica.is_stored:", "if False:"),
+)
+_mutant(
+    "leader_counts_unsynced",
+    "With `durability=fsync`, the leader counts its own records before their sync.",
+    scenarios.blackout,
+    Edit(Replica, "_on_stored", "self.stored_end_offset", "self.log.log_end_offset"),
+)
+_mutant(
+    "divergence_by_length",
+    "Only a follower with a longer log than the leader's truncates it (KIP-101).",
+    scenarios.former_leader_returns,
+    Edit(
+        replica,
+        "diverging_epoch",
+        "epoch < last_fetched_epoch or end_offset < fetch_offset",
+        "log_end_offset < fetch_offset",
+    ),
+)
+_mutant(
+    "consumer_reads_to_log_end",
+    "A consumer gets records above the high watermark (KAFKA-9835).",
+    scenarios.former_leader_returns,
+    Edit(Replica, "read", "stable if only_stable else end", "log.log_end_offset"),
+)
+_mutant(
+    "acks_all_as_acks_one",
+    "The leader acknowledges `acks=all` before the replication.",
+    scenarios.former_leader_returns,
+    Edit(Partition, "is_acknowledged", "acks == ACKS_LEADER", "True"),
+)
+_mutant(
+    "unknown_epoch_agrees",
+    "The leader accepts a follower whose last epoch is not in its own log (KIP-279).",
+    scenarios.leaders_alternate,
+    Edit(replica, "diverging_epoch", "epoch < last_fetched_epoch or ", ""),
+)
+_mutant(
+    "truncates_to_leaders_end",
+    "A follower ignores where the common epoch ends in its own log (KIP-279).",
+    scenarios.leaders_alternate,
+    Edit(
+        replica_fetcher,
+        "truncation_offset",
+        "leader.end_offset, end_offset, ",
+        "leader.end_offset, ",
+    ),
+)
+_mutant(
+    "epoch_not_recorded",
+    "A new leader records its epoch only with its first record (KAFKA-7415).",
+    scenarios.leader_without_records,
+    Edit(ReplicaRoles, "_take_role", "log.assign_epoch(partition.leader_epoch)", "pass"),
+)
+_mutant(
+    "same_leader_new_epoch_ignored",
+    "A follower ignores a new epoch of the same leader (KAFKA-7164).",
+    scenarios.former_controller_writes,
+    Edit(
+        ReplicaRoles,
+        "_awaits_election",
+        "return False",
+        "return partition.leader_id == replica.state.leader.leader_id",
+    ),
+)
+_mutant(
+    "old_epoch_fetch_counts",
+    "The leader accepts fetches of an earlier leader epoch (KIP-320).",
+    scenarios.follower_misses_its_removal,
+    Edit(
+        Replica, "_follower_problem", "request.current_leader_epoch < state.leader_epoch", "False"
+    ),
+)
+_mutant(
+    "joins_below_epoch_start",
+    "A follower joins the ISR at the old high watermark of a new leader (KAFKA-7128).",
+    scenarios.new_leader_lags,
+    Edit(Partition, "expansion", "self.epoch_start_offset", "0"),
+)
+_mutant(
+    "end_offset_goes_back",
+    "A new leader reports its old high watermark as the end offset (KAFKA-2334).",
+    scenarios.new_leader_lags,
+    Edit(Replica, "list_offset", "not is_end_known", "False"),
+)
+_mutant(
+    "commits_below_min_isr",
+    "The high watermark rises below `min.insync.replicas` (KAFKA-15583).",
+    scenarios.last_member_loses_tail,
+    Edit(Partition, "_advance", "self.has_eligible or len(self.isr)", "False and len(self.isr)"),
+)
+_mutant(
+    "lost_tail_is_elected",
+    "The last member of the ISR leads again after a power loss (KIP-966).",
+    scenarios.last_member_loses_tail,
+    Edit(BrokerInfo, "has_log_since", "epoch < self.crash_epoch", "False"),
+)
+_mutant(
+    "no_eligible_replicas",
+    "The state forgets the replicas that left an ISR below its minimum (KIP-966).",
+    scenarios.last_member_loses_tail,
+    Edit(planning, "eligible_after", "each not in isr", "False"),
+)
+_mutant(
+    "empty_disk_is_elected",
+    "The last member of the ISR leads again with an empty disk.",
+    scenarios.last_member_loses_disk,
+    Edit(BrokerInfo, "has_log_since", "epoch >= self.directory_epoch", "True"),
+)
+_mutant(
+    "always_unclean",
+    "A replica outside the ISR is elected although the topic forbids it.",
+    scenarios.only_stale_replica_runs,
+    Edit(planning, "next_election", "if unclean:", "if True:"),
+)
+_mutant(
+    "shrinks_before_write",
+    "The leader stops waiting for a follower before zkserver has the smaller ISR (KIP-497).",
+    scenarios.only_stale_replica_runs,
+    Edit(Partition, "_require", "{*self.isr, *change.isr}", "{*change.isr}"),
+    Edit(Partition, "begin_change", "self._require()", "self._require(); self._advance()"),
+)
+_mutant(
+    "expands_after_write",
+    "The leader waits for a joining follower only after the write of the ISR (KIP-497).",
+    scenarios.expansion_is_delayed,
+    Edit(Partition, "_require", "{*self.isr, *change.isr}", "{*self.isr}"),
+)
+_mutant(
+    "restarted_leader_continues",
+    "A restarted broker obeys a state that was meant for its previous process (KAFKA-7235).",
+    scenarios.leader_restarts_unnoticed,
+    Edit(ReplicaRoles, "_awaits_election", "not is_steady", "False"),
+)
+_mutant(
+    "isr_without_broker_epochs",
+    "A member of the ISR counts as in sync although it has restarted (KIP-903).",
+    scenarios.joining_follower_loses_tail,
+    Edit(leader_election, "steady_members", "brokers[each].epoch == joined[each]", "True"),
+)
+_mutant(
+    "isr_write_without_version",
+    "The leader's write of an ISR replaces a newer state (KAFKA-12686).",
+    scenarios.controller_overtakes_leader,
+    Edit(IsrWriter, "_replace", "change.expected_epoch", "-1"),
+)
+_mutant(
+    "controller_not_fenced",
+    "A write of the controller does not check the controller epoch (KAFKA-6082).",
+    scenarios.former_controller_writes,
+    Edit(ZnodeWriter, "_fenced", "self.epoch_version", "-1"),
+)
+_mutant(
+    "new_broker_epoch_not_sent",
+    "A follower that has registered again does not repeat its idle positions.",
+    scenarios.idle_follower_loses_session,
+    Edit(ReplicaFetcher, "next_request", "first.replica_epoch != replica_epoch", "False"),
+)
+_mutant(
+    "changes_between_watches_lost",
+    "A broker does not read the topics again after it had no watch.",
+    scenarios.leader_loses_zkserver,
+    Edit(TopicChanges, "watch", "self.mark_all()", "pass"),
+)
+_mutant(
+    "serves_without_session",
+    "A leader accepts records after its session has expired.",
+    scenarios.leader_loses_zkserver,
+    Edit(ReplicaRoles, "fence", "self._table.fenced = reason", "return"),
+)
+_mutant(
+    "stopping_broker_stays_in_isr",
+    "A broker in a controlled shutdown stays eligible for the ISR (KAFKA-14140).",
+    scenarios.leader_stops,
+    Edit(planning, "next_election", "not brokers[each].is_stopping", "True"),
+)
+_mutant(
+    "new_leader_forgets_producers",
+    "A new leader does not know the sequences of the producers.",
+    scenarios.acknowledgement_is_lost,
+    Edit(
+        Replica,
+        "sync_as_new_leader",
+        "if not self.is_stored:",
+        "self.producers._producers.clear()\n    if not self.is_stored:",
+    ),
+)
+_mutant(
+    "high_watermark_below_log_start",
+    "The high watermark stays behind when a follower's log begins anew (KAFKA-9491).",
+    scenarios.log_starts_inside_batch,
+    Edit(Partition, "on_truncated", "max(log_start_offset,", "max(0,"),
+)
+_mutant(
+    "first_batch_refused",
+    "A follower refuses a batch that begins before its empty log (KAFKA-6975).",
+    scenarios.log_starts_inside_batch,
+    Edit(ReplicaFetcher, "_apply", "base_offset < log.log_end_offset", "False"),
+)
+_mutant(
+    "old_topic_log_opened",
+    "A broker opens the log of a deleted topic for a new one of that name (KIP-516).",
+    scenarios.topic_is_created_again,
+    Edit(LogManager, "_open_or_create", "known != topic_id", "False"),
+)
+_mutant(
+    "fetch_without_topic_id",
+    "A follower of a new topic copies the records of the deleted one (KIP-516).",
+    scenarios.topic_is_created_again,
+    Edit(FollowerFetches, "_checked", "known == request.topic_ids", "True"),
+)
+_mutant(
+    "reassignment_ends_early",
+    "A reassignment removes the old replicas before the new ones are in sync.",
+    scenarios.controller_dies_in_reassignment,
+    Edit(znode_writer, "completions", "{*final.replicas} <=", "set() <="),
+)
+_mutant(
+    "removed_replica_stays_in_isr",
+    "The ISR keeps a replica that a reassignment has removed (KAFKA-9672).",
+    scenarios.controller_dies_in_reassignment,
+    Edit(
+        reassignment,
+        "_step",
+        "for each in assignment.replicas if each in steady",
+        "for each in steady",
+    ),
+)
+
+
+def violated_by(history: Callable[[], None]) -> str | None:
+    """Return the invariant that a history violates. Raises the errors of an outdated mutant."""
+    try:
+        history()
+    except Violation as violation:
+        if re.search("AttributeError|NameError|TypeError", str(violation)):
+            raise
+        return str(violation).partition(":")[0]
+    return None
+
+
+def found_in_scenario(name: str) -> str | None:
+    """Return the invariant that a mutant violates in its scenario, with one of three timings.
+
+    Raises Violation if the scenario also fails without the mutant.
+    """
+    mutant, scenario = MUTANTS[name]
+    for seed in range(3):
+        Scene(seed).play(scenario)
+        with mutant():
+            if invariant := violated_by(partial(Scene(seed).play, scenario)):
+                return invariant
+    return None
+
+
+def main() -> int:
+    """Run the mutants. The exit status is 1 if the scenario of one of them has no violation."""
+    options = argparse.ArgumentParser(description=__doc__)
+    options.add_argument("--seeds", type=int, default=5, help="number of seeds for each mutant")
+    options.add_argument("--only", choices=sorted(MUTANTS))
+    options.add_argument("--table", type=Path, help="also write the results to this Markdown file")
+    given = options.parse_args()
+    seeds = range(0, given.seeds * FAMILY_SIZE, FAMILY_SIZE)
+    for seed in seeds:
+        ClusterWorld(seed).simulate()
+    rows: list[str] = []
+    found_count = 0
+    for name in [given.only] if given.only else MUTANTS:
+        mutant, scenario = MUTANTS[name]
+        invariant = found_in_scenario(name)
+        with mutant():
+            count = sum(bool(violated_by(ClusterWorld(seed).simulate)) for seed in seeds)
+        found_count += invariant is not None
+        result = f"{scenario.__name__} | {invariant or 'none'} | {count} of {len(seeds)}"
+        print(f"{name}: {result}", flush=True)
+        rows.append(f"| {name} | {mutant.bug} | {result} |\n")
+    print(f"{found_count} of {len(rows)} mutants found")
+    if given.table is not None:
+        given.table.write_text(TABLE_HEAD + "".join(rows))
+    return int(found_count < len(rows))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

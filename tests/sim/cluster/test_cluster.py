@@ -1,0 +1,69 @@
+"""A few scenarios and seeds of the simulated cluster; `make sim` runs more seeds."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.sim.cluster.mutants import MUTANTS, found_in_scenario
+from tests.sim.cluster.scenarios import SCENARIOS, Scene
+from tests.sim.cluster.world import ClusterWorld, run_families
+from tests.sim.runner import run_seeds
+
+ROOT = Path(__file__).parents[3]
+
+
+@pytest.mark.long
+def test_seeds_have_no_violation() -> None:
+    failures, marks, _ = run_seeds("cluster", range(3))
+    assert not failures, f"replay with: python -m tests.sim.cluster.world {failures[0][0]}"
+    assert {"acked", "consumed", "ISR written", "recovered"} <= marks.keys()
+
+
+@pytest.mark.long
+def test_a_seed_has_the_same_history_in_a_fork_and_in_a_new_process() -> None:
+    world = ClusterWorld(3)
+    world.simulate()
+    _, forked = run_families([2, 3])
+    assert forked == (3, None, world.marks, world.scheduler.now_us)
+    printed = subprocess.check_output(
+        [sys.executable, "-m", "tests.sim.cluster.world", "3"],
+        cwd=ROOT,
+        env={**os.environ, "PYTHONHASHSEED": "1"},
+        text=True,
+        timeout=120,
+    )
+    assert printed.splitlines()[-1] == f"trace {world.stage.world.trace_hash()}"
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "idle_follower_loses_session",
+        "last_member_loses_disk",
+        "log_starts_inside_batch",
+        "topic_is_created_again",
+    ],
+)
+@pytest.mark.sweep
+def test_scenario_has_no_violation(name: str) -> None:
+    """kbroker has had bugs in these scenarios. `cluster_mutants` runs all scenarios."""
+    scene = Scene()
+    scene.play(SCENARIOS[name])
+    assert scene.marks["recovered"] == 1
+
+
+def test_the_election_of_a_replica_that_lost_its_tail_is_found() -> None:
+    assert found_in_scenario("lost_tail_is_elected") == "StrongIsr"
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_mutant_fits_the_code_and_is_in_the_table(name: str) -> None:
+    mutant, scenario = MUTANTS[name]
+    with mutant():  # fails if a function does not contain the text to replace
+        row = f"| {name} | {mutant.bug} | {scenario.__name__} |"
+    assert row in (ROOT / "docs/internals/kbroker-mutants.md").read_text()

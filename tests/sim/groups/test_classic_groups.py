@@ -1,0 +1,40 @@
+"""Some seeds of the simulated consumer groups, and the planted bugs that they must find."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.sim.groups.classic_mutants import GROUP_MUTANTS, GroupMutant, first_seed
+from tests.sim.runner import run_seeds
+
+SEEDS = 60
+MUST_REACH = {
+    "acknowledged records lost",
+    "append failed REQUEST_TIMED_OUT",
+    "broker suspended",
+    "clean stop",
+    "compacted",
+    "crash point",
+    "group deleted",
+    "groups loaded",
+    "member suspended",
+    "moved",
+    "offset deleted",
+}
+
+
+@pytest.mark.long
+def test_groups_survive_crashes_and_reach_rare_situations() -> None:
+    failures, marks, _ = run_seeds("groups", range(SEEDS))
+    assert not failures, f"replay with: python -m tests.sim --only groups --seed {failures[0][0]}"
+    assert marks.keys() >= MUST_REACH, MUST_REACH - marks.keys()
+
+
+def test_a_seed_determines_the_history_of_the_groups() -> None:
+    assert run_seeds("groups", range(5)) == run_seeds("groups", range(5))
+
+
+@pytest.mark.parametrize("planted", GROUP_MUTANTS, ids=lambda each: each.mutant.name)
+@pytest.mark.sweep
+def test_the_seeds_find_a_planted_bug(planted: GroupMutant) -> None:
+    assert first_seed(planted.mutant, range(planted.within_seeds)) is not None

@@ -1,0 +1,24 @@
+"""Some seeds of the simulated consumer protocol, and the planted bugs that they must find."""
+
+import pytest
+
+from tests.sim.groups.consumer_mutants import MUTANTS, first_seed
+from tests.sim.runner import run_seeds
+
+MUST_REACH = {
+    *("append NOT_ENOUGH_REPLICAS", "append REQUEST_TIMED_OUT", "response lost", "lease ended"),
+    *("converted to classic", "converted to consumer", "settled failover", "topics changed"),
+    *("FENCED_MEMBER_EPOCH", "stale commit refused"),
+}
+
+
+def test_no_partition_has_two_owners():
+    failures, marks, _ = run_seeds("consumer-groups", range(60))
+    assert not failures, "replay with: python -m tests.sim --only consumer-groups --seed SEED"
+    assert marks.keys() >= MUST_REACH, MUST_REACH - marks.keys()
+
+
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda each: each.name)
+@pytest.mark.sweep
+def test_the_seeds_find_a_planted_bug(mutant):
+    assert first_seed(mutant) is not None

@@ -1,0 +1,54 @@
+"""The directed scenarios succeed, and find the bugs that they were written for."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.sim.zk.directed import SCENARIOS
+from tests.sim.zk.mutants import run_directed
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.sweep
+def test_scenarios_have_no_violation(name: str) -> None:
+    SCENARIOS[name]()
+
+
+@pytest.mark.parametrize(
+    ("mutant", "violation", "scenario"),
+    [
+        (
+            "sync_without_a_quorum_round",
+            "LinearizableSync",
+            "a_deposed_leader_receives_a_sync_request",
+        ),
+        (
+            "sync_confirmed_by_old_pongs",
+            "LinearizableSync",
+            "a_deposed_leader_receives_a_sync_request",
+        ),
+        (
+            "serves_records_that_can_be_truncated",
+            "ServesCommitted",
+            "uncommitted_records_are_recovered",
+        ),
+        (
+            "records_at_truncated_zxids_not_applied",
+            "Progress",
+            "recovered_records_are_truncated",
+        ),
+        (
+            "lower_epoch_accepted",
+            "DurableBeforeSent",
+            "the_leader_has_promised_a_lower_epoch",
+        ),
+        (
+            "log_emptied_before_the_snapshot_is_published",
+            "StartRefused",
+            "the_power_fails_during_a_snapshot_installation",
+        ),
+        ("truncation_not_durable", "DurableLog", "the_power_fails_after_a_truncation"),
+    ],
+)
+def test_scenarios_find_their_mutants(mutant: str, violation: str, scenario: str) -> None:
+    assert run_directed(mutant, [scenario]) == {f"{violation} in `{scenario}`": 1}

@@ -1,0 +1,76 @@
+"""Seeds of the simulated ensemble are reproducible, and find planted bugs."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.sim.zk.mutants import MUTANTS, run_mutant
+
+ROOT = Path(__file__).resolve().parents[3]
+PRINT_HASHES = """
+from tests.sim.zk.ensemble_world import EnsembleWorld
+from tests.sim.zk.served_world import FiveServedWorld, ServedWorld
+for seed in range(100, 106):
+    world = EnsembleWorld(seed)
+    world.simulate()
+    print(seed, world.trace_hash(), world.scheduler.event_count)
+for kind in (ServedWorld, FiveServedWorld):
+    for seed in range(100, 104):
+        world = kind(seed)
+        world.live()
+        print(seed, world.trace_hash(), world.scheduler.event_count)
+"""
+
+
+def hashes(hash_seed: str) -> str:
+    path = os.pathsep.join([*filter(None, sys.path), str(ROOT)])
+    environment = os.environ | {"PYTHONHASHSEED": hash_seed, "PYTHONPATH": path}
+    found = subprocess.run(
+        [sys.executable, "-c", PRINT_HASHES],
+        cwd=ROOT,
+        env=environment,
+        capture_output=True,
+        check=True,
+    )
+    return found.stdout.decode()
+
+
+@pytest.mark.parametrize("name", MUTANTS)
+def test_every_mutant_can_be_planted(name: str) -> None:
+    with MUTANTS[name]():
+        pass
+
+
+@pytest.mark.long
+def test_a_seed_gives_the_same_history_in_every_process() -> None:
+    assert hashes("1") == hashes("2")
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "ack_before_durable",
+        "append_not_synced",
+        "committed_without_a_quorum",
+        "current_epoch_not_durable",
+        "epoch_sent_before_durable",
+        "epoch_written_before_history",
+        "later_work_done_after_a_refused_write",
+        "leader_acknowledges_before_its_sync",
+        "new_leader_ack_before_durable",
+        "promise_before_durable",
+        "quorum_one_too_small",
+        "serves_before_up_to_date",
+        "truncated_too_far",
+        "uncommitted_records_applied",
+    ],
+)
+@pytest.mark.sweep
+def test_random_seeds_find_mutants(name: str) -> None:
+    """Mutants that most seeds find; `python -m tests.sim.zk.mutants` runs all of them."""
+    assert run_mutant(name, range(20), until=1), f"{name} was not found"
