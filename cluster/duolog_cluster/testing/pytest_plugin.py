@@ -60,7 +60,7 @@ def pytest_runtest_makereport(
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add the state of the cluster to the report of a failed test."""
     report = yield
-    blocking = sys.modules.get("duolog_cluster.blocking")
+    blocking = sys.modules.get("duolog_cluster.testing.blocking")
     if report.failed and blocking is not None:
         for name, value in getattr(item, "funcargs", {}).items():
             if isinstance(value, blocking.BlockingCluster):
