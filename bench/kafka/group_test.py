@@ -2,7 +2,7 @@
 
     python -m bench.kafka.group_test --checkout DIRECTORY
 
-- The servers' share is at most half of that in release 24301de, of which DIRECTORY is a checkout
+- The servers' share is at most half of that in release 0.2.0, of which DIRECTORY is a checkout
   with its `.venv`.
 
 The share is the sum of the start, the stop, and the time in which the broker has a request other

@@ -145,7 +145,7 @@ def empty_batch(header: BatchHeader) -> bytes:
 def without_empty_markers(batches: Buffer) -> Buffer:
     """Replace each control batch without a record by an ordinary empty batch of the same size.
 
-    The compaction of release 24301de wrote such batches, and that of Kafka can write them.
+    The compaction of release 0.2.0 wrote such batches, and that of Kafka can write them.
     """
     repaired: bytearray | None = None
     position, last, length_at = 0, len(batches) - HEADER_BYTES, _LENGTH.unpack_from

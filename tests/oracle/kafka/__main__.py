@@ -45,7 +45,7 @@ def _arguments() -> argparse.Namespace:
     add("--acls", action="store_true", help="use SASL, random principals and random ACLs")
     add("--shrink", type=float, default=30, metavar="SECONDS", help="time limit for shrinking")
     add("--checkout", type=Path, help="test the kbroker of another checkout, which has a .venv")
-    add("--faults", action="store_true", help="expect the faults of release 24301de in --checkout")
+    add("--faults", action="store_true", help="expect the faults of release 0.2.0 in --checkout")
     add("--serve", action="store_true", help="only start both Kafkas, for runs with --kafka")
     add("--kafka", type=int, nargs=2, metavar="PORT", help="use the Kafkas of --serve")
     return parser.parse_args()

@@ -1,4 +1,4 @@
-"""Known faults of release 24301de. Finding them shows that the programs can find such faults."""
+"""Known faults of release 0.2.0. Finding them shows that the programs can find such faults."""
 
 from __future__ import annotations
 
