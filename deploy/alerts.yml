@@ -1,4 +1,5 @@
 # Alert rules for duolog. They select the jobs `kbroker` and `zkserver` of prometheus.yml.
+# The label `problem` is the kind under which `duolog cluster health` and the console show the same.
 groups:
   - name: consumer-groups
     rules:
@@ -28,6 +29,30 @@ groups:
         annotations:
           summary: "{{ $labels.consumergroup }} has committed no offset of {{ $labels.topic }} for 10 minutes"
           description: "{{ $value }} records are waiting. See the members with: duolog group describe GROUP"
+      - record: duolog:share_lag:sum
+        expr: >-
+          sum by (group, topic) (clamp_min(
+          max by (topic, partition) (kafka_topic_partition_current_offset)
+          - on (topic, partition) group_right ()
+          max by (group, topic, partition) (kbroker_share_finished_offset), 0))
+      - alert: ShareGroupFallsBehind
+        expr: >-
+          duolog:share_lag:sum > 1000
+          and on (group, topic) deriv(duolog:share_lag:sum[15m]) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.group }} finishes records of {{ $labels.topic }} more slowly than producers write them"
+          description: "{{ $value }} records are waiting. Add members."
+      - alert: ShareGroupStopped
+        expr: >-
+          duolog:share_lag:sum > 0
+          and on (group, topic) sum by (group, topic) (changes(kbroker_share_finished_offset[10m])) == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.group }} has finished no record of {{ $labels.topic }} for 10 minutes"
+          description: "{{ $value }} records are waiting. See the members with: duolog group describe GROUP"
 
   - name: kbroker
     rules:
@@ -41,7 +66,7 @@ groups:
       - alert: KbrokerNotRegistered
         expr: registered{job="kbroker"} == 0
         for: 1m
-        labels: {severity: critical}
+        labels: {severity: critical, problem: not_registered}
         annotations:
           summary: "{{ $labels.instance }} is not registered in zkserver, so it refuses producers"
           description: "Check that zkserver serves: duolog zk status"
@@ -69,50 +94,97 @@ groups:
       - alert: KbrokerDiskAlmostFull
         expr: kbroker_disk_free_bytes / kbroker_disk_size_bytes < 0.1
         for: 5m
-        labels: {severity: critical}
+        labels: {severity: critical, problem: disk_almost_full}
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk left"
           description: "A full disk refuses all records. Lower retention.ms or retention.bytes of the largest topics."
       - alert: KbrokerStorageErrors
         expr: >-
           increase(kafka_network_requestmetrics_errors_total{error="KAFKA_STORAGE_ERROR"}[5m]) > 0
-        labels: {severity: critical}
+        labels: {severity: critical, problem: storage_errors}
         annotations:
           summary: "{{ $labels.instance }} has refused {{ $labels.request }} requests because of its disk"
           description: "The disk is full or too slow. The log of the broker names the file and the error."
       - alert: KbrokerSlowSyncs
         expr: histogram_quantile(0.99, rate(kbroker_sync_duration_seconds_bucket[5m])) > 0.5
         for: 10m
-        labels: {severity: warning}
+        labels: {severity: warning, problem: slow_syncs}
         annotations:
           summary: "One sync in a hundred takes over {{ $value | humanizeDuration }} on {{ $labels.instance }}"
           description: "Producers wait for syncs. Use a faster disk, or one that no other program writes to."
       - alert: KbrokerOverloaded
         expr: histogram_quantile(0.9, rate(kbroker_event_loop_delay_seconds_bucket[5m])) > 0.1
         for: 10m
-        labels: {severity: warning}
+        labels: {severity: warning, problem: overloaded}
         annotations:
           summary: "Requests to {{ $labels.instance }} wait {{ $value | humanizeDuration }} for the CPU"
           description: "A broker uses one CPU core for requests. Move partitions or clients to another broker."
       - alert: KbrokerRefusesConnections
         expr: increase(connections_refused_total{job="kbroker"}[5m]) > 0
-        labels: {severity: warning}
+        labels: {severity: warning, problem: refused_connections}
         annotations:
           summary: "{{ $labels.instance }} refuses connections"
           description: "The limits are max_connections and max_connections_per_ip."
       - alert: KbrokerFewFileDescriptors
         expr: process_open_fds{job="kbroker"} / process_max_fds{job="kbroker"} > 0.8
         for: 5m
-        labels: {severity: warning}
+        labels: {severity: warning, problem: few_descriptors}
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors"
           description: "Raise the limit of open files (ulimit -n) and restart the broker."
       - alert: KbrokerDamagedSegment
         expr: uncleanable_partitions_count > 0
-        labels: {severity: warning}
+        labels: {severity: warning, problem: compaction_failed}
         annotations:
           summary: "{{ $value }} partitions on {{ $labels.instance }} are no longer compacted"
           description: "A segment is damaged. The event log_uncleanable in the log of the broker names it."
+      - alert: KbrokerBelowMinIsr
+        expr: kafka_server_replicamanager_underminisrpartitioncount > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} partitions that {{ $labels.instance }} leads refuse acks=all"
+          description: "Fewer replicas than min.insync.replicas are in sync. Start the missing brokers."
+      - alert: KbrokerDiskFull
+        expr: kbroker_problem{kind="disk_full"} == 1
+        labels: {severity: critical, problem: disk_full}
+        annotations:
+          summary: "{{ $labels.instance }} has no space for records"
+          description: "Delete a topic, or add space."
+      - alert: KbrokerUnopenedReplicas
+        expr: kafka_server_replicamanager_offlinereplicacount > 0
+        for: 1m
+        labels: {severity: critical, problem: unopened_replicas}
+        annotations:
+          summary: "{{ $labels.instance }} cannot open {{ $value }} replicas"
+          description: "`duolog cluster health` names them, and the log of the broker has the reason."
+      - alert: KbrokerInvalidTopics
+        expr: kbroker_problem{kind="invalid_topics"} == 1
+        for: 1m
+        labels: {severity: critical, problem: invalid_topics}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read the znodes of a topic"
+          description: "`duolog cluster health` names the topic, and the log of the broker has the reason."
+      - alert: KbrokerLateTransaction
+        expr: kafka_server_replicamanager_partitionswithlatetransactionscount > 0
+        for: 1m
+        labels: {severity: critical, problem: late_transaction}
+        annotations:
+          summary: "A transaction blocks read_committed consumers in {{ $value }} partitions of {{ $labels.instance }}"
+          description: "Find and abort it with: duolog transaction"
+      - alert: KbrokerUnverifiedTransactions
+        expr: increase(kafka_server_addpartitionstotxnmanager_verificationfailurerate_total[5m]) > 0
+        for: 15m
+        labels: {severity: warning, problem: unverified_transactions}
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing batches of transactions"
+          description: "They are late, their producer is fenced, or its coordinator is unreachable."
+      - alert: KbrokerRetentionFailed
+        expr: kbroker_retention_failed_partitions > 0
+        labels: {severity: warning, problem: retention_failed}
+        annotations:
+          summary: "{{ $labels.instance }} cannot delete old records of {{ $value }} partitions"
+          description: "The event retention_failed in the log of the broker has the reason."
 
   - name: zkserver
     rules:

@@ -11,13 +11,14 @@ import contextlib
 import logging
 import time
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Final
 
 from duolog import AuthorizationError, Error
 from duolog.values import ClusterDescription, ConfigValue, LogDirDescription, OffsetSpec
-from duolog_cluster.operations.cluster_state import reason_of
+from duolog_cluster.operations.cluster_state import read_problems, reason_of
+from duolog_protocol.broker.cluster_messages import Problem
 from duolog_registry.brokers import Brokers
 from duolog_registry.schemas import Json
 
@@ -85,6 +86,7 @@ class Monitor:
         self.groups: dict[str, Group] = {}
         self.log_dirs: dict[int, tuple[LogDirDescription, ...]] = {}
         self.broker_errors: dict[int, str] = {}
+        self.reported: dict[int, Sequence[Problem]] = {}
         self.settings: dict[str, dict[str, ConfigValue]] = {}
         self.may_describe_cluster = False
         self.traffic, self.lag = Series(), Series()
@@ -192,11 +194,13 @@ class Monitor:
     async def _storage(self) -> None:
         log_dirs: dict[int, tuple[LogDirDescription, ...]] = {}
         errors: dict[int, str] = {}
+        reported: dict[int, Sequence[Problem]] = {}
 
         async def ask(broker_id: int) -> None:
             try:
                 log_dirs.update(await brokers.describe_log_dirs(broker_id, timeout=ANSWER_SECONDS))
                 self.may_describe_cluster = True
+                reported[broker_id] = await read_problems(brokers, broker_id, ANSWER_SECONDS)
             except AuthorizationError:
                 self.may_describe_cluster = False
             except Error as error:
@@ -204,7 +208,7 @@ class Monitor:
 
         async with self._connect() as brokers:
             await asyncio.gather(*(ask(each.node_id) for each in self.layout.cluster.brokers))
-            self.log_dirs, self.broker_errors = log_dirs, errors
+            self.log_dirs, self.broker_errors, self.reported = log_dirs, errors, reported
             self.starts = await read_offsets(brokers, self.layout.partitions, OffsetSpec.EARLIEST)
             self.settings = await read_settings(brokers, list(self.layout.topics), _SETTINGS)
 

@@ -25,11 +25,12 @@ def _state(monitor: Monitor) -> ClusterState:
             partitions.append(Partition(f"{topic.name}-{number}", state, min_isr))
     live = {each.node_id for each in monitor.layout.cluster.brokers}
     errors = {number: text for number, text in monitor.broker_errors.items() if number in live}
+    reported = {number: found for number, found in monitor.reported.items() if number in live}
     for broker_id, directories in monitor.log_dirs.items():
         for directory in directories:
-            if directory.error is not None or directory.usable_bytes == 0:
+            if directory.error or (directory.usable_bytes == 0 and not reported.get(broker_id)):
                 errors[broker_id] = f"cannot use {directory.path}: {directory.error or 'no space'}"
-    return ClusterState(monitor.layout.cluster, partitions, errors)
+    return ClusterState(monitor.layout.cluster, partitions, errors, reported)
 
 
 def _problems(monitor: Monitor, state: ClusterState) -> Iterator[str]:
@@ -66,6 +67,10 @@ def overview(monitor: Monitor) -> Json:
     drawn = [each for each in state.partitions if not each.name.startswith("_")]
     return {
         "problems": list(_problems(monitor, state)),
+        "warnings": [
+            *(f"{x['name']} {text}" for x in monitor.zkservers for text in x.get("warnings", ())),
+            *state.warnings(),
+        ],
         "clusterId": state.cluster.cluster_id,
         "zkservers": monitor.zkservers,
         "brokers": [

@@ -30,6 +30,9 @@ MAX_BODY_BYTES: Final = 64 * 1024
 MAX_QUERY_FIELDS: Final = 32
 MAX_CONNECTIONS: Final = 16
 CONNECTION_SECONDS: Final = 5.0
+"""Time for the client to send its request."""
+RESPONSE_SECONDS: Final = 60.0
+"""Time from a complete request until its response is sent. A scrape can have many megabytes."""
 TEXT: Final = "text/plain; charset=utf-8"
 _END_OF_HEAD: Final = b"\r\n\r\n"
 
@@ -206,6 +209,9 @@ class _HttpConnection(asyncio.Protocol):
         if request is not None:
             self._asked = True
             self._received.clear()
+            assert self._deadline is not None
+            self._deadline.cancel()
+            self._deadline = self._loop.call_later(RESPONSE_SECONDS, self.abort)
             respond = functools.partial(self._finish, request.method == "HEAD")
             self._server.answer(request, respond)
 

@@ -4,12 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from duolog import Admin
 from duolog.values import ClusterDescription, ConfigValue, PartitionDescription
-from duolog_protocol.errors import ConnectionLostError, Error, UnknownTopicOrPartitionError
+from duolog_protocol.broker.cluster_messages import (
+    DESCRIBE_PROBLEMS,
+    DescribeProblemsRequest,
+    Problem,
+)
+from duolog_protocol.errors import (
+    ConnectionLostError,
+    Error,
+    LocalProtocolError,
+    UnknownTopicOrPartitionError,
+)
 
 from .throttles import is_throttled
 
@@ -33,6 +44,8 @@ class ClusterState(NamedTuple):
     partitions: Sequence[Partition]
     errors: dict[int, str]
     """By id of a registered broker: the reason for which it cannot be used."""
+    reported: Mapping[int, Sequence[Problem]] = MappingProxyType({})
+    """By id of a broker: the problems that only this broker knows."""
 
     @property
     def missing_ids(self) -> list[int]:
@@ -50,6 +63,7 @@ class ClusterState(NamedTuple):
             yield f"broker {broker_id} is down"
         for broker_id, error in sorted(self.errors.items()):
             yield f"broker {broker_id} {error}"
+        yield from self._reported(is_warning=False)
         offline, below, behind = [], [], []
         for name, state, min_isr, _ in self.partitions:
             if state.leader_id == -1:
@@ -73,6 +87,16 @@ class ClusterState(NamedTuple):
                 "`duolog cluster elect-leaders --unclean` accepts the loss"
             )
 
+    def warnings(self) -> Iterator[str]:
+        """Yield one line for each condition that does not stop clients yet."""
+        return self._reported(is_warning=True)
+
+    def _reported(self, *, is_warning: bool) -> Iterator[str]:
+        for broker_id, problems in sorted(self.reported.items()):
+            for each in problems:
+                if each.is_warning == is_warning:
+                    yield f"broker {broker_id} {each.text}"
+
 
 def counted(count: int, noun: str) -> str:
     """Return a number with its noun in singular or plural."""
@@ -86,6 +110,18 @@ def reason_of(error: BaseException) -> str:
     return str(error)
 
 
+async def read_problems(admin: Admin, broker_id: int, timeout: float) -> Sequence[Problem]:
+    """Return the problems that a broker reports; none if its release cannot. Raises Error."""
+    try:
+        response = await admin._node(
+            broker_id, DESCRIBE_PROBLEMS, DescribeProblemsRequest(), timeout
+        )
+    except LocalProtocolError:
+        return ()
+    problems: Sequence[Problem] = response.problems
+    return problems
+
+
 async def read_state(admin: Admin, timeout: float) -> ClusterState:
     """Read the metadata and query each broker. `timeout` limits each request, in seconds.
 
@@ -94,21 +130,23 @@ async def read_state(admin: Admin, timeout: float) -> ClusterState:
     cluster = await admin.describe_cluster(timeout=timeout)
     partitions = await _partitions(admin, timeout)
     errors: dict[int, str] = {}
+    reported: dict[int, Sequence[Problem]] = {}
 
     async def query(broker_id: int) -> None:
         try:
             found = await admin.describe_log_dirs(broker_id, timeout=timeout)
+            reported[broker_id] = await read_problems(admin, broker_id, timeout)
         except Error as error:
             errors[broker_id] = f"does not answer: {reason_of(error)}"
             return
         for directory in found[broker_id]:
             if directory.error is not None:
                 errors[broker_id] = f"cannot use its data directory: {directory.error}"
-            elif directory.usable_bytes == 0:
+            elif directory.usable_bytes == 0 and not reported[broker_id]:
                 errors[broker_id] = f"has no space left in {directory.path}"
 
     await asyncio.gather(*(query(each.node_id) for each in cluster.brokers))
-    return ClusterState(cluster, partitions, errors)
+    return ClusterState(cluster, partitions, errors, reported)
 
 
 def _min_isr(partition: PartitionDescription, configs: dict[str, ConfigValue]) -> int:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Iterator
 from enum import Enum
 from typing import Final, NamedTuple
 
@@ -48,6 +49,8 @@ class ServerState(NamedTuple):
     version: str = ""
     problem: str = ""
     """Why the server is unreachable or reports no state; else empty."""
+    warnings: tuple[str, ...] = ()
+    """Conditions that do not stop clients yet. Each text continues the name of the server."""
 
 
 async def ask(host: str, port: int, word: str, timeout: float = WORD_SECONDS) -> str:
@@ -98,7 +101,21 @@ async def state_of(host: str, port: int, timeout: float = WORD_SECONDS) -> Serve
         _number(monitored.get("zk_epoch", "")) or zxid >> 32,
         max(0, _number(general.get("Connections", "0")) - 1),
         general.get("Zookeeper version", ""),
+        warnings=tuple(_warnings(monitored)),
     )
+
+
+def _warnings(monitored: dict[str, str]) -> Iterator[str]:
+    def number(name: str) -> float:
+        return float(monitored.get(f"zk_{name}", 0))
+
+    if (count := number("outstanding_requests")) > 1000:
+        yield f"has {count:.0f} waiting requests: find the busiest clients with the word `cons`"
+    count, maximum = number("open_file_descriptor_count"), number("max_file_descriptor_count")
+    if 0 < 0.8 * maximum < count:
+        yield f"uses {count:.0f} of {maximum:.0f} file descriptors: raise `ulimit -n`"
+    if (time_ms := number("p99_fsynctime")) > 1000:
+        yield f"needs {time_ms:.0f} ms for one sync in a hundred: use a faster disk"
 
 
 def address_of(host: str, port: int) -> str:

@@ -421,6 +421,7 @@ PERMISSIONS: Final[dict[int, tuple[Step, ...]]] = {
     admin.DESCRIBE_RESOURCES.key: (_settings(Op.DESCRIBE_CONFIGS),),
     admin.ALTER_CONFIGS.key: (_settings(Op.ALTER_CONFIGS),),
     admin.DESCRIBE_LOG_DIRS.key: (Needs(Op.DESCRIBE),),
+    cluster.DESCRIBE_PROBLEMS.key: (Needs(Op.DESCRIBE),),
     admin.CREATE_PARTITIONS.key: (_create_partitions,),
     admin.ELECT_LEADERS.key: (Needs(Op.ALTER),),
     admin.ALTER_REASSIGNMENTS.key: (Needs(Op.ALTER),),

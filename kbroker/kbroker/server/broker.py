@@ -69,6 +69,7 @@ from .coordinators.group_coordinator import GroupCoordinator
 from .coordinators.internal_topic import InternalTopic
 from .logs.log_cleaner import LogCleaner
 from .logs.log_manager import LogManager
+from .metrics.problems import SAMPLE_MS, Problems
 from .metrics.values import metrics_endpoint
 from .network.addresses import Addresses
 from .network.api_table import Apis
@@ -199,6 +200,7 @@ class Broker:
         self.shares: ShareApis | None = None
         self._access: AccessStore | None = None
         self._metrics: HttpServer | None = None
+        self.problems = Problems(self, clock)
 
     async def serve(self, stop: asyncio.Event, on_listening: Callable[[], None]) -> None:
         """Serve until `stop` is set. `on_listening` is called once the port is open.
@@ -279,7 +281,7 @@ class Broker:
         config = self.config
         if config.metrics_port < 0:
             return
-        self._metrics = metrics_endpoint(self, self._log)
+        self._metrics = metrics_endpoint(self.problems, self._log)
         port = await self._metrics.start(
             config.metrics_host or config.host, config.metrics_port, "metrics_port"
         )
@@ -521,12 +523,10 @@ class Broker:
         self._access = AccessStore(zk, rules, self._log, connections.apply_rules)
         security_apis = SecurityApis(self._access, rules, self._log)
         families = (data_apis, topic_apis, config_apis, admin_apis, group_apis, transactions)
+        further = (ConsumerGroupApis(groups), shares, security_apis, self.problems)
         connections.serve(
             Apis(
-                [
-                    each.handlers
-                    for each in (*families, ConsumerGroupApis(groups), shares, security_apis)
-                ],
+                [each.handlers for each in (*families, *further)],
                 version=self._version,
                 max_frame_bytes=min(config.socket_request_max_bytes, MAX_RESPONSE_BYTES),
                 image=lambda: control.image,
@@ -592,6 +592,7 @@ class Broker:
             ),
             Periodic(logs.unlink_deleted, checkpoint_ms),
             Periodic(lambda: logs.checkpoint(replicas.all_high_watermarks()), checkpoint_ms),
+            Periodic(self.problems.sample, SAMPLE_MS),
             Periodic(self.cleaner.start, config.log_cleaner_backoff_ms),
             Periodic(
                 lambda: replicas.expire_producers(config.producer_id_expiration_ms),

@@ -1,4 +1,4 @@
-"""Messages that list partitions and resources, and that change feature levels.
+"""Messages that list partitions, resources and problems, and that change feature levels.
 
 Source: KIP-966 (DescribeTopicPartitions), KIP-1142 (ListConfigResources), KIP-584 and KIP-778
 (UpdateFeatures).
@@ -8,6 +8,8 @@ Source: KIP-966 (DescribeTopicPartitions), KIP-1142 (ListConfigResources), KIP-5
 from collections.abc import Callable
 from typing import Annotated, Final, NamedTuple
 
+from ..apis import AnyApi
+from ..derived_schema import DerivedApi
 from .acl_types import AclOperation, Needs
 from .declaration import DeclaredApi, Int8, Int16, Int32, Uuid
 
@@ -134,6 +136,34 @@ class UpdateFeaturesResponse(NamedTuple):
     results: Annotated[tuple[FeatureResult, ...], "@0-1"]
 
 
+# ---- DescribeProblems --------------------------------------------------------------------------
+
+
+class DescribeProblemsRequest(NamedTuple):
+    """Ask a broker for the problems that only it knows. Kafka has no such request."""
+
+
+class Problem(NamedTuple):
+    """One problem of a broker."""
+
+    kind: str
+    """As in the metric `kbroker_problem`."""
+    text: str
+    """Continues the words "broker N"."""
+    is_warning: bool
+    """Whether the cluster counts as healthy nevertheless."""
+
+
+class DescribeProblemsResponse(NamedTuple):
+    """The current problems."""
+
+    error_code: int
+    problems: tuple[Problem, ...]
+
+
+DESCRIBE_PROBLEMS: Final = DerivedApi(
+    2035, "DescribeProblems", DescribeProblemsRequest, DescribeProblemsResponse
+)
 DESCRIBE_TOPIC_PARTITIONS: Final = DeclaredApi(
     *(75, "DescribeTopicPartitions"),
     *(DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse),
@@ -160,6 +190,12 @@ UPDATE_FEATURES: Final = DeclaredApi(
     refusal=lambda _request, code, text: UpdateFeaturesResponse(code, text, ()),
 )
 
-CLUSTER_APIS: Final = {
-    api.key: api for api in (UPDATE_FEATURES, LIST_CONFIG_RESOURCES, DESCRIBE_TOPIC_PARTITIONS)
+CLUSTER_APIS: Final[dict[int, AnyApi]] = {
+    api.key: api
+    for api in (
+        UPDATE_FEATURES,
+        LIST_CONFIG_RESOURCES,
+        DESCRIBE_TOPIC_PARTITIONS,
+        DESCRIBE_PROBLEMS,
+    )
 }

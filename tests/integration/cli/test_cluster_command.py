@@ -6,6 +6,7 @@ import json
 import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 
@@ -70,7 +71,7 @@ async def test_health_names_each_consequence_of_a_dead_broker(duolog: Shell) -> 
 
     await cluster.restart(dead)
     found = await duolog("cluster", "health", "--wait", "30", "--json")
-    assert json.loads(found) == {"healthy": True, "problems": []}
+    assert json.loads(found) == {"healthy": True, "problems": [], "warnings": ANY}
 
 
 async def test_health_names_servers_that_do_not_answer(duolog: Shell) -> None:

@@ -52,6 +52,9 @@ async def test_the_commands_and_metrics_show_a_share_group(duolog: Shell) -> Non
         assert [*rows["kbroker_share_lag"].values()] == [2]
         assert rows["kbroker_share_records_total"][labels(event="accept")] == 1
     assert await offsets(duolog, "--shift-by", "1", "--execute") == [[1, 2]]
+    rows = {name: dict(x) for name, _, _, x in share_rows(duolog.cluster.brokers[0].server)}
+    assert [*rows["kbroker_share_lag"].values()] == [1]  # without a member
+    assert [*rows["kbroker_share_finished_offset"].values()] == [2]
     (row,) = json.loads(await duolog("top", "--once", "--json"))["groups"]
     assert (row["group"], row["state"], row["lag"]) == ("g", "Empty", 1)
     assert await duolog("group", "delete", "g") == "deleted g\n"

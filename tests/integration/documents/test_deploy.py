@@ -8,11 +8,12 @@ import re
 from pathlib import Path
 
 from duolog_cluster.testing.cluster import Cluster
+from kbroker.server.metrics.problems import CHECKS
 from tests.harness.waits import until
 
 ROOT = Path(__file__).resolve().parents[3]
 DEPLOY = ROOT / "deploy"
-RECORDED = {"duolog:consumergroup_lag:sum"}
+RECORDED = {"duolog:consumergroup_lag:sum", "duolog:share_lag:sum"}
 FROM_PROMETHEUS = {"up"}
 WORDS = {
     *("and", "by", "clamp_min", "changes", "count", "deriv", "group_left", "group_right"),
@@ -82,3 +83,9 @@ async def test_the_daemons_export_all_metrics_of_the_board_and_the_rules() -> No
     named = set(re.findall(r"`((?:kafka|kbroker|process)_[a-z_]{3,}|registered)`", document))
     assert len(named) > 5
     assert named <= known
+
+
+def test_each_problem_of_a_broker_has_an_alert_and_a_row_in_the_guide() -> None:
+    assert set(re.findall(r"problem: (\w+)}", (DEPLOY / "alerts.yml").read_text())) == set(CHECKS)
+    document = (ROOT / "docs/operate/kbroker-operating.md").read_text()
+    assert [kind for kind in CHECKS if f"\n| `{kind}` |" not in document] == []

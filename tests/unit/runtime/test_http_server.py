@@ -249,10 +249,24 @@ async def test_an_incomplete_request_is_aborted_after_the_time_limit(
         assert await served.send(said) == b""
 
 
+async def test_a_response_may_take_longer_than_a_request(
+    served: Served, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(http_server, "CONNECTION_SECONDS", 0.2)
+    reader, writer = await asyncio.open_connection("127.0.0.1", served.port)
+    writer.write(b"GET /late HTTP/1.1\r\n\r\n")
+    await until(lambda: bool(served.waiting))
+    with contextlib.suppress(ConnectionResetError):
+        await served.send(b"")  # ends at its time limit, which is later than that of the first
+    served.waiting[0](HttpResponse(b"complete"))
+    assert (await reader.read()).endswith(b"complete")
+    writer.close()
+
+
 async def test_a_client_that_does_not_read_is_disconnected(
     served: Served, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(http_server, "CONNECTION_SECONDS", 0.05)
+    monkeypatch.setattr(http_server, "RESPONSE_SECONDS", 0.05)
     _reader, writer = await asyncio.open_connection("127.0.0.1", served.port, limit=1024)
     writer.write(b"GET /late HTTP/1.1\r\n\r\n")
     await until(lambda: bool(served.waiting))

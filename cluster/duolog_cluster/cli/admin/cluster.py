@@ -6,6 +6,7 @@ import argparse
 import asyncio
 import json
 import os
+import sys
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final
@@ -122,6 +123,11 @@ def _brokers(state: ClusterState) -> list[dict[str, Any]]:
     states = {
         state.cluster.controller_id: "controller",
         **dict.fromkeys(state.errors, "failing"),
+        **{
+            n: "failing"
+            for n, found in state.reported.items()
+            if any(not x.is_warning for x in found)
+        },
         **dict.fromkeys(state.missing_ids, "down"),
     }
     return [
@@ -147,23 +153,27 @@ async def _health(options: argparse.Namespace) -> int:
     loop = asyncio.get_running_loop()
     end = loop.time() + options.wait
     with notice(f"waiting for the cluster at {options.bootstrap_servers}", as_json=options.json):
-        problems, summary = await _check(options)
+        problems, warnings, summary = await _check(options)
         while problems and loop.time() < end:
             await asyncio.sleep(_PAUSE_SECONDS)
-            problems, summary = await _check(options)
+            problems, warnings, summary = await _check(options)
     if options.json:
-        print(json.dumps({"healthy": not problems, "problems": problems}))
+        print(json.dumps({"healthy": not problems, "problems": problems, "warnings": warnings}))
     else:
         print("\n".join(problems) or summary)
+        for each in warnings:
+            print(f"warning: {each}", file=sys.stderr)
     return 1 if problems else 0
 
 
-async def _check(options: argparse.Namespace) -> tuple[list[str], str]:
-    """Return the problems, and the text to print if there are none."""
+async def _check(options: argparse.Namespace) -> tuple[list[str], list[str], str]:
+    """Return the problems, the warnings, and the text to print if there is no problem."""
     zkservers = parse_hosts(options.zookeeper).addresses if options.zookeeper else ()
+    servers = await asyncio.gather(*(state_of(*at, options.timeout) for at in zkservers))
+    warnings = [f"zkserver {each.address} {text}" for each in servers for text in each.warnings]
     problems = [
         f"zkserver {each.address} does not serve: {each.problem or each.reach.value}"
-        for each in await asyncio.gather(*(state_of(*at, options.timeout) for at in zkservers))
+        for each in servers
         if each.reach is not Reach.SERVING
     ]
     admin = Admin(**client_arguments(options))
@@ -171,10 +181,14 @@ async def _check(options: argparse.Namespace) -> tuple[list[str], str]:
         await admin.start(options.timeout)
         state = await read_state(admin, options.timeout)
     except Error as error:
-        return [*problems, f"the state of the brokers is unknown: {reason_of(error)}"], ""
+        return [*problems, f"the state of the brokers is unknown: {reason_of(error)}"], warnings, ""
     finally:
         await admin.stop()
-    return [*problems, *state.problems(options.brokers)], _summary(state)
+    return (
+        [*problems, *state.problems(options.brokers)],
+        [*warnings, *state.warnings()],
+        _summary(state),
+    )
 
 
 async def _elect_leaders(options: argparse.Namespace) -> int:

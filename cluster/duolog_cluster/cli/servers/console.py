@@ -58,6 +58,7 @@ def server_of(options: argparse.Namespace) -> Server:
                 "serves": state.reach in (Reach.SERVING, Reach.SILENT),
                 "zxid": hex(state.zxid),
                 "clients": state.clients,
+                "warnings": state.warnings,
             }
             for number, (state, member) in enumerate((await look(addresses, zk_options)).servers, 1)
         ]

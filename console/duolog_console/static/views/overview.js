@@ -15,6 +15,8 @@ export const overview = () => ({
   actions: (data) => data.clusterId && h("span.muted", "Cluster ", h("code", data.clusterId)),
   render: (data) => [
     health(data.problems),
+    data.warnings.length > 0 && h(".health.notice.warn", icon("bad"), h("b", counted(data.warnings.length, "warning")),
+      h("ul", data.warnings.map((each) => h("li", sentence(each))))),
     stats({
       "Brokers up": `${data.brokers.filter((each) => each.isUp).length} of ${data.brokers.length}`,
       Topics: number(data.topicCount),

@@ -102,13 +102,14 @@ class MetricsEndpoint(HttpServer):
         log: Logger,
         is_ready: Callable[[], bool] = lambda: True,
         is_in_sync: Callable[[], bool] = lambda: True,
+        loop_delays: Durations | None = None,
     ) -> None:
         checks = {"/health": health_route(), "/ready": health_route(is_ready)}
         checks["/in-sync"] = health_route(lambda: is_ready() and is_in_sync())
         super().__init__({"/metrics": Route(self._answer), **checks}, log)
         self._collect = collect
         self._loop = asyncio.get_running_loop()
-        self._loop_delays = Durations()
+        self._loop_delays = loop_delays or Durations()
         self._timer: asyncio.TimerHandle | None = None
 
     async def start(self, host: str, port: int, field: str) -> int:

@@ -1,13 +1,17 @@
-"""The metrics of share groups. The leader of a partition reports its records."""
+"""The metrics of share groups, from the leaders of partitions and from the coordinators."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
+from ...groups.shares.group import ShareGroup
 from .endpoint import Row, labels
 
 if TYPE_CHECKING:
+    from duolog_protocol.broker.share_messages import ShareProgress
+
     from .view import BrokerView
 
 _EVENTS: Final = ("acquire", "accept", "release", "reject", "renew", "gap", "expire", "exhaust")
@@ -39,4 +43,32 @@ def share_rows(broker: BrokerView) -> Iterator[Row]:
         (names, window.snapshot().lag(each.replica.state.high_watermark))
         for names, each, window in windows
     )
-    yield "kbroker_share_lag", "Unfinished records of a group that has members", "gauge", lags
+    stored = _stored_progress(broker)
+    in_use = {names for names, _, _ in windows}
+    idle_lags = (
+        (names, progress.lag(replica.state.high_watermark))
+        for names, key, progress in stored
+        if names not in in_use and (replica := broker.replicas.get(key)) and replica.state.is_leader
+    )
+    yield "kbroker_share_lag", "Unfinished records of a group", "gauge", chain(lags, idle_lags)
+    offsets = (
+        (names, each.start_offset + sum([x.length for x in each.ranges if x.is_done]))
+        for names, _, each in stored
+    )
+    text = "Start offset of a group plus its finished records after that offset"
+    yield "kbroker_share_finished_offset", text, "gauge", offsets
+
+
+def _stored_progress(broker: BrokerView) -> list[tuple[str, tuple[str, int], ShareProgress]]:
+    """Return labels, partition and progress for the groups that this broker coordinates."""
+    topics = broker.replicas.image.topics
+    return [
+        (labels(group=group.group_id, topic=name, partition=str(number)), (name, number), progress)
+        for coordinator in ([] if broker.groups is None else broker.groups.coordinators)
+        for group in coordinator.groups.values()
+        if isinstance(group.kind, ShareGroup)
+        for topic_id, name in group.kind.progress.names.items()
+        if name in topics and topics[name].topic_id == topic_id
+        for number in topics[name].partitions
+        if (progress := group.kind.progress.state_of(topic_id, number).progress).start_offset >= 0
+    ]

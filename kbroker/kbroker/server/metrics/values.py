@@ -8,11 +8,11 @@ the sum over all brokers is correct.
 
 from __future__ import annotations
 
-import os
 import resource
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.broker.broker_messages import FETCH, PRODUCE
@@ -26,6 +26,14 @@ from ...groups.kinds import KINDS
 from ...transactions.state_records import State
 from ..counters import quantile_us
 from .endpoint import MetricsEndpoint, Row, histogram, labels
+from .problems import (
+    CHECKS,
+    Problems,
+    disk_bytes,
+    late_transactions,
+    open_descriptors,
+    unopened_replicas,
+)
 from .shares import share_rows
 
 if TYPE_CHECKING:
@@ -39,20 +47,20 @@ if TYPE_CHECKING:
     from .view import BrokerView
 
 QUANTILES: Final = {"0.50": 0.5, "0.75": 0.75, "0.95": 0.95, "0.99": 0.99, "0.999": 0.999}
-LATE_TRANSACTION_MS: Final = 300_000
-"""A transaction is late if it exceeds `transaction.max.timeout.ms` by this time (KIP-664)."""
 _STARTED_S: Final = time.time()
 
 
-def metrics_endpoint(broker: BrokerView, log: Logger) -> MetricsEndpoint:
+def metrics_endpoint(problems: Problems, log: Logger) -> MetricsEndpoint:
     """Return the HTTP server of the metrics, which is not started yet."""
+    broker = problems.broker
     return MetricsEndpoint(
-        lambda: collect(broker),
+        lambda: chain(collect(broker), _problems(problems)),
         log,
         lambda: broker.control is not None and broker.control.registered.is_set(),
         lambda: (
             (control := broker.control) is not None and control.image.is_in_sync(control.broker_id)
         ),
+        problems.loop_delays,
     )
 
 
@@ -80,6 +88,12 @@ def collect(broker: BrokerView) -> Iterator[Row]:
     yield from _transactions(broker)
     yield from _groups(broker)
     yield from share_rows(broker)
+
+
+def _problems(problems: Problems) -> Iterator[Row]:
+    found = {each.kind for each in problems.find()}
+    samples = [(labels(kind=kind), kind in found) for kind in CHECKS]
+    yield "kbroker_problem", "1 while `duolog cluster health` names this kind", "gauge", samples
 
 
 def _broker(broker: BrokerView) -> Iterator[Row]:
@@ -135,22 +149,16 @@ def _process(broker: BrokerView) -> Iterator[Row]:
     yield gauge("process_start_time_seconds", "Start time since 1970-01-01 UTC", _STARTED_S)
     yield counter("process_cpu_seconds_total", "CPU time of all threads", time.process_time())
     yield gauge("process_resident_memory_bytes", "Resident memory", resident_bytes())
-    try:
-        descriptors = len(os.listdir("/proc/self/fd"))
-    except OSError:  # not Linux
-        pass
-    else:
+    if (descriptors := open_descriptors()) is not None:
         yield gauge("process_open_fds", "Open file descriptors", descriptors)
     maximum = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     yield gauge("process_max_fds", "Maximum number of open file descriptors", maximum)
-    try:
-        disk = os.statvfs(broker.config.data)
-    except OSError:  # a simulated file system has no path on this machine
+    if (disk := disk_bytes(broker)) is None:
         return
     text = "Size of the file system with the log directory"
-    yield gauge("kbroker_disk_size_bytes", text, disk.f_blocks * disk.f_frsize)
+    yield gauge("kbroker_disk_size_bytes", text, disk[0])
     text = "Free space of the file system with the log directory"
-    yield gauge("kbroker_disk_free_bytes", text, disk.f_bavail * disk.f_frsize)
+    yield gauge("kbroker_disk_free_bytes", text, disk[1])
 
 
 def _requests(broker: BrokerView) -> Iterator[Row]:
@@ -179,13 +187,17 @@ def _requests(broker: BrokerView) -> Iterator[Row]:
 
 
 def _errors(broker: BrokerView, connections: Connections) -> list[tuple[str, float]]:
-    """Return the number of errors by API and code, without the code NONE."""
+    """Return the number of errors by API and code, without the code NONE.
+
+    Storage errors begin with 0, because Prometheus' `increase` ignores the first value of a series.
+    """
     own = {PRODUCE.key: broker.replicas.append_errors, FETCH.key: broker.replicas.read_errors}
-    return [
-        (labels(request=each.name, error=_error_name(code)), count)
-        for key, each in connections.counters.items()
-        for code, count in (each.errors + own.get(key, Counter())).items()
-    ]
+    found: list[tuple[str, float]] = []
+    for key, each in connections.counters.items():
+        counts: dict[int, int] = {KafkaErrorCode.KAFKA_STORAGE_ERROR: 0} if key in own else {}
+        counts |= each.errors + own.get(key, Counter())
+        found += [(labels(request=each.name, error=_error_name(x)), n) for x, n in counts.items()]
+    return found
 
 
 def _error_name(code: int) -> str:
@@ -245,24 +257,14 @@ def _controller(broker: BrokerView) -> Iterator[Row]:
 
 
 def _replicas(broker: BrokerView) -> Iterator[Row]:
-    control = broker.control
-    assert control is not None
     led = [(each, image) for each, image in _with_images(broker) if each.state.is_leader]
     under = sum([len(each.state.isr) < len(image.replicas) for each, image in led])
     below = sum([len(each.state.isr) < each.config.min_insync_replicas for each, _ in led])
-    open_keys = {each.key for each in broker.replicas.replicas}
-    missing = sum(
-        [
-            broker.replicas.broker_id in partition.replicas
-            and (topic.name, number) not in open_keys
-            for topic in control.image.topics.values()
-            for number, partition in topic.partitions.items()
-        ]
-    )
+    missing = len(unopened_replicas(broker))
     prefix = "kafka_server_replicamanager"
     yield gauge(f"{prefix}_leadercount", "Partitions that this broker leads", len(led))
     text = "Partitions with a replica on this broker"
-    yield gauge(f"{prefix}_partitioncount", text, len(open_keys))
+    yield gauge(f"{prefix}_partitioncount", text, broker.replicas.count)
     text = "Led partitions with a replica that is not in sync"
     yield gauge(f"{prefix}_underreplicatedpartitions", text, under)
     text = "Led partitions with fewer replicas in sync than min.insync.replicas"
@@ -359,11 +361,7 @@ def _transactions(broker: BrokerView) -> Iterator[Row]:
     if apis is None:
         return
     host, verifier = apis.coordinator, apis.verifier
-    since_ms = (
-        int(time.time() * 1000) - broker.config.transaction_max_timeout_ms - LATE_TRANSACTION_MS
-    )
-    led = [each.producers for each in replicas if each.state.is_leader]
-    late = sum([each.has_transaction_idle_since(since_ms) for each in led])
+    late = len(late_transactions(broker, int(time.time() * 1000)))
     known = sum([len(each.producers) for each in replicas])
     prefix = "kafka_server_replicamanager"
     text = "Led partitions with a transaction that should have timed out"

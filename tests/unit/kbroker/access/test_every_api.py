@@ -48,7 +48,7 @@ KAFKAS_TABLE = {
     "DESCRIBE TRANSACTIONAL_ID x": "DescribeTransactions ListTransactions",
     "CLUSTER_ACTION CLUSTER": "WriteTxnMarkers StoreShareState",
     "DESCRIBE CLUSTER": "DescribeLogDirs ListPartitionReassignments DescribeCluster DescribeAcls "
-    "DescribeUserScramCredentials",
+    "DescribeUserScramCredentials DescribeProblems",
     "ALTER CLUSTER": "ElectLeaders AlterPartitionReassignments CreateAcls DeleteAcls "
     "AlterUserScramCredentials",
     "DESCRIBE_CONFIGS CLUSTER": "DescribeClientQuotas",
@@ -102,6 +102,8 @@ def forms(api, topic_id="", **changed):
     native = kb.DescribeConfigsRequest(("x",))
     if api is group.DESCRIBE_REBALANCE:
         native = group.DescribeRebalanceRequest("x")
+    if api.name == "DescribeProblems":
+        native = api.request.cls()
     if api is share.STORE_SHARE_STATE:
         native = share.StoreShareStateRequest("x", "x", 0, 0, 1, 0, share.ShareProgress(0))
     for layout in [each for each in KAFKA_APIS.values() if each.native_key == api.key]:

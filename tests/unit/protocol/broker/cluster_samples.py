@@ -8,6 +8,7 @@ FIELDS = {
         [1000, (m.FeatureUpdate("group.version", 1, False, 1),), False],
         [0, None, (m.FeatureResult("group.version", 0, None),)],
     ),
+    m.DESCRIBE_PROBLEMS: ([], [0, (m.Problem("disk_full", "has no space left", False),)]),
     m.LIST_CONFIG_RESOURCES: ([(32,)], [0, (m.ListedResource("billing", 32),)]),
     m.DESCRIBE_TOPIC_PARTITIONS: (
         [(m.TopicName("orders"),), 1, m.PartitionCursor("orders", 1)],

@@ -1,0 +1,247 @@
+"""The problems that only this broker knows, for `duolog cluster health`, the console and alerts.
+
+`CHECKS` has one function for each kind. It returns a text that continues "broker N", or None.
+DescribeProblems returns the texts, and the metric `kbroker_problem` has a series for each kind.
+"""
+
+from __future__ import annotations
+
+import os
+import resource
+import time
+from collections.abc import Callable, Collection
+from typing import TYPE_CHECKING, Final
+
+from duolog_protocol.broker.cluster_messages import (
+    DESCRIBE_PROBLEMS,
+    DescribeProblemsRequest,
+    DescribeProblemsResponse,
+    Problem,
+)
+from duolog_protocol.error_codes import KafkaErrorCode
+
+from ..counters import Durations, quantile_us
+
+if TYPE_CHECKING:
+    from duolog_runtime.clocks import Clock
+
+    from ..network.requests import Handler, RequestContext
+    from .view import BrokerView
+
+SAMPLE_MS: Final = 5000
+"""Interval of `Problems.sample`. An event counts as a problem for one to two intervals."""
+LATE_TRANSACTION_MS: Final = 300_000
+"""A transaction is late if it exceeds `transaction.max.timeout.ms` by this time (KIP-664)."""
+_NAMED: Final = 5
+_MIN_DURATIONS: Final = 100
+
+
+class Problems:
+    """Finds the current problems. It remembers counters, to tell recent events from old ones."""
+
+    def __init__(self, broker: BrokerView, clock: Clock) -> None:
+        self.broker = broker
+        self.clock = clock
+        self.loop_delays = Durations()
+        """Delays of the event loop's timers; the endpoint of the metrics measures them."""
+        self.unopened: set[tuple[str, int]] = set()
+        """The replicas without an open log at the last sample."""
+        self.handlers: dict[int, Handler] = {DESCRIBE_PROBLEMS.key: self._on_describe}
+        self._samples: tuple[dict[str, int], dict[str, int]] = ({}, {})
+
+    def sample(self) -> None:
+        """Note the counters and the unopened replicas."""
+        self._samples = self._samples[1], _event_counts(self.broker)
+        self.unopened = unopened_replicas(self.broker)
+
+    def recent_count(self, event: str) -> int:
+        """Return the number of events since the sample before the last."""
+        return _event_counts(self.broker)[event] - self._samples[0].get(event, 0)
+
+    def find(self) -> list[Problem]:
+        """Return the current problems and warnings."""
+        return [
+            Problem(kind, text, kind in WARNINGS)
+            for kind, check in CHECKS.items()
+            if (text := check(self)) is not None
+        ]
+
+    def _on_describe(self, context: RequestContext, _request: DescribeProblemsRequest) -> None:
+        context.answer(DescribeProblemsResponse(0, tuple(self.find())))
+
+
+def _event_counts(broker: BrokerView) -> dict[str, int]:
+    replicas, transactions = broker.replicas, broker.transactions
+    code = KafkaErrorCode.KAFKA_STORAGE_ERROR
+    return {
+        "storage": replicas.append_errors[code] + replicas.read_errors[code],
+        "connection": 0 if broker.connections is None else broker.connections.refused_count,
+        "verification": 0 if transactions is None else transactions.verifier.failures_count,
+    }
+
+
+def listed(partitions: Collection[tuple[str, int]]) -> str:
+    """Return the first names of some partitions."""
+    names = [f"{topic}-{number}" for topic, number in sorted(partitions)[:_NAMED]]
+    return ", ".join(names + ["..."] * (len(partitions) > _NAMED))
+
+
+def unopened_replicas(broker: BrokerView) -> set[tuple[str, int]]:
+    """Return the partitions that are assigned to this broker and have no open log."""
+    replicas = broker.replicas
+    broker_id = replicas.broker_id
+    return {
+        (topic.name, number)
+        for topic in replicas.image.topics.values()
+        for number, partition in topic.partitions.items()
+        if broker_id in partition.replicas and replicas.get((topic.name, number)) is None
+    }
+
+
+def late_transactions(broker: BrokerView, wall_ms: int) -> list[tuple[str, int]]:
+    """Return the led partitions with a transaction that should have timed out."""
+    since_ms = wall_ms - broker.config.transaction_max_timeout_ms - LATE_TRANSACTION_MS
+    return [
+        each.key
+        for each in broker.replicas.replicas
+        if each.state.is_leader and each.producers.has_transaction_idle_since(since_ms)
+    ]
+
+
+def disk_bytes(broker: BrokerView) -> tuple[int, int] | None:
+    """Return the size and the free space of the disk; None for a simulated file system."""
+    try:
+        disk = os.statvfs(broker.config.data)
+    except OSError:
+        return None
+    return (disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize) if disk.f_blocks else None
+
+
+def open_descriptors() -> int | None:
+    """Return the number of open file descriptors; None if the system does not list them."""
+    try:
+        return len(os.listdir("/dev/fd"))
+    except OSError:
+        return None
+
+
+# ---- checks ------------------------------------------------------------------------------------
+
+
+def _not_registered(problems: Problems) -> str | None:
+    control = problems.broker.control
+    if control is None or control.registered.is_set():
+        return None
+    return "is not registered in zkserver: check `duolog zk status`"
+
+
+def _disk_full(problems: Problems) -> str | None:
+    config, disk = problems.broker.config, disk_bytes(problems.broker)
+    if disk is None or disk[1] >= min(config.message_max_bytes, 1 << 20):
+        return None
+    return f"has no space left in {os.path.abspath(config.data)}: delete a topic, or add space"
+
+
+def _storage_errors(problems: Problems) -> str | None:
+    if not problems.recent_count("storage"):
+        return None
+    return "refuses requests with KAFKA_STORAGE_ERROR: its log names the file and the reason"
+
+
+def _unopened_replicas(problems: Problems) -> str | None:
+    found = problems.unopened and problems.unopened & unopened_replicas(problems.broker)
+    return f"cannot open {listed(found)}: its log has the reason" if found else None
+
+
+def _invalid_topics(problems: Problems) -> str | None:
+    if not (names := sorted(problems.broker.replicas.image.unreadable)[:_NAMED]):
+        return None
+    return f"cannot read the znodes of {', '.join(names)}: its log has the reason"
+
+
+def _late_transaction(problems: Problems) -> str | None:
+    if not (found := late_transactions(problems.broker, problems.clock.wall_ms())):
+        return None
+    return (
+        f"has a transaction in {listed(found)} that should have timed out, and blocks "
+        "read_committed consumers: see `duolog transaction describe`"
+    )
+
+
+def _retention_failed(problems: Problems) -> str | None:
+    logs = problems.broker.logs
+    failed = logs.deletions.retention_failed
+    if not (found := failed and [key for key, log in logs.logs.items() if log in failed]):
+        return None
+    return f"cannot delete old records of {listed(found)}: see retention_failed in its log"
+
+
+def _compaction_failed(problems: Problems) -> str | None:
+    if not (count := problems.broker.cleaner.uncleanable_count):
+        return None
+    return f"cannot compact {count} of its partitions: see log_uncleanable in its log"
+
+
+def _disk_almost_full(problems: Problems) -> str | None:
+    disk = disk_bytes(problems.broker)
+    if disk is None or disk[1] >= disk[0] / 10:
+        return None
+    return f"has {disk[1] / disk[0]:.0%} of its disk left: lower retention.ms or retention.bytes"
+
+
+def _recent_ms(durations: Durations, quantile: float) -> float:
+    recent = durations.recent(time.monotonic_ns() // 1_000_000)
+    return quantile_us(recent, quantile) / 1000 if sum(recent) >= _MIN_DURATIONS else 0
+
+
+def _slow_syncs(problems: Problems) -> str | None:
+    if (time_ms := _recent_ms(problems.broker.logs.sync_durations, 0.99)) <= 500:
+        return None
+    return f"needs {time_ms:.0f} ms for one sync in a hundred: use a faster disk"
+
+
+def _overloaded(problems: Problems) -> str | None:
+    if (time_ms := _recent_ms(problems.loop_delays, 0.9)) <= 100:
+        return None
+    return f"lets requests wait {time_ms:.0f} ms for the CPU: move partitions to another broker"
+
+
+def _refused_connections(problems: Problems) -> str | None:
+    if not problems.recent_count("connection"):
+        return None
+    return "refuses connections: raise max.connections or max.connections.per.ip"
+
+
+def _few_descriptors(_problems: Problems) -> str | None:
+    count, maximum = open_descriptors(), resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    if count is None or not 0 < 0.8 * maximum < count:
+        return None
+    return f"uses {count} of {maximum} file descriptors: raise `ulimit -n`"
+
+
+def _unverified_transactions(problems: Problems) -> str | None:
+    if not problems.recent_count("verification"):
+        return None
+    return "refuses batches of transactions that their coordinator does not confirm"
+
+
+WARNINGS: Final[dict[str, Callable[[Problems], str | None]]] = {
+    "disk_almost_full": _disk_almost_full,
+    "slow_syncs": _slow_syncs,
+    "overloaded": _overloaded,
+    "refused_connections": _refused_connections,
+    "few_descriptors": _few_descriptors,
+    "unverified_transactions": _unverified_transactions,
+}
+"""The kinds with which the cluster still counts as healthy."""
+CHECKS: Final[dict[str, Callable[[Problems], str | None]]] = {
+    "not_registered": _not_registered,
+    "disk_full": _disk_full,
+    "storage_errors": _storage_errors,
+    "unopened_replicas": _unopened_replicas,
+    "invalid_topics": _invalid_topics,
+    "late_transaction": _late_transaction,
+    "retention_failed": _retention_failed,
+    "compaction_failed": _compaction_failed,
+    **WARNINGS,
+}

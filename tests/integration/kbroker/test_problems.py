@@ -1,0 +1,61 @@
+"""A broker reports the problems that only it knows, and forgets them when they end."""
+
+from __future__ import annotations
+
+import pytest
+
+from duolog import Admin, Producer
+from duolog_cluster.operations.cluster_state import read_state
+from duolog_cluster.testing.cluster import Cluster
+from duolog_protocol.error_codes import KafkaErrorCode
+from kbroker.server.metrics import problems
+from kbroker.server.metrics.values import collect
+
+pytestmark = pytest.mark.one_loop
+
+
+@pytest.fixture
+async def cluster(monkeypatch):
+    monkeypatch.setattr(problems, "disk_bytes", lambda _: (10**9, 10**9))
+    async with Cluster(topics={"t": 1}, broker_settings={"broker_id": 1}) as found:
+        yield found
+
+
+async def state_of(cluster):
+    async with Admin(bootstrap_servers=cluster.bootstrap_servers) as admin:
+        return await read_state(admin, 30)
+
+
+async def test_a_disk_with_less_room_than_a_batch_is_full(cluster, monkeypatch):
+    assert not list((await state_of(cluster)).problems())
+    monkeypatch.setattr(problems, "disk_bytes", lambda _: (10**9, 5 * 10**7))
+    state = await state_of(cluster)
+    assert not list(state.problems())
+    assert any(each.startswith("broker 1 has 5% of its disk left") for each in state.warnings())
+    monkeypatch.setattr(problems, "disk_bytes", lambda _: (10**9, 500_000))
+    (text,) = (await state_of(cluster)).problems()
+    assert text.startswith("broker 1 has no space left in ")
+
+
+async def test_storage_errors_count_from_zero_and_are_a_problem_for_two_samples(cluster):
+    broker = cluster.brokers[0].server
+    (errors,) = [dict(row[3]) for row in collect(broker) if row[0].endswith("_errors_total")]
+    assert errors['request="Produce",error="KAFKA_STORAGE_ERROR"'] == 0
+    broker.replicas.append_errors[KafkaErrorCode.KAFKA_STORAGE_ERROR] += 1
+    broker.problems.sample()
+    assert "storage_errors" in [each.kind for each in broker.problems.find()]
+    broker.problems.sample()
+    assert not list((await state_of(cluster)).problems())
+
+
+async def test_failed_retention_and_a_late_transaction_name_their_partition(cluster, monkeypatch):
+    broker = cluster.brokers[0].server
+    broker.logs.deletions.retention_failed.add(broker.logs.logs["t", 0])
+    servers = cluster.bootstrap_servers
+    async with Producer(bootstrap_servers=servers, transactional_id="x") as producer:
+        await producer.begin_transaction()
+        await producer.send_and_wait("t", b"old", timestamp_ms=1000)
+        late, retention = (await state_of(cluster)).problems()
+        await producer.abort_transaction()
+    assert late.startswith("broker 1 has a transaction in t-0 that should have timed out")
+    assert retention.startswith("broker 1 cannot delete old records of t-0")
