@@ -179,6 +179,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} keeps refusing batches of transactions"
           description: "They are late, their producer is fenced, or its coordinator is unreachable."
+      - alert: KbrokerForgetsProducers
+        expr: kbroker_problem{kind="forgotten_producers"} == 1
+        labels: {severity: warning, problem: forgotten_producers}
+        annotations:
+          summary: "{{ $labels.instance }} can store retries of idempotent producers twice"
+          description: "Raise max.producer.ids.per.partition, or remove the setting."
       - alert: KbrokerRetentionFailed
         expr: kbroker_retention_failed_partitions > 0
         labels: {severity: warning, problem: retention_failed}

@@ -139,8 +139,9 @@ class BrokerConfig:
     """Maximum size of the newest records of one partition kept in memory, in bytes."""
     memory_tails_bytes: int = 64 * 1024 * 1024
     """Maximum size of the newest records of all partitions kept in memory, in bytes."""
-    max_producer_ids_per_partition: int = 10_000
-    """Maximum number of idempotent producers whose state a partition keeps."""
+    max_producer_ids_per_partition: int = 2_147_483_647
+    """Maximum number of idempotent producers whose state a partition keeps. Above it, a retry of
+    the least recently active one can be stored twice, and the broker reports a warning."""
     producer_id_expiration_ms: int = 86_400_000
     """Idle time after which a producer's state expires (Kafka: `producer.id.expiration.ms`)."""
     log_retention_check_interval_ms: int = 300_000

@@ -38,9 +38,21 @@ _CORRELATION: Final = struct.Struct(">BI")
 _CORRELATION_TAG: Final = 0xCE
 _ARRAY16: Final = 0xDC
 
-_packer = msgpack.Packer(autoreset=True)
-pack: Callable[[object], bytes] = _packer.pack
-"""Encode one msgpack value."""
+_idle_packers: Final[list[Callable[[object], bytes]]] = []
+
+
+def pack(value: object) -> bytes:
+    """Encode one msgpack value.
+
+    A call has a packer to itself: a garbage collection inside it can let another thread run.
+    """
+    try:
+        packer = _idle_packers.pop()
+    except IndexError:
+        packer = msgpack.Packer(autoreset=True).pack
+    packed = packer(value)
+    _idle_packers.append(packer)
+    return packed
 
 
 class Cursor:

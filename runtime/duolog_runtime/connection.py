@@ -155,6 +155,9 @@ class Link(asyncio.BufferedProtocol):
         elif (size := sum(map(len, out))) <= _JOIN_BYTES:
             transport.write(b"".join(out))
         else:
+            # asyncio of Python 3.12 to 3.14 never removes an empty last piece, and spins.
+            while not len(out[-1]):
+                out.pop()
             transport.writelines(out)
         self.sent_bytes += size
         if self._on_drained is not None and not self._writing_paused:

@@ -285,7 +285,12 @@ class RealFile:
 
     def sync(self) -> None:
         if sys.platform == "darwin":  # fsync does not empty the cache of the drive on macOS
-            fcntl.fcntl(self._fd, fcntl.F_FULLFSYNC)
+            try:
+                fcntl.fcntl(self._fd, fcntl.F_FULLFSYNC)
+            except OSError as error:
+                if error.errno not in (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY):
+                    raise
+                os.fsync(self._fd)  # such a volume, as an SMB share, offers nothing better
         else:
             os.fdatasync(self._fd)  # syncs the data and the size, but not the timestamps
 
@@ -380,6 +385,26 @@ def make_directory(files: Files, path: str) -> None:
                 raise
             break  # this process cannot have created a directory here
         at = _parent(at)
+
+
+def replace_durably(path: str, text: str, mode: int = 0o666) -> None:
+    """Replace a small real file atomically, and make it durable with its name. Raises OSError.
+
+    `mode` is limited by the umask. Missing directories are created.
+    """
+    files, folder, new = RealFiles(), _parent(path), f"{path}.{os.urandom(4).hex()}.new"
+    make_directory(files, folder)
+    file = RealFile(new, os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode))
+    try:
+        file.pwrite(text.encode(), 0)
+        file.sync()
+        files.rename(new, path)
+    except BaseException:
+        files.unlink(new)
+        raise
+    finally:
+        file.close()
+    files.sync_dir(folder)
 
 
 def _parent(path: str) -> str:

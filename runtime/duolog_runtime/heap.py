@@ -13,6 +13,7 @@ from __future__ import annotations
 import gc
 import os
 import resource
+import sys
 from typing import Any, Final
 
 _YOUNG_OBJECTS: Final = 10_000
@@ -53,5 +54,5 @@ def resident_bytes() -> int:
         with open("/proc/self/statm", encoding="ascii") as file:
             return int(file.read().split()[1]) * _PAGE_BYTES
     except OSError:
-        peak_kib: int = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-        return peak_kib * 1024
+        peak: int = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        return peak * (1 if sys.platform == "darwin" else 1024)

@@ -317,11 +317,14 @@ def test_all_released_names_still_exist() -> None:
     files = sorted(GOLDEN.glob("public-surface*.txt"))
     released = [line for file in files for line in file.read_text().splitlines()]
     assert len(released) > 500
-    assert problems(released, [*python_surface(), *command_surface()]) == [
+    assert set(problems(released, [*python_surface(), *command_surface()])) == {
+        # As in Kafka. With the former limit, a retry could be stored twice.
+        "kbroker.config.BrokerConfig: the default of max_producer_ids_per_partition is 2147483647, "
+        "was 10000",
         # Kafka's default. It is only a maximum: the table of keys grows as they are found.
         "kbroker.config.BrokerConfig: the default of log_cleaner_dedupe_buffer_size is 134217728, "
-        "was 33554432"
-    ]
+        "was 33554432",
+    }
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from duolog_protocol.errors import ConfigError, Error
 from duolog_runtime.config import is_loopback, load_config, require
-from duolog_runtime.files import RealFiles
+from duolog_runtime.files import replace_durably
 from duolog_runtime.logs import DaemonLogs
 from kbroker.config import BrokerConfig
 from kbroker.settings.kafka_config import KafkaSettings
@@ -71,11 +71,7 @@ class Node:
         if self.broker.zookeeper_set_acl:
             return
         if not os.path.exists(identity):
-            with open(os.open(f"{identity}.new", os.O_WRONLY | os.O_CREAT, 0o600), "w") as file:
-                print(f"kbroker:{os.urandom(24).hex()}", file=file, flush=True)
-                os.fsync(file)
-            os.replace(f"{identity}.new", identity)
-            RealFiles().sync_dir(zk.data_directory)
+            replace_durably(identity, f"kbroker:{os.urandom(24).hex()}\n", 0o600)
         self.broker = replace(self.broker, zookeeper_set_acl=True, zookeeper_digest_file=identity)
 
     async def serve(

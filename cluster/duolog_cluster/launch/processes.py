@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from duolog_protocol.errors import ConfigError, Error
+from duolog_runtime.files import replace_durably
 
 from ..operations.zk_words import Reach, ServerState, state_of
 from .zk_members import client_port, free_ports, keep_members, members_in, new_members, ports_of
@@ -534,7 +535,8 @@ class Pair:
             if len(self.kbrokers) > 1:
                 await self._until_brokers_know_each_other()
                 if not kbrokers_in(self._data):
-                    Path(self._data, BROKER_COUNT_FILE).write_text(f"{len(self.kbrokers)}\n")
+                    path = os.path.join(self._data, BROKER_COUNT_FILE)
+                    replace_durably(path, f"{len(self.kbrokers)}\n")
         except BaseException:
             await self.stop()
             raise

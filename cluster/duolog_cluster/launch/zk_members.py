@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from duolog_protocol.errors import Error
+from duolog_runtime.files import replace_durably
 
 MEMBERS_FILE: Final = "zkserver-members"
 """One member per line, in the format of zkserver's setting `servers`."""
@@ -59,11 +60,8 @@ def members_in(data: str) -> list[str]:
 
 
 def keep_members(data: str, members: Sequence[str]) -> None:
-    """Store the members atomically. Raises OSError."""
-    os.makedirs(data, exist_ok=True)
-    new = Path(data, f"{MEMBERS_FILE}.new")
-    new.write_text("".join(f"{each}\n" for each in members))
-    new.replace(Path(data, MEMBERS_FILE))
+    """Store the members durably. Raises OSError."""
+    replace_durably(os.path.join(data, MEMBERS_FILE), "".join(f"{each}\n" for each in members))
 
 
 def free_ports(count: int, reserved: Collection[int] = ()) -> list[int]:

@@ -14,13 +14,13 @@ from __future__ import annotations
 import json
 import os
 import secrets
-import tempfile
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from duolog.client_config import arguments_of, read_properties
 from duolog_protocol.errors import ConfigError
+from duolog_runtime.files import replace_durably
 from duolog_runtime.users_file import read_users
 
 if TYPE_CHECKING:
@@ -191,9 +191,6 @@ def _toml(settings: Mapping[str, Any]) -> str:
 
 
 def _write(path: str, text: str) -> None:
-    """Replace a file atomically, because running servers reload it. The mode is 600."""
-    folder = os.path.dirname(path)
-    os.makedirs(folder, 0o700, exist_ok=True)
-    with tempfile.NamedTemporaryFile("w", encoding="utf-8", dir=folder, delete=False) as file:
-        file.write(text)
-    os.replace(file.name, path)
+    """Replace a file durably and atomically: running servers reload it. The mode is 600."""
+    os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
+    replace_durably(path, text, 0o600)

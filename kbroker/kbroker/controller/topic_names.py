@@ -41,3 +41,15 @@ def colliding_name(name: str, existing: Iterable[str]) -> str | None:
         if other != name and other.replace(".", "_") == folded:
             return other
     return None
+
+
+def case_problem(name: str, existing: Iterable[str]) -> str | None:
+    """Return the reason to refuse a new topic on a file system that ignores the case of names."""
+    folded = name.lower()
+    for other in (*existing, *INTERNAL_TOPICS):
+        if other.lower() == folded and other != name:
+            return (
+                f"topic {name!r} differs from topic {other!r} only in case, which the file system "
+                "of the broker ignores: choose another name"
+            )
+    return None

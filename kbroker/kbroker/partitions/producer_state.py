@@ -87,12 +87,22 @@ class _Producer:
 class ProducerStates:
     """The producers of one partition, least recently active first."""
 
-    __slots__ = ("_ended", "_expected", "_open", "_producers", "max_producer_ids")
+    __slots__ = (
+        "_ended",
+        "_expected",
+        "_expected_ms",
+        "_open",
+        "_producers",
+        "forgotten_count",
+        "max_producer_ids",
+    )
 
-    def __init__(self, max_producer_ids: int = 10_000) -> None:
+    def __init__(self, max_producer_ids: int = 2**31 - 1) -> None:
         assert max_producer_ids > 0, max_producer_ids
         self.max_producer_ids = max_producer_ids
         """Maximum number of producers; above it, the least recently active one is removed."""
+        self.forgotten_count = 0
+        """Number of producers that were removed because of `max_producer_ids`."""
         self._producers: dict[int, _Producer] = {}
         self._open: dict[int, None] = {}
         """First offsets of the open transactions, ascending."""
@@ -101,6 +111,8 @@ class ProducerStates:
         watermark, ascending."""
         self._expected: dict[int, tuple[int, int]] = {}
         """Epoch and lowest sequence of unknown producers: see `expect`."""
+        self._expected_ms: dict[int, int] = {}
+        """Time of the first `expire` that saw each of them."""
 
     def __len__(self) -> int:
         return len(self._producers)
@@ -182,6 +194,7 @@ class ProducerStates:
             expected[producer_id] = (header.producer_epoch, sequence)
         if len(expected) > self.max_producer_ids:
             del expected[next(iter(expected))]
+            self.forgotten_count += 1
 
     # ---- replay --------------------------------------------------------------------------------
 
@@ -258,6 +271,10 @@ class ProducerStates:
                 expired.append(producer_id)
         for producer_id in expired:
             del self._producers[producer_id]
+        self._expected_ms = {each: self._expected_ms.get(each, now_ms) for each in self._expected}
+        for producer_id, since_ms in self._expected_ms.items():
+            if now_ms - since_ms >= producer_id_expiration_ms:
+                del self._expected[producer_id]
         return len(expired)
 
     # ---- transactions --------------------------------------------------------------------------
@@ -374,4 +391,5 @@ class ProducerStates:
         for producer_id, producer in self._producers.items():
             if producer.current_txn_first_offset == NO_OFFSET:
                 del self._producers[producer_id]
+                self.forgotten_count += 1
                 return

@@ -67,6 +67,7 @@ from .control.topic_creation import TopicCreation
 from .control.zk_access import ZkAccess
 from .coordinators.group_coordinator import GroupCoordinator
 from .coordinators.internal_topic import InternalTopic
+from .logs.failures import LOCK_FILE
 from .logs.log_cleaner import LogCleaner
 from .logs.log_manager import LogManager
 from .metrics.problems import SAMPLE_MS, Problems
@@ -451,7 +452,10 @@ class Broker:
         """Create the control plane and the handlers, which need the port of the broker."""
         config = self.config
         throttles = self.replicas.table.leader_throttle, self.replicas.table.follower_throttle
-        settings = BrokerSettings(replace(config, port=self.port), throttles)
+        ignores_case = self.logs.files.exists(f"{config.data}/{LOCK_FILE.upper()}")
+        settings = BrokerSettings(
+            replace(config, port=self.port), throttles, ignores_case=ignores_case
+        )
         registrar = Registrar(
             zk,
             self._registration(broker_id),

@@ -38,10 +38,13 @@ class Delivery:
         found: tuple[int, Iterable[Buffer], Sequence[AbortedTransaction]],
         room: int,
         now_ms: int,
+        *,
+        is_first: bool = True,
     ) -> None:
         """Acquire up to `room` records. Raises CorruptBatchError.
 
         `found` has the offset of a read, its batches, and the aborted transactions among them.
+        `is_first` is false if the response has records of another partition.
         """
         offset, pieces, aborted = found
         later = sorted(aborted, key=lambda each: -each.first_offset)
@@ -66,7 +69,12 @@ class Delivery:
         for start, end, begin, stop, piece in runs:
             window.skip(offset, start)
             acquired, is_open = window.acquire(
-                member_id, max(start, offset), end, room, now_ms, is_first=not self.acquired
+                member_id,
+                max(start, offset),
+                end,
+                room,
+                now_ms,
+                is_first=is_first and not self.acquired,
             )
             if acquired:
                 room -= self._take(acquired, memoryview(piece)[begin:stop], end)

@@ -137,8 +137,8 @@ class Window:
         """Lock up to `room` available offsets in [start, end), which is the end of a batch.
 
         The last attempt delivers a record alone, so that a record which crashes its consumers
-        takes no others to the limit. `is_first` is false if the response has records of this
-        partition already. Returns the ranges, and whether the response may get further ones.
+        takes no others to the limit. `is_first` is false if the response has records
+        already. Returns the ranges, and whether the response may get further ones.
         """
         duration_ms, limit, max_locks = self.limits
         known_end = self.end_offset

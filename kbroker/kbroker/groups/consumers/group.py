@@ -333,6 +333,8 @@ class ConsumerGroup:
             self._stop_timers(member)
         self._assigning.abandon()
         self.topics.steps.abandon()
+        self.on_removed = lambda: None  # ends a cycle: see `duolog_runtime.heap`
+        self.store.on_too_large = None
 
     def stored_keys(self) -> list[bytes]:
         """See `kinds.Kind`."""

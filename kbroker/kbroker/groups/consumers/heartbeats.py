@@ -34,7 +34,9 @@ MIN_INTERVAL_MS: Final = 50
 TAKING_INTERVAL_MS: Final = 5_000
 """Interval until a member confirms new partitions, which it does once it has taken them.
 
-An earlier heartbeat could revoke them first, and librdkafka never confirms such a revocation."""
+An earlier heartbeat could revoke them first, and librdkafka never confirms such a revocation.
+It is Kafka's default, and replaces only `DEFAULT_INTERVAL_MS`: a configured interval holds."""
+DEFAULT_INTERVAL_MS: Final = 1_000
 
 
 def check_request(request: ConsumerGroupHeartbeatRequest, settings: GroupSettings) -> None:
@@ -192,8 +194,9 @@ def _leave(group: ConsumerGroup, member: Consumer, epoch: int) -> None:
 def _interval_ms(group: ConsumerGroup, member: Consumer) -> int:
     """A member that waits for partitions asks sooner: after an eighth of its wait so far."""
     default_ms = group.around.settings.group_consumer_heartbeat_interval_ms
-    interval_ms = group.setting("consumer.heartbeat.interval.ms", default_ms)
-    if member.is_taking:
+    own_ms = group.setting("consumer.heartbeat.interval.ms", 0)
+    interval_ms = own_ms or default_ms
+    if member.is_taking and not own_ms and default_ms == DEFAULT_INTERVAL_MS:
         return max(interval_ms, min(TAKING_INTERVAL_MS, group.session_timeout_ms // 3))
     is_computing = group.epoch > group.assignment_epoch or group.topics.steps.is_running
     if member.progress.state is not MemberState.UNRELEASED and not is_computing:

@@ -45,6 +45,8 @@ from .transaction_apis import TransactionApis
 
 ACKS: Final = (0, 1, -1)
 _REPEATED: Final = int(KafkaErrorCode.INVALID_REQUEST)
+SYNC_WAIT_MS: Final = 30_000
+"""Minimum wait of Produce for the own disk. As in Kafka, its timeout is that for the followers."""
 MAX_WAIT_MS: Final = 300_000
 """Maximum time that a request waits for data or acknowledgements, even if it allows more."""
 LONE_RUNS: Final = 16
@@ -164,10 +166,20 @@ class DataApis:
                     return
             return
         operation = DelayedProduce(partitions, appended, acks, self._replicas, context.answer)
-        if self._wait_for(context, operation, request.timeout_ms):
+        wait_ms = request.timeout_ms
+        if wait_ms < SYNC_WAIT_MS and (acks == 1 or not self._has_followers(request)):
+            wait_ms = SYNC_WAIT_MS
+        if self._wait_for(context, operation, wait_ms):
             for partition in partitions:
                 if type(partition.records) is memoryview:
                     partition.records.release()  # frees the buffer of the request
+
+    def _has_followers(self, request: ProduceRequest) -> bool:
+        for each in request.partitions:
+            replica = self._replicas.get(each[:2])
+            if replica is not None and len(replica.state.isr) > 1:
+                return True
+        return False
 
     def on_fetch(self, context: RequestContext, request: FetchRequest) -> None:
         """Read batches. The response follows when `min_bytes` are available or at the timeout."""

@@ -59,8 +59,16 @@ DYNAMIC: Final = frozenset([*TOPIC_DEFAULTS.values(), *_RATES, *TUNING]) - {
 class BrokerSettings:
     """The static and dynamic settings of this broker."""
 
-    def __init__(self, config: BrokerConfig, throttles: tuple[Throttle, ...] = ()) -> None:
+    def __init__(
+        self,
+        config: BrokerConfig,
+        throttles: tuple[Throttle, ...] = (),
+        *,
+        ignores_case: bool = False,
+    ) -> None:
         """`throttles`: those of the leaders and of the followers, which get their rates here."""
+        self.ignores_case = ignores_case
+        """Whether the file system of the logs takes `A` and `a` for the same name."""
         self._throttles = throttles
         self._topic_defaults = config.topic_defaults()
         self._built_in = {**_built_in_texts(), "log.dirs": ""}

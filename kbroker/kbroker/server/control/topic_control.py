@@ -10,6 +10,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Sequence
+from itertools import chain
 
 from duolog_protocol.broker.broker_messages import (
     CreateTopicResponse,
@@ -27,6 +28,7 @@ from duolog_runtime.logs import Logger
 
 from ...controller import planning as decide
 from ...controller.planning import Refusal, TopicPlan
+from ...controller.topic_names import case_problem
 from .admin_queue import Job, text_of
 from .broker_settings import BrokerSettings
 from .controller_link import ControllerLink
@@ -80,6 +82,11 @@ class TopicControl:
             if times_named[each.name] > 1:
                 code = KafkaErrorCode.INVALID_REQUEST
                 plans.append(Refusal(code, "the request contains this topic twice"))
+                continue
+            if settings.ignores_case and (
+                problem := case_problem(each.name, chain(image.topics, image.unreadable))
+            ):
+                plans.append(Refusal(KafkaErrorCode.INVALID_TOPIC_EXCEPTION, problem))
                 continue
             has_default = each.replication_factor == -1 and not each.assignments
             request = each._replace(replication_factor=factor) if has_default else each

@@ -79,7 +79,7 @@ class DelayedShareFetch:
         self._only_stable = level == "read_committed"
         self._deliveries: dict[PartitionId, Delivery] = {}
         self._problems: dict[PartitionId, Problem] = {}
-        self._wanted_count = request.max_records
+        self._wanted_count = request.max_records if request.max_bytes > 0 else 0
         self._room_bytes = min(
             sources.cold_reads.memory.room_bytes(request.min_bytes, request.max_bytes),
             MAX_RESPONSE_BYTES,
@@ -246,6 +246,7 @@ class DelayedShareFetch:
             delivery.add(
                 *(shared.window, self._session.member_id, (found.start_offset, pieces, aborted)),
                 *(room, self._sources.partitions.clock.now_ms()),
+                is_first=not self._deliveries,
             )
         except CorruptBatchError as error:
             self._problems[key] = KafkaErrorCode.CORRUPT_MESSAGE, str(error)
@@ -254,6 +255,11 @@ class DelayedShareFetch:
         if delivery.count:
             self._deliveries[key] = delivery
         self._wanted_count -= delivery.count - count
+        if (
+            delivery.count
+            and 2 < shared.window.limits.delivery_limit <= delivery.acquired[-1].delivery_count
+        ):
+            self._wanted_count = 0  # the last attempt is alone in the whole response
         self._room_bytes -= delivery.size_bytes - size_bytes
         shared.replica.sent_count += delivery.count - count
         shared.replica.sent_bytes += delivery.size_bytes - size_bytes

@@ -225,12 +225,22 @@ def _unverified_transactions(problems: Problems) -> str | None:
     return "refuses batches of transactions that their coordinator does not confirm"
 
 
+def _forgotten_producers(problems: Problems) -> str | None:
+    found = [
+        each.key for each in problems.broker.replicas.replicas if each.producers.forgotten_count
+    ]
+    if not found:
+        return None
+    return f"can store retries twice in {listed(found)}: raise max.producer.ids.per.partition"
+
+
 WARNINGS: Final[dict[str, Callable[[Problems], str | None]]] = {
     "disk_almost_full": _disk_almost_full,
     "slow_syncs": _slow_syncs,
     "overloaded": _overloaded,
     "refused_connections": _refused_connections,
     "few_descriptors": _few_descriptors,
+    "forgotten_producers": _forgotten_producers,
     "unverified_transactions": _unverified_transactions,
 }
 """The kinds with which the cluster still counts as healthy."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from duolog_protocol.batches.records import BatchHeader
 from duolog_protocol.error_codes import KafkaErrorCode
+from kbroker.config import BrokerConfig
 from kbroker.partitions.producer_state import Duplicate, ProducerStates, next_sequence
 from tests.unit.kbroker.storage_support import batch, header_of
 
@@ -154,6 +155,23 @@ def test_the_number_of_producers_is_bounded_and_the_idlest_goes() -> None:
     assert len(states) == 3
     assert 1 not in states
     assert 0 in states
+    assert states.forgotten_count == 1
+
+
+def test_by_default_a_retry_is_recognized_after_any_number_of_producers() -> None:
+    states = ProducerStates(BrokerConfig(data="/").max_producer_ids_per_partition)
+    for pid in range(20_000):
+        states.replay(header(pid, 0, pid=pid))
+    assert isinstance(states.check(header(0, 0, pid=0)), Duplicate)
+
+
+def test_a_producer_that_never_appended_expires() -> None:
+    states = ProducerStates()
+    states.expect(header(0, 5))
+    states.expire(0, 100)
+    assert states.check(header(0, 6)) is not None
+    states.expire(100, 100)
+    assert states.check(header(0, 6)) is None
 
 
 def test_the_limit_of_producers_removes_no_open_transaction() -> None:
