@@ -12,7 +12,7 @@ RUN sed -n 's/^\([a-z].*\) \\$/\1/p' requirements.lock > /tmp/constraints \
     && python3 -m venv /opt/duolog \
     && DUOLOG_COMPILE=always /opt/duolog/bin/pip install --no-cache-dir --constraint /tmp/constraints '.[console,oauth]' \
     && /opt/duolog/bin/pip uninstall --yes pip setuptools \
-    && install deploy/duolog-ready deploy/kafka-tool /opt/duolog/bin/
+    && install deploy/duolog-ready deploy/kafka-start deploy/kafka-tool /opt/duolog/bin/
 
 FROM ${BASE}
 RUN command -v nc || (apt-get update && apt-get install --yes --no-install-recommends netcat-openbsd \
@@ -30,6 +30,17 @@ RUN install -d -o 10001 -g 10001 /kafka /bitnami /bitnami/kafka /bitnami/kafka/d
             mkdir -p $folder && ln -s /opt/duolog/bin/kafka-tool $folder/$tool || exit; \
         done; \
     done
+# Testcontainers calls the start scripts of these images, edits some, and writes to the working directory.
+RUN install -d -o 10001 -g 10001 /etc/confluent/docker /home/duolog /var/lib/zookeeper/log \
+    && mkdir -p /etc/kafka/docker \
+    && for script in /etc/confluent/docker/run /etc/confluent/docker/launch /etc/kafka/docker/run \
+            /usr/bin/kafka-storage /usr/bin/zookeeper-server-start; do \
+        ln -s /opt/duolog/bin/kafka-start $script || exit; \
+    done \
+    && for script in bash-config configure ensure; do \
+        echo '#!/bin/sh' | install -o 10001 -g 10001 /dev/stdin /etc/confluent/docker/$script || exit; \
+    done
+WORKDIR /home/duolog
 ENV PATH=/opt/duolog/bin:$PATH ZKSERVER_DATA=/data/zkserver KBROKER_DATA=/data/kbroker
 USER 10001:10001
 VOLUME /data
