@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 VERBS: Final = {
     "up": ("cli.servers.up", "start zkservers and kbrokers on this machine until Ctrl-C"),
     "run": ("cli.servers.run", "run a command, such as a test suite, with a temporary cluster"),
-    "fault": ("cli.servers.fault", "inject a fault into the cluster of `duolog run --faults`"),
+    "fault": ("cli.servers.fault", "inject faults into the cluster of `duolog run --faults`"),
     "server": ("cli.servers.server", "run a broker and its zkserver in one process"),
     "cluster": (
         "cli.admin.cluster",
@@ -47,6 +47,24 @@ VERBS: Final = {
     "zk": ("cli.zk", "read and change znodes, show the state of an ensemble"),
     "completion": ("cli.completion", "print a script for tab completion in bash or zsh"),
 }
+_GUESSES: Final = {
+    "start": "up",
+    "serve": "server",
+    "status": "cluster health",
+    "health": "cluster health",
+    "send": "produce",
+    "publish": "produce",
+    "read": "consume",
+    "tail": "consume",
+    "list": "topic list",
+    "ls": "topic list",
+    "create": "topic create",
+    "test": "run",
+    "chaos": "run --chaos",
+    "zookeeper": "zk",
+    "ui": "console",
+}
+"""Words that people try, and the commands that they mean."""
 _PURPOSE: Final = "Run servers for Kafka and ZooKeeper clients on this machine, and use their data."
 _EXAMPLE: Final = """\
 Example, with `duolog up` running in another terminal:
@@ -63,9 +81,23 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from .cli.interrupts import exit_on_interrupt
 
         with exit_on_interrupt():
-            return _main(arguments)
+            try:
+                return _main(arguments)
+            finally:
+                if sys.stdout is not None:
+                    sys.stdout.flush()  # at the exit, a closed pipe would print a traceback
+    except BrokenPipeError:
+        return _discard_output()
     except KeyboardInterrupt:
         return 130
+
+
+def _discard_output() -> int:
+    """Accept that the program that reads stdout, such as `head`, has exited."""
+    import os
+
+    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+    return 0
 
 
 def _main(arguments: Sequence[str] | None) -> int:
@@ -73,7 +105,7 @@ def _main(arguments: Sequence[str] | None) -> int:
     if not words or words[0] in {"-h", "--help", "help"}:
         print(usage())
         return 0 if words else 2
-    if words[0] == "--version":
+    if words[0] in {"--version", "-V", "version"}:
         from duolog_protocol.batches.walk_form import FORM
         from duolog_runtime.version import VERSION
 
@@ -81,16 +113,22 @@ def _main(arguments: Sequence[str] | None) -> int:
         return 0
     verb = VERBS.get(words[0])
     if verb is None:
-        import difflib
-
-        near = difflib.get_close_matches(words[0], VERBS, n=1, cutoff=0.0)
-        print(
-            f"duolog: unknown command {words[0]!r}; did you mean {near[0]!r}? "
-            "`duolog --help` lists all commands.",
-            file=sys.stderr,
-        )
+        text = f"unknown command {words[0]!r}{_hint(words[0])} `duolog --help` lists all commands."
+        print(f"duolog: {text}", file=sys.stderr)
         return 2
     return _run(verb[0], words[1:])
+
+
+def _hint(word: str) -> str:
+    import difflib
+
+    if word.startswith("-"):
+        return "; options follow the command."
+    if word in {"down", "stop"}:
+        return "; Ctrl-C or SIGTERM stops `duolog up`."
+    near = difflib.get_close_matches(word.lower(), VERBS, n=1, cutoff=0.7)
+    guess = _GUESSES.get(word.lower()) or "".join(near)
+    return f"; did you mean {guess!r}?" if guess else "."
 
 
 def usage() -> str:
@@ -109,11 +147,7 @@ def _run(module: str, words: list[str]) -> int:
     try:
         code: int = import_module(f"duolog_cluster.{module}").run(words)
     except BrokenPipeError:
-        # The program that reads stdout, such as `head`, has exited. That is not an error.
-        import os
-
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return 0
+        return _discard_output()
     except ConfigError as error:
         print(f"duolog: {error}", file=sys.stderr)
         return 2

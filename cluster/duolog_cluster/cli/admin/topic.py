@@ -7,15 +7,20 @@ import json
 from collections.abc import Sequence
 
 from duolog import NewTopic
-from duolog_protocol.errors import ConfigError
+from duolog_protocol.errors import (
+    ConfigError,
+    TopicAlreadyExistsError,
+    UnknownTopicOrPartitionError,
+)
 
 from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.topic_flag import with_topic_as_argument
 from ..common.waiting import admin_of
 
 
 def run(words: Sequence[str]) -> int:
     """Run one subcommand."""
-    options = _parser().parse_args(words)
+    options = _parser().parse_args(with_topic_as_argument(words, is_first=False))
     run_async(options.action(options))
     return 0
 
@@ -53,6 +58,7 @@ def _parser() -> argparse.ArgumentParser:
         metavar="NAME=VALUE",
         help="topic setting, for example durability=replicated or retention.ms=60000; repeatable",
     )
+    create.add_argument("--if-not-exists", action="store_true", help="accept a topic that exists")
     create.set_defaults(action=_create)
     listing = subcommand("list", "list topics")
     listing.set_defaults(action=_list)
@@ -87,6 +93,7 @@ def _parser() -> argparse.ArgumentParser:
     alter.set_defaults(action=_alter)
     delete = subcommand("delete", "delete topics and their records")
     delete.add_argument("names", nargs="+", metavar="TOPIC")
+    delete.add_argument("--if-exists", action="store_true", help="accept a missing topic")
     delete.set_defaults(action=_delete)
     for each in (create, listing, describe, alter, delete):
         add_bootstrap(each)
@@ -102,6 +109,15 @@ async def _create(options: argparse.Namespace) -> None:
             NewTopic(name, options.partitions, options.replication_factor, topic_configs=configs)
             for name in options.names
         ]
+        if options.if_not_exists:
+            for each in topics:
+                try:
+                    await admin.create_topics([each])
+                except TopicAlreadyExistsError:
+                    print(f"{each.name} exists")
+                else:
+                    print(f"created {each.name}")
+            return
         await admin.create_topics(topics)
     for name in options.names:
         print(f"created {name}")
@@ -178,6 +194,15 @@ async def _describe(options: argparse.Namespace) -> None:
 
 async def _delete(options: argparse.Namespace) -> None:
     async with admin_of(options) as admin:
+        if options.if_exists:
+            for name in options.names:
+                try:
+                    await admin.delete_topics([name])
+                except UnknownTopicOrPartitionError:
+                    print(f"{name} does not exist")
+                else:
+                    print(f"deleted {name}")
+            return
         await admin.delete_topics(options.names)
     for name in options.names:
         print(f"deleted {name}")

@@ -22,6 +22,7 @@ from duolog import (
 from ..common import ESCAPE, add_bootstrap, escape, parser, run_async
 from ..common.credentials import client_arguments
 from ..common.notices import notice
+from ..common.topic_flag import with_topic_as_argument
 from ..common.waiting import admin_of, connected, reported_idleness
 from .schema_options import add_registry, decoded, serde_for
 
@@ -45,7 +46,7 @@ _FORMATS: Final[dict[str, Callable[[ConsumerRecord], bytes]]] = {
 
 def run(words: Sequence[str]) -> int:
     """Print records until the end of the topic (-e), the maximum count (-c), or Ctrl-C."""
-    options = _parser().parse_args(words)
+    options = _parser().parse_args(with_topic_as_argument(words, is_first=True))
     return run_async(_run(options, formatter(options.format)))
 
 
@@ -68,7 +69,7 @@ def _parser() -> argparse.ArgumentParser:
         "  %o offset     %% percent sign\n"
         r"It also accepts the escapes \n \r \t \0 \\ and \xNN (one byte in hexadecimal).",
     )
-    found.add_argument("topic", metavar="TOPIC")
+    found.add_argument("topic", metavar="TOPIC", help="also as --topic TOPIC")
     found.add_argument(
         "-p",
         "--partition",
@@ -86,6 +87,14 @@ def _parser() -> argparse.ArgumentParser:
         "partition), or @MS (the first record at or after that time, in ms since 1970)",
     )
     found.add_argument(
+        "--from-beginning",
+        dest="offset",
+        action="store_const",
+        const="beginning",
+        default="beginning",
+        help="the same as -o beginning",
+    )
+    found.add_argument(
         "-g",
         "--group",
         metavar="GROUP",
@@ -94,7 +103,12 @@ def _parser() -> argparse.ArgumentParser:
         "applies to partitions that the group has not read yet",
     )
     found.add_argument(
-        "-c", "--count", type=int, metavar="N", help="exit after printing this number of records"
+        "-c",
+        "--count",
+        "--max-messages",
+        type=int,
+        metavar="N",
+        help="exit after printing this number of records",
     )
     found.add_argument(
         "-e", "--exit", action="store_true", help="exit at the current end of the topic"

@@ -18,6 +18,7 @@ from ..common import add_bootstrap, parser, run_async, unescaped
 from ..common.credentials import client_arguments
 from ..common.notices import NOTICE_S, say
 from ..common.text_input import STDIN, Line, read_lines
+from ..common.topic_flag import with_topic_as_argument
 from ..common.waiting import broker_addresses, connected, problem_of
 from .schema_options import add_registry, serde_for
 
@@ -34,7 +35,7 @@ _TOPIC_SECONDS: Final = 3.0
 
 def run(words: Sequence[str]) -> int:
     """Send every line. Raises Error if a record was not acknowledged."""
-    options = _parser().parse_args(words)
+    options = _parser().parse_args(with_topic_as_argument(words, is_first=True))
     return run_async(_produce(options))
 
 
@@ -45,7 +46,7 @@ def _parser() -> argparse.ArgumentParser:
         "An empty line is a record with an empty value. A byte-order mark at the start of a file\n"
         "is not part of the first record, and text in UTF-16 is converted to UTF-8.",
     )
-    found.add_argument("topic", metavar="TOPIC")
+    found.add_argument("topic", metavar="TOPIC", help="also as --topic TOPIC")
     found.add_argument(
         "files", nargs="*", metavar="FILE", help="file to read; - is stdin (default)"
     )
@@ -55,6 +56,15 @@ def _parser() -> argparse.ArgumentParser:
         metavar="SEP",
         help=r"text between the key and the value in each line, also with the escapes \t \n \r \0 "
         r"\\ and \xNN; a line without it has no key, nor has any line if SEP is empty",
+    )
+    found.add_argument(
+        "-H",
+        "--header",
+        type=_header,
+        action="append",
+        default=[],
+        metavar="NAME=VALUE",
+        help="header of each record; NAME alone has the value null; repeatable",
     )
     found.add_argument(
         "-p",
@@ -102,6 +112,13 @@ def _parser() -> argparse.ArgumentParser:
     add_registry(found)
     add_bootstrap(found)
     return found
+
+
+def _header(text: str) -> tuple[str, bytes | None]:
+    name, equals, value = text.partition("=")
+    if not name or not _is_text(os.fsencode(name)):
+        raise argparse.ArgumentTypeError(f"{text!r} must be NAME=VALUE, with a name in UTF-8")
+    return name, os.fsencode(value) if equals else None
 
 
 class _Results:
@@ -196,7 +213,9 @@ async def _send_lines(
                     if serde is not None and key is None and not value.strip():
                         continue  # an empty line is no JSON
                     parts = await _encoded(serde, options, value, key) if serde else (value, key)
-                    future = await producer.send(topic, *parts, partition=partition)
+                    future = await producer.send(
+                        topic, *parts, partition=partition, headers=options.header
+                    )
                 except Error as error:
                     raise Error(f"{line.place}: {error}") from error
                 future.add_done_callback(partial(results.on_done, line))
