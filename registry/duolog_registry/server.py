@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import base64
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager, suppress
 from typing import Any
 
 from aiohttp import web
+from aiohttp.typedefs import Middleware
 
 from .rest import Api
 from .web.logins import Credentials, Logins
@@ -17,8 +18,13 @@ from .worker import Worker
 
 
 @asynccontextmanager
-async def serving(client: Mapping[str, Any], listener: Listener) -> AsyncIterator[str]:
-    """Run a registry, and yield its URL. `client` has arguments of `Admin`."""
+async def serving(
+    client: Mapping[str, Any], listener: Listener, middlewares: Sequence[Middleware] = ()
+) -> AsyncIterator[str]:
+    """Run a registry, and yield its URL. `client` has arguments of `Admin`.
+
+    Each request passes the `middlewares` before its login.
+    """
     logins, worker = Logins({**client, "client_id": "duolog-registry"}), Worker()
 
     @web.middleware
@@ -34,7 +40,11 @@ async def serving(client: Mapping[str, Any], listener: Listener) -> AsyncIterato
             return await handler(request)
 
     routes = Api(worker).routes()
-    async with aclosing(logins), aclosing(worker), listening(listener, routes, authenticate) as url:
+    async with (
+        aclosing(logins),
+        aclosing(worker),
+        listening(listener, routes, *middlewares, authenticate) as url,
+    ):
         yield url
 
 

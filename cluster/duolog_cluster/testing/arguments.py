@@ -1,12 +1,21 @@
-"""Check the arguments of a test cluster before any server starts."""
+"""Settings and topics, in the spellings that the fixture, `run`, `up` and `server` all accept."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Mapping
 from dataclasses import fields
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
 from duolog_protocol.errors import ConfigError
+
+if TYPE_CHECKING:
+    from duolog import NewTopic
+
+TOPIC_FORM: Final = "NAME[:PARTITIONS[:REPLICAS]][:SETTING=VALUE,...]"
+_TOPIC: Final = r"([\w.-]+)(?::([1-9]\d{0,5})?(?::([1-9]\d{0,3})?)?)?(?::([a-z].*))?"
+_OF_CONTAINERS: Final = ("zookeeper.connect", "process.roles", "controller.quorum.voters")
+"""Settings that connect a container to others. These clusters have their own zkservers."""
 
 
 def check_names(given: Mapping[str, Any], known: Collection[str], advice: str) -> None:
@@ -22,9 +31,7 @@ def check_names(given: Mapping[str, Any], known: Collection[str], advice: str) -
 
 def checked_settings(daemon: str, given: object, *configs: type) -> dict[str, Any]:
     """Return the settings with `.` and `-` in their names replaced by `_`. Raises ConfigError."""
-    if not isinstance(given, Mapping):
-        raise ConfigError(daemon, given, "must be a dict of names and values")
-    found = {str(name).replace(".", "_").replace("-", "_"): given[name] for name in given}
+    found = {re.sub("[.-]", "_", name): value for name, value in _named(daemon, given).items()}
     defaults = {each.name: each.default for config in configs for each in fields(config)}
     check_names(found, defaults, f"see `{daemon} --help`")
     for name, value in found.items():
@@ -33,9 +40,99 @@ def checked_settings(daemon: str, given: object, *configs: type) -> dict[str, An
     return found
 
 
-def checked_topics(given: object) -> dict[str, int]:
-    """Return the number of partitions of each topic. Raises ConfigError."""
-    if isinstance(given, Mapping) and all(isinstance(each, int) for each in given.values()):
-        return dict(given)
-    rule = "must map names to numbers of partitions, such as {'orders': 3}"
+def _named(argument: str, given: object) -> dict[str, Any]:
+    if not isinstance(given, Mapping):
+        raise ConfigError(argument, given, "must be a dict of names and values")
+    return {str(name): value for name, value in given.items()}
+
+
+def text_of(value: object) -> str:
+    """Return a value as Kafka's settings write it."""
+    if isinstance(value, list | tuple):
+        return ",".join(map(text_of, value))
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def kafka_name(name: str) -> str:
+    """Convert a flag, a field or the variable of an image to Kafka's name of the setting."""
+    bare = re.sub("^(KAFKA_CFG_|KAFKA_|KBROKER_|--)", "", name.strip())
+    if "." in bare:
+        return bare.lower()  # the name of a listener in it can contain `_` and `-`
+    return re.sub("_{1,3}", lambda run: "._-"[len(run[0]) - 1], bare.lower().replace("-", "_"))
+
+
+def broker_fields(given: object) -> tuple[dict[str, Any], list[str]]:
+    """Convert settings to fields of `BrokerConfig`; also return those without effect.
+
+    A value that has the name and the type of a field stays as it is. Raises ConfigError.
+    """
+    from kbroker.config import BrokerConfig
+
+    named, kept, texts = _named("broker_settings", given), {}, {}
+    defaults = {each.name: each.default for each in fields(BrokerConfig)}
+    has_controllers = "controller.listener.names" in map(kafka_name, named)
+    for name, value in named.items():
+        field = re.sub("[.-]", "_", name)
+        is_number_as_text = isinstance(value, str) and isinstance(defaults.get(field), int | float)
+        if field in defaults and not (is_number_as_text or has_controllers):
+            kept[field] = value
+        else:
+            texts[kafka_name(name)] = text_of(value)
+    converted, without_effect = converted_settings(texts)
+    return converted | kept, without_effect
+
+
+def converted_settings(texts: Mapping[str, str]) -> tuple[dict[str, Any], list[str]]:
+    """Like `broker_fields`, for Kafka's names and texts."""
+    if not texts:
+        return {}, []
+    from kbroker.config import BrokerConfig
+    from kbroker.settings.kafka_config import KafkaSettings
+
+    settings = KafkaSettings({k: v for k, v in texts.items() if k not in _OF_CONTAINERS})
+    known = [each.name.replace("_", ".") for each in fields(BrokerConfig)]
+    # The value of an unknown setting can be a secret.
+    check_names(dict.fromkeys(settings.unknown, "..."), known, "see `kbroker --help`")
+    if settings.has_jaas:
+        rule = "needs `duolog server`; `up` has --secure, and a fixture has security= and users="
+        raise ConfigError("sasl.jaas.config", "...", rule)
+    config = settings.load([] if "data" in settings.fields else ["--data", "unused"], {})
+    found = {field: getattr(config, field) for field in settings.fields}
+    return found, [*settings.without_effect, *[each for each in texts if each in _OF_CONTAINERS]]
+
+
+def topic_of(text: str) -> NewTopic:
+    """Parse the text of a topic, such as orders:3. Raises ConfigError."""
+    from duolog import NewTopic
+
+    parts = re.fullmatch(_TOPIC, text)
+    if parts is None:
+        raise ConfigError("topic", text, f"must be {TOPIC_FORM}, such as orders:3")
+    settings = parts[4] or ""
+    if settings and "=" not in settings:
+        settings = f"cleanup.policy={settings}"
+    pairs = [each.partition("=") for each in re.split(r"[,:](?=[a-z][\w.]*=)", settings) if each]
+    configs = {name: value for name, _, value in pairs} or None
+    return NewTopic(parts[1], int(parts[2] or -1), int(parts[3] or -1), topic_configs=configs)
+
+
+def checked_topics(given: object) -> list[NewTopic]:
+    """Return the topics of a dict or of a list of texts. Raises ConfigError."""
+    if isinstance(given, list | tuple | set) and all(isinstance(each, str) for each in given):
+        return [topic_of(each) for each in given]
+    if isinstance(given, Mapping) and all(isinstance(x, int | Mapping) for x in given.values()):
+        return [_topic(name, each) for name, each in given.items()]
+    rule = (
+        "must map names to numbers of partitions, such as {'orders': 3}, or to settings, such as "
+        "{'orders': {'partitions': 3, 'cleanup.policy': 'compact'}}"
+    )
     raise ConfigError("topics", given, rule)
+
+
+def _topic(name: str, given: int | Mapping[str, Any]) -> NewTopic:
+    from duolog import NewTopic
+
+    settings = {"partitions": given} if isinstance(given, int) else dict(given)
+    sizes = settings.pop("partitions", -1), settings.pop("replicas", -1)
+    configs = {key.replace("_", "."): text_of(value) for key, value in settings.items()}
+    return NewTopic(name, *sizes, topic_configs=configs or None)

@@ -9,54 +9,72 @@ until they are done; they can be called from any thread, also from a coroutine.
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 import os
-from collections.abc import Coroutine, Iterable, Sequence
+import sys
+from collections.abc import Callable, Coroutine, Sequence
+from functools import partial, wraps
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
 
-from duolog_protocol.errors import Error
-from kbroker.config import BrokerConfig
-from kbroker.server.broker import Broker
+from .arguments import broker_fields, check_names
+from .backends import InProcess, Isolated
+from .channel import is_cooperative
+from .cluster import Cluster
+from .member import Member
 
-from .arguments import check_names, checked_settings
-from .cluster import SERVE_SECONDS, Cluster, Member, describe_partition
-from .request_faults import RequestFault
-from .server_thread import ServerThread
-
+P = ParamSpec("P")
 T = TypeVar("T")
 
-_REPORTED_EVENTS: Final = 20
-_REPORTED_PARTITIONS: Final = 20
+
+def _direct(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+    """Return a method that calls a method of `Cluster`, wherever the cluster runs."""
+
+    def call(self: BlockingCluster, /, *arguments: P.args, **keywords: P.kwargs) -> T:
+        __tracebackhide__ = True
+        return cast(T, self._backend.call(method.__name__, *arguments, **keywords))
+
+    wraps(method)(call)
+    return call
+
+
+def _blocking(
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Any, P], T]:
+    """Like `_direct`, for a coroutine."""
+    return cast("Callable[Concatenate[Any, P], T]", _direct(method))
+
+
+def needs_isolation() -> bool:
+    """Return whether this process has replaced functions that the servers need."""
+    fakes = sys.modules.get("pyfakefs.fake_filesystem_unittest")
+    # Under pytest, pyfakefs is loaded whenever it is installed; the plugin looks at the tests.
+    has_fakes = fakes and (fakes.Patcher.PATCHER or "pyfakefs.pytest_plugin" not in sys.modules)
+    return bool(has_fakes) or is_cooperative()
 
 
 class BlockingCluster:
     """A cluster for synchronous code. The arguments are those of `Cluster`, except `threads`.
 
-    With three or more brokers, all topics have three replicas by default.
+    With three or more brokers, all topics have three replicas by default. Under gevent, eventlet
+    and pyfakefs, `isolated` is true by default.
     """
 
     def __init__(self, **arguments: Any) -> None:
         known = sorted(inspect.signature(Cluster).parameters.keys() - {"threads"})
         check_names(arguments, known, f"use {', '.join(known)}")
         if arguments.get("brokers", 1) >= 3:
-            given = checked_settings(
-                "kbroker", arguments.get("broker_settings") or {}, BrokerConfig
-            )
+            given, _ = broker_fields(arguments.get("broker_settings") or {})
             arguments["broker_settings"] = {"default_replication_factor": 3, **given}
-        self._cluster = Cluster(**arguments, threads=True)
-        self._control: ServerThread | None = None
-        """Runs the coroutines of the cluster; None while it is not started."""
+        isolated = arguments.pop("isolated", None)
+        self.is_isolated = needs_isolation() if isolated is None else bool(isolated)
+        """Whether the servers run in a child process."""
+        self._backend = Isolated(arguments) if self.is_isolated else InProcess(arguments)
 
     def __enter__(self) -> Self:
         """Start all servers. Return when they serve."""
-        self._control = ServerThread("cluster")
-        try:
-            self._wait(self._cluster.__aenter__())
-        except BaseException:
-            self._control.close()
-            self._control = None
-            raise
+        self._backend.start()
         return self
 
     def __exit__(
@@ -66,48 +84,28 @@ class BlockingCluster:
         traceback: TracebackType | None,
     ) -> None:
         """Stop all servers and delete their data, unless it was given a directory."""
-        if self._control is not None:
-            self._wait(self._cluster.close())
-            self._control.close()
-            self._control = None
-
-    def _wait(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        if self._control is None:
-            coroutine.close()
-            raise Error("the cluster is not running: use it inside its `with` block")
-        return self._control.call(coroutine)
+        self._backend.stop()
 
     # ---- addresses -----------------------------------------------------------------------------
 
     @property
     def bootstrap_servers(self) -> str:
         """Addresses of the brokers, separated by commas."""
-        return self._cluster.bootstrap_servers
+        return str(self._backend.get("bootstrap_servers"))
 
     @property
     def zookeeper(self) -> str:
         """Client addresses of the zkservers, separated by commas."""
-        return self._cluster.zookeeper
+        return str(self._backend.get("zookeeper"))
 
     @property
     def schema_registry_url(self) -> str:
         """URL of a schema registry, which starts at the first use. Needs the extra `registry`."""
-        return self._cluster.schema_registry_url
+        return str(self._backend.get("schema_registry_url"))
 
-    def client_settings(self, user: str = "admin") -> dict[str, Any]:
-        """Return the arguments with which a client of duolog or aiokafka connects as a user."""
-        return self._cluster.client_settings(user)
-
-    def confluent_settings(self, user: str = "admin") -> dict[str, Any]:
-        """Return the settings with which a client of confluent-kafka connects as a user."""
-        return self._cluster.confluent_settings(user)
-
-    def token(self, user: str, seconds: int = 3600) -> str:
-        """Return an OAuth token for a user; with negative `seconds`, it has expired."""
-        access = self._cluster.access
-        if access is None or access.issuer is None:
-            raise Error('the cluster accepts no tokens: set sasl_mechanism="OAUTHBEARER"')
-        return access.issuer.token(user, seconds)
+    client_settings = _direct(Cluster.client_settings)
+    confluent_settings = _direct(Cluster.confluent_settings)
+    token = _direct(Cluster.token)
 
     @property
     def environment(self) -> dict[str, str]:
@@ -123,8 +121,8 @@ class BlockingCluster:
             "DUOLOG_BOOTSTRAP_SERVERS": self.bootstrap_servers,
             "DUOLOG_ZOOKEEPER": self.zookeeper,
         }
-        if self._cluster.access:
-            addresses["DUOLOG_COMMAND_CONFIG"] = self._cluster.access.command_config
+        if access := self._backend.get("access"):
+            addresses["DUOLOG_COMMAND_CONFIG"] = access.command_config
         return {**os.environ, **addresses}
 
     # ---- servers -------------------------------------------------------------------------------
@@ -132,96 +130,83 @@ class BlockingCluster:
     @property
     def brokers(self) -> Sequence[Member]:
         """The brokers, in the order of their start."""
-        return self._cluster.brokers
+        return cast(Sequence[Member], self._backend.get("brokers"))
 
     @property
     def zk_servers(self) -> Sequence[Member]:
         """The zkservers, ordered by server id."""
-        return self._cluster.zk_servers
+        return cast(Sequence[Member], self._backend.get("zk_servers"))
 
     @property
     def zk_leader(self) -> Member | None:
         """The zkserver that leads the ensemble, or None."""
-        return self._cluster.zk_leader
+        return cast(Member | None, self._backend.get("zk_leader"))
 
-    def kill(self, member: Member) -> None:
-        """End a server as SIGKILL would."""
-        self._wait(self._cluster.kill(member))
+    # ---- questions -----------------------------------------------------------------------------
 
-    def restart(self, member: Member) -> None:
-        """Stop a server cleanly if it runs, and start it again on its port and directory."""
-        self._wait(self._cluster.restart(member))
+    leader = _blocking(Cluster.leader)
+    wait_isr = _blocking(Cluster.wait_isr)
+    create_topic = _blocking(Cluster.create_topic)
+    produce = _blocking(Cluster.produce)
+    records = _blocking(Cluster.records)
+    wait_consumed = _blocking(Cluster.wait_consumed)
+    wait_members = _blocking(Cluster.wait_members)
+    requests = _blocking(Cluster.requests)
+    findings = _blocking(Cluster.findings)
+    describe = _direct(Cluster.describe)
 
-    def pause(self, member: Member) -> None:
-        """Suspend a server as SIGSTOP does, until `resume`."""
-        self._cluster.pause(member)
+    # ---- faults --------------------------------------------------------------------------------
 
-    def resume(self, member: Member) -> None:
-        """Continue a paused server."""
-        self._cluster.resume(member)
-
-    def leader(self, topic: str, partition: int = 0, *, timeout: float = SERVE_SECONDS) -> Member:
-        """Return the broker that leads a partition: see `Cluster.leader`."""
-        return self._wait(self._cluster.leader(topic, partition, timeout=timeout))
-
-    def wait_isr(
-        self,
-        topic: str,
-        partition: int | None = None,
-        *,
-        size: int | None = None,
-        timeout: float = SERVE_SECONDS,
-    ) -> None:
-        """Wait until replicas are in sync: see `Cluster.wait_isr`."""
-        self._wait(self._cluster.wait_isr(topic, partition, size=size, timeout=timeout))
-
-    def move_leader(
-        self,
-        topic: str,
-        partition: int = 0,
-        *,
-        to: Member | None = None,
-        timeout: float = SERVE_SECONDS,
-    ) -> Member:
-        """Give a partition another leader, and return it: see `Cluster.move_leader`."""
-        return self._wait(self._cluster.move_leader(topic, partition, to=to, timeout=timeout))
-
-    def expire_session(self, client_id: tuple[int, bytes] | None) -> None:
-        """End the ZooKeeper session of a client: see `Cluster.expire_session`."""
-        self._wait(self._cluster.expire_session(client_id))
-
-    def fail_requests(
-        self, api: str, error: str | int, *, topic: str | None = None, count: int = 1
-    ) -> RequestFault:
-        """Refuse the next requests of one API: see `Cluster.fail_requests`."""
-        return self._cluster.fail_requests(api, error, topic=topic, count=count)
-
-    def describe(self) -> str:
-        """Return the servers with their latest warnings, and the partitions, for test reports."""
-        lines = [_describe(each) for each in (*self.zk_servers, *self.brokers)]
-        partitions = [
-            f"partition {name}-{number}: {describe_partition(state)}"
-            for image in self._cluster.images()[:1]
-            for name, topic in sorted(image.topics.items())
-            if not name.startswith("__")
-            for number, state in topic.partitions.items()
-        ]
-        if (more := len(partitions) - _REPORTED_PARTITIONS) > 0:
-            partitions[_REPORTED_PARTITIONS:] = [f"and {more} more"]
-        return "\n".join(lines + partitions)
+    kill = _blocking(Cluster.kill)
+    stop = _blocking(Cluster.stop)
+    restart = _blocking(Cluster.restart)
+    move_leader = _blocking(Cluster.move_leader)
+    expire_session = _blocking(Cluster.expire_session)
+    isolate = _blocking(Cluster.isolate)
+    drop_connections = _blocking(Cluster.drop_connections)
+    rebalance = _blocking(Cluster.rebalance)
+    evict = _blocking(Cluster.evict)
+    redeliver = _blocking(Cluster.redeliver)
+    advance_time = _blocking(Cluster.advance_time)
+    pause = _direct(Cluster.pause)
+    resume = _direct(Cluster.resume)
+    heal = _direct(Cluster.heal)
+    fill_disk = _direct(Cluster.fill_disk)
+    free_disk = _direct(Cluster.free_disk)
+    fail_requests = _direct(Cluster.fail_requests)
+    delay_responses = _direct(Cluster.delay_responses)
+    drop_responses = _direct(Cluster.drop_responses)
+    fail_registry = _direct(Cluster.fail_registry)
+    delay_registry = _direct(Cluster.delay_registry)
+    faults = _direct(Cluster.faults)
+    remove_faults = _direct(Cluster.remove_faults)
+    set_chaos = _direct(Cluster.set_chaos)
+    chaos_faults = _direct(Cluster.chaos_faults)
 
 
-def _describe(member: Member) -> str:
-    state = "stopped"
-    if member.is_paused:
-        state = "paused"
-    elif member.is_running:
-        state = "running"
-    if isinstance(member.server, Broker) and member.server.control is not None:
-        state += f", id {member.broker_id}"
-    events: Iterable[str] = (
-        f"  {level}: {event} " + " ".join(f"{name}={value!r}" for name, value in values.items())
-        for level, event, values in member.log.records
-        if level in {"warning", "error"}
-    )
-    return "\n".join([f"{member.name} {member.address} {state}", *list(events)[-_REPORTED_EVENTS:]])
+class AwaitedCluster:
+    """`Cluster(isolated=True)`: its coroutines wait for the child process on a thread."""
+
+    def __init__(self, arguments: dict[str, Any]) -> None:
+        own = ("isolated", "threads")
+        self._backend = Isolated({k: v for k, v in arguments.items() if k not in own})
+
+    async def __aenter__(self) -> Self:
+        await asyncio.to_thread(self._backend.start)
+        return self
+
+    async def __aexit__(self, *_exc: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """See `Cluster.close`."""
+        await asyncio.to_thread(self._backend.stop)
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        method = getattr(Cluster, name, None)
+        if not callable(method):
+            return self._backend.get(name)
+        call = partial(self._backend.call, name)
+        return partial(asyncio.to_thread, call) if inspect.iscoroutinefunction(method) else call

@@ -8,85 +8,68 @@ All servers run on the caller's event loop, or with `threads=True` each on a sep
 they also serve programs that block, and can be paused. `blocking.BlockingCluster` is this class for
 tests without asyncio.
 
-This module owns the lifetime and the directories of its servers, and none of their behaviour.
+This module owns the lifetime and the directories of its servers. The faults and the questions are
+methods of its parts.
 """
 
 from __future__ import annotations
 
 import asyncio
 import random
-import shutil
-import tempfile
+from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
+from posix import urandom
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, cast
 
-from duolog import Admin, NewTopic, TopicPartition, ZkClient
+from duolog import Admin, ZkClient
 from duolog_protocol.errors import ConfigError, Error, SessionExpiredError
 from duolog_runtime.clocks import Clock, RealClock
 from duolog_runtime.disk import DiskExecutor, DiskThread, DiskThreads
-from duolog_runtime.files import Files, RealFiles
+from duolog_runtime.files import Files
 from duolog_runtime.logs import Logger, RecordingLogger
 from duolog_runtime.version import VERSION
 from kbroker.config import BrokerConfig
-from kbroker.controller.leader_election import steady_members
-from kbroker.controller.metadata_image import MetadataImage, PartitionImage
 from kbroker.server.broker import Broker
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
 
 from ..launch.zk_members import client_port, keep_members, members_in, new_members
-from .arguments import checked_settings, checked_topics
+from . import shield
+from .arguments import broker_fields, checked_settings, checked_topics
+from .chaos import Chaos
+from .findings import Findings
+from .group_faults import GroupFaults
 from .inprocess_zk import ZkMember, new_zk_node
+from .interceptor import KEPT_REQUESTS, Interceptor, Observers
+from .member import OWN_CLIENT_ID, POLL_SECONDS, find_member, on_its_loop, serving
+from .member import SERVE_SECONDS as SERVE_SECONDS  # noqa: PLC0414 - a public name
+from .member import Member as Member  # noqa: PLC0414 - a public name
+from .methods import of_part
+from .partitions import Partitions
+from .partitions import describe_partition as describe_partition  # noqa: PLC0414 - a public name
+from .questions import Questions
 from .registry_thread import RegistryThread
-from .request_faults import RequestFault, RequestFaults
+from .report import describe_cluster
+from .request_faults import RequestFaults
+from .server_faults import ServerFaults
 from .server_thread import ServerThread
 from .temporary_files import LoopDisk, TemporaryFiles
+from .time_travel import TimeTravel
 
 if TYPE_CHECKING:
     from ..security.cluster_access import ClusterAccess
 
 T = TypeVar("T")
 
-SERVE_SECONDS: Final = 30.0
-_POLL_SECONDS: Final = 0.002
-"""Interval between two checks of a server that is not ready yet."""
+_ID_BITS: Final = 63
 
 
-class Member:
-    """One server of the cluster."""
+class _ServerRandom(random.Random):
+    """The seed fixes choices, such as the places of replicas. Ids must never repeat."""
 
-    def __init__(self, name: str, log: RecordingLogger) -> None:
-        self.name = name
-        self.log = log
-        """Log events of this server; they survive restarts."""
-        self.port = 0
-        self.stop = asyncio.Event()
-        self.task: asyncio.Task[None] | None = None
-        self.server: Any = None
-        """The daemon's own object: a kbroker `Broker`, or a `ZkMember` around a `ZkServer`."""
-        self.thread: ServerThread | None = None
-        """The thread on which the server runs; None means the caller's event loop."""
-
-    @property
-    def address(self) -> str:
-        """HOST:PORT for clients."""
-        return f"127.0.0.1:{self.port}"
-
-    @property
-    def broker_id(self) -> int:
-        """Id of a broker that was started, as clients see it."""
-        return int(self.server.control.broker_id)
-
-    @property
-    def is_paused(self) -> bool:
-        """Whether the server is suspended by `Cluster.pause`."""
-        return self.thread is not None and self.thread.is_paused
-
-    @property
-    def is_running(self) -> bool:
-        """Whether the server's task is running."""
-        return self.task is not None and not self.task.done()
+    def getrandbits(self, k: int) -> int:
+        bits = super().getrandbits(k)
+        return bits if k < _ID_BITS else int.from_bytes(urandom(k // 8 + 1)) % (1 << k)
 
 
 class Cluster:
@@ -94,8 +77,11 @@ class Cluster:
 
     With more than one zkserver, they form an ensemble. `data` is a directory to keep; without it,
     the data is temporary and never synced to the disk. `topics` maps names to numbers of
-    partitions; these topics exist when the cluster has started. `broker_settings` and `zk_settings`
-    are fields of the daemons' configurations. `threads`: see the module.
+    partitions, or to dicts with `partitions`, `replicas` and topic settings; these topics exist
+    when the cluster has started. `broker_settings` have kbroker's or Kafka's names, `zk_settings`
+    those of zkserver. `port`, `zk_port` and `broker_id` are those of the first server; the others
+    get the following numbers. `threads`: see the module. `chaos` is a seed: see `set_chaos`.
+    `isolated` runs the servers in a child process.
 
     With three or more brokers, `topics` have three replicas, unless `broker_settings` has a
     `default_replication_factor`.
@@ -117,12 +103,17 @@ class Cluster:
         clock: Clock | None = None,
         broker_settings: dict[str, Any] | None = None,
         zk_settings: dict[str, Any] | None = None,
-        topics: dict[str, int] | None = None,
+        topics: Mapping[str, int | Mapping[str, Any]] | Sequence[str] | None = None,
         threads: bool = False,
         security: str = "PLAINTEXT",
         users: Mapping[str, str] | Iterable[str] = (),
         acls: Iterable[Sequence[str]] | None = None,
         sasl_mechanism: str = "SCRAM-SHA-512",
+        port: int = 0,
+        zk_port: int = 0,
+        broker_id: int = -1,
+        chaos: int | None = None,
+        isolated: bool = False,
     ) -> None:
         self.access: ClusterAccess | None = None
         """Certificates and tokens of a secured cluster."""
@@ -132,22 +123,57 @@ class Cluster:
             self.access = cluster_access.ClusterAccess(security, sasl_mechanism, users, acls)
         self._directory = data
         self._own_directory = data is None
-        self._files = files or (TemporaryFiles() if data is None else RealFiles())
+        self._files = files or (TemporaryFiles() if data is None else shield.ShieldedFiles())
         self._clock = clock or RealClock()
         self._rng = random.Random(seed)
-        self._broker_settings = checked_settings("kbroker", broker_settings or {}, BrokerConfig)
+        self._broker_settings, self.settings_without_effect = broker_fields(broker_settings or {})
+        port = self._broker_settings.pop("port", port)
+        self._first_broker_id = self._broker_settings.pop("broker_id", broker_id)
+        if brokers > 1 and "data" in self._broker_settings:
+            rule = "would be shared by all brokers: use the argument data"
+            raise ConfigError("log.dirs", self._broker_settings["data"], rule)
         self._zk_settings = checked_settings(
             "zkserver", zk_settings or {}, ServerConfig, CoreConfig
         )
         self._topics = checked_topics(topics or {})
         self._has_threads = threads
-        self._request_faults = RequestFaults()
         self._registry: RegistryThread | None = None
         self.zk_servers = [Member(f"zk-{n + 1}", RecordingLogger()) for n in range(zk)]
         """The zkservers, ordered by server id; ids start at 1."""
         self._zk_members: list[str] = []
         """Ensemble members, in the format of zkserver's setting `servers`; empty if standalone."""
         self.brokers = [Member(f"broker-{n + 1}", RecordingLogger()) for n in range(brokers)]
+        for name, first, members in (
+            ("port", port, self.brokers),
+            ("zk_port", zk_port, self.zk_servers),
+        ):
+            if not (isinstance(first, int) and 0 <= first <= 65536 - len(members)):
+                raise ConfigError(name, first, "must be the number of a port, or 0 for any")
+            for at, member in enumerate(members):
+                member.port = first and first + at
+        self._request_faults = RequestFaults(self.brokers, seed)
+        self._server_faults = ServerFaults(self._members(), self._files, self._request_faults)
+        self._findings = Findings(self.brokers)
+        self._chaos = Chaos(self, self._findings, chaos)
+        requests = deque[Any](maxlen=KEPT_REQUESTS)
+        self._observers = Observers(self._request_faults, requests, self._findings, self._chaos)
+        self._partitions = Partitions(self.brokers, self._new_admin)
+        self._groups = GroupFaults(self.brokers, self._new_admin)
+        self._time = TimeTravel(self.brokers, self._clock, self._findings.group_ages_ms)
+        self._questions = Questions(self._own_settings, self._partitions, requests)
+
+    def __new__(cls, *_: Any, **arguments: Any) -> Self:
+        """Return a proxy with the same methods for `isolated=True`."""
+        if not arguments.get("isolated"):
+            return super().__new__(cls)
+        from .blocking import AwaitedCluster
+
+        return cast(Self, AwaitedCluster(arguments))
+
+    vars(__new__)["__wrapped__"] = __init__  # the signature of the class, for `inspect`
+
+    def _members(self) -> list[Member]:
+        return [*self.zk_servers, *self.brokers]
 
     @property
     def zk(self) -> Member:
@@ -176,7 +202,7 @@ class Cluster:
         if self._registry is None:
             if not any(each.is_running for each in (*self.brokers, *self.zk_servers)):
                 raise Error("the cluster is not running: use it inside its `with` block")
-            self._registry = RegistryThread(self.client_settings())
+            self._registry = RegistryThread(self.client_settings(), self._request_faults)
         return self._registry.url
 
     def client_settings(self, user: str = "admin") -> dict[str, Any]:
@@ -189,16 +215,45 @@ class Cluster:
         login = self.access.confluent_settings(user) if self.access else {}
         return {"bootstrap.servers": self.bootstrap_servers, **login}
 
+    def token(self, user: str, seconds: int = 3600) -> str:
+        """Return an OAuth token for a user; with negative `seconds`, it has expired."""
+        if self.access is None or self.access.issuer is None:
+            raise Error('the cluster accepts no tokens: set sasl_mechanism="OAUTHBEARER"')
+        return self.access.issuer.token(user, seconds)
+
+    def _own_settings(self) -> dict[str, Any]:
+        """Return the arguments of a client that no fault affects."""
+        addresses = ",".join(each.address for each in self.brokers if each.is_serving)
+        own = {"client_id": OWN_CLIENT_ID, "retry_backoff_ms": 10, "reconnect_backoff_ms": 10}
+        return (
+            self.client_settings() | own | ({"bootstrap_servers": addresses} if addresses else {})
+        )
+
+    def _new_admin(self) -> Admin:
+        return Admin(**self._own_settings())
+
+    def describe(self) -> str:
+        """Return the servers with their latest warnings, the partitions and the faults."""
+        faults = [f"fault {each!r}" for each in self.faults()]
+        return "\n".join(describe_cluster(self._members(), self.images()) + faults)
+
     async def __aenter__(self) -> Self:
         """Start all servers. Return when the zkservers serve and the brokers are registered."""
         if self._directory is None:
-            self._directory = tempfile.mkdtemp(prefix="duolog-cluster-")
+            self._directory = shield.new_directory("duolog-cluster-")
+        shield.shield_event_loops()
+        shield.running_clusters.add(self._members)
+        self._chaos.loop = asyncio.get_running_loop()
         try:
             if self.access:
                 self.access.create_files(self._directory)
             if self._has_threads:
-                for member in (*self.zk_servers, *self.brokers):
+                loops = []
+                for member in self._members():
                     member.thread = ServerThread(member.name)
+                    loops.append(member.thread.loop)
+                for loop in loops:
+                    loop.peers.update(loops)
             if len(self.zk_servers) > 1:
                 self._load_or_create_zk_members(self._directory)
             for each in self.zk_servers:
@@ -208,20 +263,31 @@ class Cluster:
                 await self.start_broker(broker)
             await self._until_brokers_know_each_other()
             if self.access and self.brokers:
-                async with asyncio.timeout(SERVE_SECONDS), Admin(**self.client_settings()) as admin:
-                    await self.access.create_users_and_acls(admin, self._serving())
+                async with asyncio.timeout(SERVE_SECONDS), self._new_admin() as admin:
+                    await self.access.create_users_and_acls(admin, serving(self.brokers))
             if self._topics:
-                factor = 3 if len(self.brokers) >= 3 else 1
-                factor = self._broker_settings.get("default_replication_factor", factor)
-                async with Admin(**self.client_settings()) as admin:
-                    new = [NewTopic(name, count, factor) for name, count in self._topics.items()]
-                    await admin.create_topics(new)
-                for name in self._topics:
-                    await self.wait_isr(name)
+                await self._create_topics()
         except BaseException:
             await self.close()
             raise
         return self
+
+    async def _create_topics(self) -> None:
+        """Create the topics of the start, unless the kept data has them."""
+        factor = 3 if len(self.brokers) >= 3 else 1
+        factor = self._broker_settings.get("default_replication_factor", factor)
+        known = self.images()[0].topics if self.brokers else {}
+        new = [
+            each._replace(replication_factor=factor) if each.replication_factor < 0 else each
+            for each in self._topics
+            if each.name not in known
+        ]
+        if new:
+            async with self._new_admin() as admin:
+                await admin.create_topics(new)
+        for each in self._topics:
+            await self._partitions.until_known(each.name, SERVE_SECONDS)
+            await self.wait_isr(each.name)
 
     async def __aexit__(self, *_exc: object) -> None:
         """Stop all servers, the brokers first."""
@@ -229,10 +295,15 @@ class Cluster:
 
     async def close(self) -> None:
         """Stop all servers and remove the directory if this cluster created it. Idempotent."""
+        self._chaos.seed = None
+        await self._chaos.settle()
+        await self._questions.close()
+        self.heal()
+        self.free_disk()
         registry, self._registry = self._registry, None
         if registry is not None:
             await registry.close()
-        if self._own_directory and isinstance(self._files, TemporaryFiles):
+        if isinstance(self._files, TemporaryFiles):
             # A clean stop would only move leaderships and write files that are deleted next.
             await asyncio.gather(*map(self.kill, self.brokers))
         for member in self.brokers:
@@ -242,18 +313,19 @@ class Cluster:
             if member.thread is not None:
                 member.thread.close()
                 member.thread = None
+        shield.running_clusters.discard(self._members)
         if self._own_directory and self._directory is not None:
-            shutil.rmtree(self._directory, ignore_errors=True)
+            shield.remove_directory(self._directory)
 
     # ---- one member ----------------------------------------------------------------------------
 
-    async def start_zk(self, server: Member | None = None) -> None:
+    async def start_zk(self, server: Member | str | None = None) -> None:
         """Start or restart a zkserver on its previous port; None means the first one.
 
         This method returns when the server listens. A member of an ensemble serves clients only
         once the ensemble has a leader: wait for that with `until_zk_serves`.
         """
-        server = server or self.zk
+        server = find_member(server or self.zk, self.zk_servers)
         server_id = self.zk_servers.index(server) + 1
         ensemble_settings: dict[str, Any] = {}
         if self._zk_members:
@@ -268,16 +340,16 @@ class Cluster:
                 f"{self._directory}/{member.name}",
                 member.port,
                 {**ensemble_settings, **self._zk_settings},
-                files=self._files,
+                files=self._files_of(member),
                 disk=disk,
                 clock=self._clock,
-                rng=random.Random(self._rng.getrandbits(64)),
+                rng=_ServerRandom(self._rng.getrandbits(64)),
                 log=member.log,
             )
             member.server = node
             await node.serve(member.stop, listening)
 
-        await self._on_its_loop(server, self._start(server, serve))
+        await on_its_loop(server, self._start(server, serve))
 
     async def until_zk_serves(self, *servers: Member) -> None:
         """Wait until the given zkservers serve clients; without arguments, all of them.
@@ -291,7 +363,7 @@ class Cluster:
                     for each in waiting:
                         if not each.is_running:
                             raise Error(f"{each.name} is not running")
-                    await asyncio.sleep(_POLL_SECONDS)
+                    await asyncio.sleep(POLL_SECONDS)
         except TimeoutError:
             names = ", ".join(each.name for each in waiting)
             raise Error(f"{names} did not serve within {SERVE_SECONDS} s") from None
@@ -307,7 +379,7 @@ class Cluster:
                     leader = self.zk_leader
                     if leader is not None and leader is not other_than:
                         return leader
-                    await asyncio.sleep(_POLL_SECONDS)
+                    await asyncio.sleep(POLL_SECONDS)
         except TimeoutError:
             raise Error(f"no zkserver became leader within {SERVE_SECONDS} s") from None
 
@@ -317,7 +389,7 @@ class Cluster:
         Raises ConfigError if the directory belongs to an ensemble of another size.
         """
         count = len(self.zk_servers)
-        members = members_in(directory) or new_members(count)
+        members = members_in(directory) or new_members(count, port=self.zk.port)
         if len(members) != count:
             raise ConfigError("zk", count, f"{directory} holds the data of {len(members)} servers")
         keep_members(directory, members)
@@ -325,13 +397,16 @@ class Cluster:
         for member, text in zip(self.zk_servers, members, strict=True):
             member.port = client_port(text)
 
-    async def start_broker(self, broker: Member) -> None:
+    async def start_broker(self, broker: Member | str) -> None:
         """Start or restart a broker on its previous port. Return when it is registered."""
+        broker = find_member(broker, self.brokers)
+        first_id, rank = self._first_broker_id, self.brokers.index(broker)
 
         async def serve(member: Member, disk: DiskExecutor, listening: Callable[[], None]) -> None:
             settings = {
                 "data": f"{self._directory}/{member.name}",
                 "port": member.port,
+                "broker_id": first_id if first_id < 0 else first_id + rank,
                 "zookeeper": self.zookeeper,
                 "zookeeper_session_timeout_ms": 4_000,
                 **(self.access.broker_settings(member.port) if self.access else {}),
@@ -344,10 +419,10 @@ class Cluster:
                 settings.setdefault("log_journal_bytes", 0)
             member.server = Broker(
                 BrokerConfig(**settings),
-                self._files,
+                self._files_of(member),
                 disk,
-                clock=self._clock,
-                rng=random.Random(self._rng.getrandbits(64)),
+                clock=self._time.clocks.get(member, self._clock),
+                rng=_ServerRandom(self._rng.getrandbits(64)),
                 log=log,
                 version=VERSION,
                 compaction=threads.new("compaction"),
@@ -355,17 +430,20 @@ class Cluster:
                     threads.new(name) if has_syncs or name == "search" else disk
                 ),
             )
+
+            def intercept() -> None:
+                self._server_faults.interceptors[member] = Interceptor(member, self._observers)
+                listening()
+
             try:
-                await member.server.serve(member.stop, listening)
+                await member.server.serve(member.stop, intercept)
             finally:
                 threads.close()
 
-        await self._on_its_loop(broker, self._start_and_register(broker, serve))
+        await on_its_loop(broker, self._start_and_register(broker, serve))
 
     async def _start_and_register(self, broker: Member, serve: Callable[..., Any]) -> None:
         await self._start(broker, serve)
-        connections = broker.server.connections
-        connections.handlers = self._request_faults.wrap(connections.handlers)
         registered = asyncio.ensure_future(broker.server.control.registered.wait())
         assert broker.task is not None
         await asyncio.wait({registered, broker.task}, return_when=asyncio.FIRST_COMPLETED)
@@ -373,16 +451,17 @@ class Cluster:
         if broker.task.done():
             broker.task.result()
 
-    async def stop(self, member: Member) -> None:
+    async def stop(self, member: Member | str) -> None:
         """Stop a member cleanly. Idempotent."""
+        server = find_member(member, self._members())
 
         async def stop(task: asyncio.Task[None]) -> None:
-            member.stop.set()
+            server.stop.set()
             await asyncio.wait({task})
 
         await self._end(member, stop)
 
-    async def kill(self, member: Member) -> None:
+    async def kill(self, member: Member | str) -> None:
         """End a member as SIGKILL would: without closing sessions, flushing, or a clean mark."""
 
         async def kill(task: asyncio.Task[None]) -> None:
@@ -391,23 +470,21 @@ class Cluster:
 
         await self._end(member, kill)
 
-    def _check_member(self, member: object) -> None:
-        if not isinstance(member, Member):
-            raise Error(f"{member!r} is not a server: pass an item of `brokers` or `zk_servers`")
-
     async def _end(
-        self, member: Member, end: Callable[[asyncio.Task[None]], Coroutine[Any, Any, None]]
+        self, given: Member | str, end: Callable[[asyncio.Task[None]], Coroutine[Any, Any, None]]
     ) -> None:
-        self._check_member(member)
+        member = find_member(given, self._members())
+        await self._chaos.settle()
         if member.task is not None:
-            ending = asyncio.ensure_future(self._on_its_loop(member, end(member.task)))
+            ending = asyncio.ensure_future(on_its_loop(member, end(member.task)))
             await asyncio.sleep(0)  # hand `end` to the thread before it continues
             self.resume(member)
             await ending
             member.task = None
 
-    async def restart(self, member: Member) -> None:
+    async def restart(self, member: Member | str) -> None:
         """Stop a member cleanly if it runs, and start it again on its port and directory."""
+        member = find_member(member, self._members())
         await self.stop(member)
         if member in self.brokers:
             await self.start_broker(member)
@@ -415,152 +492,52 @@ class Cluster:
             await self.start_zk(member)
             await self.until_zk_serves(member)
 
-    # ---- replicas ------------------------------------------------------------------------------
-
-    async def leader(
-        self, topic: str, partition: int = 0, *, timeout: float = SERVE_SECONDS
-    ) -> Member:
-        """Return the broker that leads a partition. Waits for a failover that is in progress.
-
-        Raises Error if the partition does not exist, or has no leader after `timeout` seconds.
-        """
-        (state,) = await self._until_partitions(topic, partition, timeout, "a leader")
-        return self._serving()[state.leader_id]
-
-    async def wait_isr(
-        self,
-        topic: str,
-        partition: int | None = None,
-        *,
-        size: int | None = None,
-        timeout: float = SERVE_SECONDS,
-    ) -> None:
-        """Wait until exactly `size` replicas are in sync; by default, all replicas.
-
-        Without `partition`, this applies to each partition of the topic. Raises Error if the
-        partition does not exist, and after `timeout` seconds.
-        """
-
-        def is_reached(state: PartitionImage) -> bool:
-            wanted = len(state.replicas) if size is None else size
-            return len(self._in_sync(state)) == len(state.isr) == wanted
-
-        goal = f"{'all' if size is None else size} replicas in sync"
-        await self._until_partitions(topic, partition, timeout, goal, is_reached)
-
-    async def move_leader(
-        self,
-        topic: str,
-        partition: int = 0,
-        *,
-        to: Member | None = None,
-        timeout: float = SERVE_SECONDS,
-    ) -> Member:
-        """Make a broker the preferred and the actual leader of a partition, and return it.
-
-        `to` must have a replica; None means any other replica that is in sync. Raises Error if
-        there is no such broker, or if a step takes over `timeout` seconds.
-        """
-        (state,) = await self._until_partitions(topic, partition, timeout, "a leader")
-        serving = self._serving()
-        running = [each for each in state.replicas if each in serving]
-        if to is None:
-            others = [each for each in (*self._in_sync(state), *running) if each != state.leader_id]
-            if not others:
-                raise Error(f"{topic}-{partition} has no other running replica: use more brokers")
-            to = serving[others[0]]
-        self._check_member(to)
-        if to not in [serving[each] for each in running]:
-            names = ", ".join(serving[each].name for each in running)
-            raise Error(f"{to.name} has no running replica of {topic}-{partition}: use {names}")
-        new_id, key = to.broker_id, TopicPartition(topic, partition)
-        until = partial(self._until_partitions, topic, partition, timeout)
-        replicas = sorted(state.replicas, key=lambda each: each != new_id)
-        async with Admin(**self.client_settings() | {"bootstrap_servers": to.address}) as admin:
-            await admin.alter_partition_reassignments({key: replicas}, timeout=timeout)
-            await until(
-                f"{to.name} in sync",
-                lambda now: now.replicas[0] == new_id and new_id in self._in_sync(now),
-            )
-            await admin.elect_leaders([key], timeout=timeout)
-        await until(f"{to.name} as leader", lambda now: now.leader_id == new_id)
-        return to
-
-    def _serving(self) -> dict[int, Member]:
-        """Return the brokers that are neither stopped nor paused, by id."""
-        return {
-            each.broker_id: each
-            for each in self.brokers
-            if each.is_running and not each.is_paused and each.server.control is not None
-        }
-
-    def images(self) -> list[MetadataImage]:
-        """Return the metadata of each broker that is neither stopped nor paused."""
-        return [each.server.control.image for each in self._serving().values()]
-
-    def _in_sync(self, state: PartitionImage) -> tuple[int, ...]:
-        """Return the ISR without brokers whose failure or restart it does not show yet."""
-        registrations = {
-            broker_id: own
-            for broker_id, each in self._serving().items()
-            if (own := each.server.control.image.brokers.get(broker_id)) is not None
-        }
-        return steady_members(state, registrations)
-
-    async def _until_partitions(
-        self,
-        topic: str,
-        partition: int | None,
-        timeout: float,
-        goal: str,
-        is_reached: Callable[[PartitionImage], bool] = lambda _: True,
-    ) -> list[PartitionImage]:
-        """Wait until all serving brokers know the same states, with a leader and the goal."""
-        loop = asyncio.get_running_loop()
-        end = loop.time() + timeout
-        name = f"topic {topic!r}" if partition is None else f"partition {topic}-{partition}"
-        while True:
-            views = [_partitions(image, topic, partition) for image in self.images()]
-            if not any(views):
-                raise Error(f"no running broker knows {name}: create it, or restart a broker")
-            pending = [
-                state
-                for number, state in max(views, key=len).items()
-                if any(view.get(number) != state for view in views)
-                or state.leader_id not in self._in_sync(state)
-                or not is_reached(state)
-            ]
-            if not pending:
-                return list(views[0].values())
-            if loop.time() >= end:
-                found = describe_partition(pending[0])
-                raise Error(f"{name} does not have {goal} after {timeout:g} s: {found}")
-            await asyncio.sleep(_POLL_SECONDS)
+    def _files_of(self, member: Member) -> Files:
+        return cast(Files, self._server_faults.disks.get(member, self._files))
 
     async def _until_brokers_know_each_other(self) -> None:
         async with asyncio.timeout(SERVE_SECONDS):
             while True:
                 if all(len(each.brokers) >= len(self.brokers) for each in self.images()):
                     return
-                await asyncio.sleep(_POLL_SECONDS)
+                await asyncio.sleep(POLL_SECONDS)
+
+    # ---- questions -----------------------------------------------------------------------------
+
+    leader = of_part("_partitions", Partitions.leader)
+    wait_isr = of_part("_partitions", Partitions.wait_isr)
+    images = of_part("_partitions", Partitions.images)
+    create_topic = of_part("_questions", Questions.create_topic)
+    produce = of_part("_questions", Questions.produce)
+    records = of_part("_questions", Questions.records)
+    wait_consumed = of_part("_questions", Questions.wait_consumed)
+    wait_members = of_part("_questions", Questions.wait_members)
+    requests = of_part("_questions", Questions.requests)
+    findings = of_part("_findings", Findings.findings)
 
     # ---- faults --------------------------------------------------------------------------------
 
-    def pause(self, member: Member) -> None:
-        """Suspend a member as SIGSTOP does, until `resume`. Idempotent.
-
-        Clients can still connect, but get no replies. Raises Error if the cluster has no threads.
-        """
-        self._check_member(member)
-        if member.thread is None:
-            raise Error(f"{member.name} cannot be paused: create the cluster with threads=True")
-        member.thread.pause()
-
-    def resume(self, member: Member) -> None:
-        """Continue a paused member. Idempotent."""
-        self._check_member(member)
-        if member.thread is not None:
-            member.thread.resume()
+    move_leader = of_part("_partitions", Partitions.move_leader)
+    pause = of_part("_server_faults", ServerFaults.pause)
+    resume = of_part("_server_faults", ServerFaults.resume)
+    isolate = of_part("_server_faults", ServerFaults.isolate)
+    heal = of_part("_server_faults", ServerFaults.heal)
+    fill_disk = of_part("_server_faults", ServerFaults.fill_disk)
+    free_disk = of_part("_server_faults", ServerFaults.free_disk)
+    drop_connections = of_part("_server_faults", ServerFaults.drop_connections)
+    fail_requests = of_part("_request_faults", RequestFaults.fail_requests)
+    delay_responses = of_part("_request_faults", RequestFaults.delay_responses)
+    drop_responses = of_part("_request_faults", RequestFaults.drop_responses)
+    fail_registry = of_part("_request_faults", RequestFaults.fail_registry)
+    delay_registry = of_part("_request_faults", RequestFaults.delay_registry)
+    faults = of_part("_request_faults", RequestFaults.faults)
+    remove_faults = of_part("_request_faults", RequestFaults.remove_faults)
+    rebalance = of_part("_groups", GroupFaults.rebalance)
+    evict = of_part("_groups", GroupFaults.evict)
+    redeliver = of_part("_groups", GroupFaults.redeliver)
+    advance_time = of_part("_time", TimeTravel.advance_time)
+    set_chaos = of_part("_chaos", Chaos.set_chaos)
+    chaos_faults = of_part("_chaos", Chaos.chaos_faults)
 
     async def expire_session(self, client_id: tuple[int, bytes] | None) -> None:
         """End the ZooKeeper session of a client, as if it had expired.
@@ -580,24 +557,7 @@ class Cluster:
             finally:
                 is_closed = await second.close() or is_closed
 
-    def fail_requests(
-        self, api: str, error: str | int, *, topic: str | None = None, count: int = 1
-    ) -> RequestFault:
-        """Let the brokers refuse the next `count` requests of an API, all or those for one topic.
-
-        `api`: name in Kafka's protocol, such as "Produce". `error`: name or code of Kafka's errors,
-        such as "NOT_LEADER_OR_FOLLOWER". The attribute `count` of the result is the number of
-        requests refused so far. Raises ConfigError for an unknown API or error.
-        """
-        return self._request_faults.add(api, error, topic, count)
-
     # ---- threads -------------------------------------------------------------------------------
-
-    async def _on_its_loop(self, member: Member, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine on the event loop of the member's server."""
-        if member.thread is None:
-            return await coroutine
-        return await member.thread.run(coroutine)
 
     async def _start(self, member: Member, serve: Callable[..., Any]) -> None:
         assert not member.is_running, member.name
@@ -621,17 +581,6 @@ class Cluster:
             member.task.result()
             raise Error(f"{member.name} ended before it was ready")
         member.port = member.server.port
-
-
-def describe_partition(state: PartitionImage) -> str:
-    """Return the leader and the replicas of a partition as text."""
-    return f"leader {state.leader_id}, replicas {list(state.replicas)}, in sync {list(state.isr)}"
-
-
-def _partitions(image: MetadataImage, topic: str, number: int | None) -> dict[int, PartitionImage]:
-    """Return one partition of a topic, or with None all of them; empty if it is unknown."""
-    found = image.topics[topic].partitions if topic in image.topics else {}
-    return {each: state for each, state in found.items() if number in (None, each)}
 
 
 def _role(member: Member) -> str:

@@ -1,78 +1,275 @@
-"""Errors that a test orders for the requests of its program.
+"""Faults that a test orders for the requests of its program.
 
     fault = cluster.fail_requests("Produce", "NOT_LEADER_OR_FOLLOWER", topic="orders", count=2)
     ...
     assert fault.count == 2
 
-The brokers refuse the next matching requests as a whole, before they have any effect.
+This module keeps the orders and selects requests. `interceptor` and `registry_thread` carry the
+orders out. The threads of all servers use it at once.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable
-from typing import Any, Final
+import math
+import random
+from collections.abc import Collection, Sequence
+from threading import Lock
+from typing import Final, Literal, Self
 
-from duolog_protocol.broker.admin_messages import ADMIN_APIS
-from duolog_protocol.broker.broker_messages import BROKER_APIS, FetchRequest
-from duolog_protocol.broker.consumer_group_messages import CONSUMER_GROUP_APIS
-from duolog_protocol.broker.group_messages import GROUP_APIS
-from duolog_protocol.broker.transaction_messages import TRANSACTION_APIS, AddPartitionsToTxnRequest
+from duolog_protocol.broker.catalog import ALL_APIS
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import ConfigError, broker_error
-from kbroker.server.network.requests import Handler, RequestContext
+from duolog_protocol.errors import ConfigError
+from duolog_protocol.kafka.layouts import KAFKA_APIS
 
-_APIS: Final = BROKER_APIS | GROUP_APIS | CONSUMER_GROUP_APIS | ADMIN_APIS | TRANSACTION_APIS
-_KEYS: Final = {api.name.lower(): key for key, api in _APIS.items()}
+from .member import Member, find_member
+
+Action = Literal["fail", "delay", "drop response", "drop connection"]
+REGISTRY: Final = -1
+"""Stands for the API key in requests to the schema registry."""
+_NAMES: Final = [
+    *[(api.name, key) for key, api in ALL_APIS.items()],
+    *[(each.name, each.native_key) for each in KAFKA_APIS.values() if each.native_key in ALL_APIS],
+]
+
+
+class _DefaultCount(int):
+    """The number 1, if the caller has not given a count."""
+
+
+ONCE: Final = _DefaultCount(1)
 
 
 class RequestFault:
-    """One error for the next requests of one API, created by `RequestFaults.add`."""
+    """One fault for the next matching requests. As a context manager, it ends with the block."""
 
-    def __init__(self, key: int, error: KafkaErrorCode, topic: str | None, limit: int) -> None:
-        self.key = key
-        self.error = error
-        self.topic = topic
+    def __init__(self, number: int, action: Action, text: str, limit: int | None) -> None:
+        self.number = number
+        self.action = action
         self.limit = limit
-        """Maximum number of requests to refuse."""
+        """Maximum number of hits; None means unlimited."""
         self.count = 0
-        """Number of requests refused so far."""
+        """Number of hits so far."""
+        self.is_removed = False
+        self.keys: Collection[int] | None = None
+        """The APIs; None means all those of the brokers."""
+        self.topic: str | None = None
+        """A topic, or the beginning of a path of the registry."""
+        self.client_id: str | None = None
+        self.broker: Member | None = None
+        self.probability = 1.0
+        self.error = 0
+        """Kafka's error code, or the status of HTTP."""
+        self.seconds = 0.0
+        self._text = text
 
-    def matches(self, key: int, message: Any) -> bool:
-        """Whether this fault refuses the request."""
-        if key != self.key or self.count >= self.limit or _is_from_broker(message):
-            return False
-        return self.topic is None or _contains(message, self.topic)
+    def __repr__(self) -> str:
+        return f"{self.number}: {self._text}; hits: {self.count}" + (
+            "" if self.is_active else " (ended)"
+        )
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_exc: object) -> None:
+        self.remove()
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the fault can hit further requests."""
+        return not self.is_removed and (self.limit is None or self.count < self.limit)
+
+    def remove(self) -> None:
+        """End the fault. It keeps its count. Idempotent."""
+        self.is_removed = True
+
+    def matches(self, key: int, topics: Collection[str], client_id: str, broker: object) -> bool:
+        """Return whether the selectors include a request to a broker."""
+        return (
+            (self.keys is None or key in self.keys)
+            and (self.topic is None or self.topic in topics)
+            and self.client_id in (None, client_id)
+            and self.broker in (None, broker)
+        )
 
 
 class RequestFaults:
-    """All faults of a cluster."""
+    """All faults of a cluster. The methods that order one raise ConfigError."""
 
-    def __init__(self) -> None:
-        self.ordered: list[RequestFault] = []
+    def __init__(self, brokers: Sequence[Member], seed: int) -> None:
+        self._brokers = brokers
+        self._ordered: list[RequestFault] = []
+        self.active: list[RequestFault] = []
+        """Includes the faults that can still hit."""
+        self._rng = random.Random(seed)
+        self._lock = Lock()
 
-    def add(self, api: str, error: str | int, topic: str | None, count: int) -> RequestFault:
-        """Refuse the next `count` requests. Raises ConfigError for an unknown API or error."""
-        key = _KEYS.get(api.lower())
-        if key is None:
-            names = sorted(each.name for each in _APIS.values())
-            raise ConfigError("api", api, f"must be one of {', '.join(names)}")
-        fault = RequestFault(key, _error_code(error), topic, count)
-        self.ordered.append(fault)
+    def fail_requests(
+        self,
+        api: str,
+        error: str | int,
+        *,
+        topic: str | None = None,
+        count: int | None = ONCE,
+        client_id: str | None = None,
+        broker: Member | str | None = None,
+        probability: float | None = None,
+    ) -> RequestFault:
+        """Let the brokers refuse the next requests of an API, before they have any effect.
+
+        `api`: name in Kafka's protocol, such as "Produce", or "*" for all. `error`: name or code of
+        Kafka's errors, such as "NOT_LEADER_OR_FOLLOWER". `topic`, `client_id` and `broker` select
+        requests; the other topics of a request are served. The fault ends after `count` hits; None
+        means never, which is the default with a `probability`.
+        """
+        code = _error_code(error)
+        text = f"refuse {api} with {code.name}"
+        fault = self.new("fail", text, api, topic, client_id, broker, count, probability)
+        fault.error = int(code)
+        return self.add(fault)
+
+    def delay_responses(
+        self,
+        api: str,
+        seconds: float,
+        *,
+        topic: str | None = None,
+        count: int | None = ONCE,
+        client_id: str | None = None,
+        broker: Member | str | None = None,
+        probability: float | None = None,
+    ) -> RequestFault:
+        """Let requests take effect at once, and send their responses later. See `fail_requests`."""
+        text = f"delay {api} by {checked_seconds(seconds):g} s"
+        fault = self.new("delay", text, api, topic, client_id, broker, count, probability)
+        fault.seconds = seconds
+        return self.add(fault)
+
+    def drop_responses(
+        self,
+        api: str,
+        *,
+        topic: str | None = None,
+        count: int | None = ONCE,
+        client_id: str | None = None,
+        broker: Member | str | None = None,
+        probability: float | None = None,
+    ) -> RequestFault:
+        """Let requests take effect, then close their connections. See `fail_requests`."""
+        text = f"drop the response to {api}"
+        return self.add(
+            self.new("drop response", text, api, topic, client_id, broker, count, probability)
+        )
+
+    def fail_registry(
+        self,
+        status: int = 500,
+        *,
+        path: str = "/",
+        count: int | None = ONCE,
+        probability: float | None = None,
+    ) -> RequestFault:
+        """Let the schema registry refuse requests whose path begins with `path`."""
+        if not (isinstance(status, int) and 400 <= status < 600):
+            raise ConfigError("status", status, "must be an error of HTTP, from 400 to 599")
+        fault = self._for_registry("fail", f"refuse with {status}", path, count, probability)
+        fault.error = status
+        return self.add(fault)
+
+    def delay_registry(
+        self,
+        seconds: float,
+        *,
+        path: str = "/",
+        count: int | None = ONCE,
+        probability: float | None = None,
+    ) -> RequestFault:
+        """Let the schema registry answer late to requests whose path begins with `path`."""
+        text = f"delay by {checked_seconds(seconds):g} s"
+        fault = self._for_registry("delay", text, path, count, probability)
+        fault.seconds = seconds
+        return self.add(fault)
+
+    def faults(self) -> list[RequestFault]:
+        """Return all faults for requests that were ordered, also those that have ended."""
+        return list(self._ordered)
+
+    def remove_faults(self, *numbers: int) -> None:
+        """End the faults for requests that have these numbers; without numbers, all of them."""
+        for each in numbers:
+            if each not in range(1, len(self._ordered) + 1):
+                raise ConfigError("number", each, f"{len(self._ordered)} faults were ordered")
+        for fault in self._ordered:
+            if fault.number in numbers or not numbers:
+                fault.remove()
+
+    def _for_registry(
+        self, action: Action, text: str, path: str, count: int | None, probability: float | None
+    ) -> RequestFault:
+        if not path.startswith("/"):
+            raise ConfigError("path", path, "must begin with /, such as /schemas/ids")
+        text = f"registry {path}: {text}"
+        fault = self.new(action, text, "*", None, None, None, count, probability)
+        fault.keys, fault.topic = {REGISTRY}, path
         return fault
 
-    def wrap(self, handlers: dict[int, Handler]) -> dict[int, Handler]:
-        """Return handlers that first look for a matching fault."""
-        return {key: self._wrapped(key, handler) for key, handler in handlers.items()}
+    def new(
+        self,
+        action: Action,
+        text: str,
+        api: str,
+        topic: str | None,
+        client_id: str | None,
+        broker: Member | str | None,
+        count: int | None,
+        probability: float | None,
+    ) -> RequestFault:
+        """Return a fault that is not ordered yet."""
+        if count is not None and not (isinstance(count, int) and count >= 0):
+            raise ConfigError("count", count, "must be a number of requests, or None for all")
+        if probability is not None:
+            if not (isinstance(probability, int | float) and 0 <= probability <= 1):
+                raise ConfigError("probability", probability, "must be from 0 to 1")
+            count = None if isinstance(count, _DefaultCount) else count
+        member = None if broker is None else find_member(broker, self._brokers)
+        shown = {"topic": topic, "client": client_id, "at": member, "probability": probability}
+        text += "".join(f", {name} {each}" for name, each in shown.items() if each is not None)
+        fault = RequestFault(0, action, text, None if count is None else int(count))
+        fault.keys, fault.topic, fault.client_id = api_keys(api), topic, client_id
+        fault.broker = member
+        fault.probability = 1.0 if probability is None else probability
+        return fault
 
-    def _wrapped(self, key: int, handler: Handler) -> Handler:
-        def handle(context: RequestContext, message: Any) -> Awaitable[None] | None:
-            for fault in self.ordered:
-                if fault.matches(key, message):
-                    fault.count += 1
-                    raise broker_error(fault.error, "the test ordered this error")
-            return handler(context, message)
+    def add(self, fault: RequestFault) -> RequestFault:
+        """Put a fault in force."""
+        with self._lock:
+            self._ordered.append(fault)
+            fault.number = len(self._ordered)
+            self.active = [each for each in (*self.active, fault) if each.is_active]
+        return fault
 
-        return handle
+    def hits(self, fault: RequestFault) -> bool:
+        """Decide whether a fault hits a request that it matches, and count the hit."""
+        with self._lock:
+            is_hit = fault.is_active and self._rng.random() < fault.probability
+            fault.count += is_hit
+            return is_hit
+
+
+def api_keys(api: str) -> frozenset[int] | None:
+    """Return the keys of the handlers of an API; None for "*". Raises ConfigError."""
+    if api == "*":
+        return None
+    if keys := frozenset(key for name, key in _NAMES if name.lower() == str(api).lower()):
+        return keys
+    names = sorted({name for name, _ in _NAMES})
+    raise ConfigError("api", api, f"must be * or one of {', '.join(names)}")
+
+
+def checked_seconds(seconds: float) -> float:
+    """Return a duration. Raises ConfigError."""
+    if isinstance(seconds, int | float) and math.isfinite(seconds) and seconds >= 0:
+        return seconds
+    raise ConfigError("seconds", seconds, "must be a number, at least 0")
 
 
 def _error_code(error: str | int) -> KafkaErrorCode:
@@ -81,17 +278,3 @@ def _error_code(error: str | int) -> KafkaErrorCode:
     except (KeyError, ValueError):
         rule = "must be a name or code of Kafka's errors, such as NOT_LEADER_OR_FOLLOWER"
         raise ConfigError("error", error, rule) from None
-
-
-def _contains(message: Any, topic: str) -> bool:
-    """Whether a field of the message, at any depth, is this text."""
-    if isinstance(message, str):
-        return message == topic
-    return isinstance(message, tuple | list) and any(_contains(each, topic) for each in message)
-
-
-def _is_from_broker(message: Any) -> bool:
-    """Return whether a request is a follower's fetch or a leader's verification."""
-    if isinstance(message, AddPartitionsToTxnRequest):
-        return all(each.verify_only for each in message.transactions)
-    return isinstance(message, FetchRequest) and message.replica_id >= 0

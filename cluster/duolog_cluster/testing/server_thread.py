@@ -7,11 +7,11 @@ what clients send, and the server does nothing until it continues.
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import Coroutine
+from threading import Event, Thread
 from typing import Any, TypeVar
 
-from duolog_runtime.tasks import loop_factory
+from .server_loop import ServerLoop
 
 T = TypeVar("T")
 
@@ -20,10 +20,10 @@ class ServerThread:
     """A thread with an event loop for servers. All methods are for other threads."""
 
     def __init__(self, name: str) -> None:
-        self.loop = loop_factory("auto")()
-        self._gate: threading.Event | None = None
+        self.loop = ServerLoop()
+        self._gate: Event | None = None
         """Set when the paused thread may continue; None if it is not paused."""
-        self._thread = threading.Thread(target=self._serve, name=name, daemon=True)
+        self._thread = Thread(target=self._serve, name=name, daemon=True)
         self._thread.start()
 
     def _serve(self) -> None:
@@ -50,7 +50,7 @@ class ServerThread:
     def pause(self) -> None:
         """Stop the thread after the callback that it executes now. Idempotent."""
         if self._gate is None:
-            self._gate = threading.Event()
+            self._gate = Event()
             self.loop.call_soon_threadsafe(self._gate.wait)
 
     def resume(self) -> None:

@@ -14,12 +14,14 @@ from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from duolog_runtime.disk import InlineDisk
-from duolog_runtime.files import Buffer, RealFile, RealFiles
+from duolog_runtime.files import Buffer
+
+from .shield import ShieldedFile, ShieldedFiles
 
 T = TypeVar("T")
 
 
-class TemporaryFile(RealFile):
+class TemporaryFile(ShieldedFile):
     """A file that is never synced."""
 
     __slots__ = ()
@@ -38,7 +40,7 @@ class TemporaryFile(RealFile):
         pass
 
 
-class TemporaryFiles(RealFiles):
+class TemporaryFiles(ShieldedFiles):
     """The files of a cluster whose data is deleted when the cluster stops."""
 
     file_type = TemporaryFile

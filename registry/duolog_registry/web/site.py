@@ -42,7 +42,7 @@ class Listener(NamedTuple):
 
 @asynccontextmanager
 async def listening(
-    listener: Listener, routes: Sequence[web.AbstractRouteDef], authenticate: Middleware
+    listener: Listener, routes: Sequence[web.AbstractRouteDef], *middlewares: Middleware
 ) -> AsyncIterator[str]:
     """Serve routes, and yield the URL. Raises OSError."""
     names = {each.lower() for each in ("localhost", listener.host, *listener.allowed_hosts)}
@@ -62,7 +62,7 @@ async def listening(
         is_file = isinstance(response, web.FileResponse)
         response.headers["Cache-Control"] = "no-cache" if is_file else "no-store"
 
-    app = web.Application(middlewares=[guard, authenticate], client_max_size=MAX_BODY_BYTES)
+    app = web.Application(middlewares=[guard, *middlewares], client_max_size=MAX_BODY_BYTES)
     app.add_routes(routes)
     app.on_response_prepare.append(add_headers)
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.5)

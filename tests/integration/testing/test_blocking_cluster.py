@@ -38,8 +38,10 @@ def read(cluster: BlockingCluster, topic: str, count: int) -> list[bytes]:
         consumer.close()
 
 
-def test_a_blocking_program_uses_a_cluster_whose_broker_is_killed_and_restarted() -> None:
-    with BlockingCluster(topics={"orders": 1}) as cluster:
+def test_a_blocking_program_uses_a_cluster_whose_broker_is_killed_and_restarted(
+    new_cluster,
+) -> None:
+    with new_cluster(topics={"orders": 1}) as cluster:
         assert send(cluster, "orders", b"first") is None
         cluster.kill(cluster.brokers[0])
         assert "broker-1" in cluster.describe() and "stopped" in cluster.describe()
@@ -48,8 +50,8 @@ def test_a_blocking_program_uses_a_cluster_whose_broker_is_killed_and_restarted(
         assert read(cluster, "orders", 2) == [b"first", b"second"]
 
 
-def test_a_paused_broker_answers_after_it_continues() -> None:
-    with BlockingCluster(topics={"orders": 1}) as cluster:
+def test_a_paused_broker_answers_after_it_continues(new_cluster) -> None:
+    with new_cluster(topics={"orders": 1}) as cluster:
         settings = {"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0}
         producer = Producer(settings)
         delivered: list[KafkaError | None] = []
@@ -67,8 +69,8 @@ def test_a_paused_broker_answers_after_it_continues() -> None:
         assert delivered == [None, None]
 
 
-def test_requests_fail_as_often_as_ordered_and_only_for_the_topic() -> None:
-    with BlockingCluster(topics={"orders": 1, "others": 1}) as cluster:
+def test_requests_fail_as_often_as_ordered_and_only_for_the_topic(new_cluster) -> None:
+    with new_cluster(topics={"orders": 1, "others": 1}) as cluster:
         fault = cluster.fail_requests("Produce", "INVALID_RECORD", topic="orders")
         assert send(cluster, "others", b"x") is None
         assert fault.count == 0
@@ -86,8 +88,8 @@ def test_an_unknown_api_or_error_is_named() -> None:
         cluster.fail_requests("Produce", "NO_SUCH_ERROR")
 
 
-def test_a_retriable_error_is_retried_by_the_client() -> None:
-    with BlockingCluster(topics={"orders": 1}) as cluster:
+def test_a_retriable_error_is_retried_by_the_client(new_cluster) -> None:
+    with new_cluster(topics={"orders": 1}) as cluster:
         fault = cluster.fail_requests("produce", "NOT_LEADER_OR_FOLLOWER", count=2)
         assert send(cluster, "orders", b"x") is None
         assert fault.count == 2
@@ -103,10 +105,12 @@ async def test_an_expired_session_loses_its_ephemeral_znodes() -> None:
             cluster.pause(cluster.zk)
 
 
-def test_programs_in_other_languages_get_the_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_programs_in_other_languages_get_the_addresses(
+    new_cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("DUOLOG_BOOTSTRAP_SERVERS", "other")
     monkeypatch.setenv("DUOLOG_ZOOKEEPER", "other")
-    with BlockingCluster() as cluster:
+    with new_cluster() as cluster:
         found = cluster.environment
         assert found["KAFKA_BOOTSTRAP_SERVERS"] == cluster.bootstrap_servers
         assert found["ZOOKEEPER_CONNECT"] == cluster.zookeeper
@@ -119,10 +123,10 @@ def test_programs_in_other_languages_get_the_addresses(monkeypatch: pytest.Monke
     ("arguments", "advice"),
     [
         ({"broker": 2}, "did you mean brokers"),
-        ({"topics": ["t"]}, "numbers of partitions"),
+        ({"topics": {"t": "3"}}, "numbers of partitions"),
         ({"broker_settings": {"colour": 1}}, "kbroker --help"),
         ({"zk_settings": {"colour": 1}}, "zkserver --help"),
-        ({"broker_settings": {"min.insync.replicas": "2"}}, "without quotes"),
+        ({"broker_settings": {"min.insync.replicas": "two"}}, "whole number"),
     ],
 )
 def test_wrong_arguments_are_explained(arguments: dict[str, Any], advice: str) -> None:
@@ -135,8 +139,8 @@ def test_settings_can_have_the_names_of_kafka() -> None:
         assert cluster.brokers[0].server.config.min_insync_replicas == 2
 
 
-def test_a_number_is_not_a_server() -> None:
-    with BlockingCluster() as cluster:
+def test_a_number_is_not_a_server(new_cluster) -> None:
+    with new_cluster() as cluster:
         for method in ("kill", "restart", "pause", "resume"):
             with pytest.raises(Error, match="1 is not a server"):
                 getattr(cluster, method)(1)
@@ -158,14 +162,14 @@ def test_clusters_leave_no_thread_file_or_directory_behind() -> None:
     before = used()
     for _ in range(5):
         with BlockingCluster(topics={"orders": 1}) as cluster:
-            directory = cluster._cluster._directory
+            directory = cluster._backend.cluster._directory
             assert directory is not None and Path(directory).exists()
         assert not Path(directory).exists()
     assert used() == before
 
 
-def test_the_log_names_a_zookeeper_client_at_the_port_of_the_broker() -> None:
-    with BlockingCluster() as cluster:
+def test_the_log_names_a_zookeeper_client_at_the_port_of_the_broker(new_cluster) -> None:
+    with new_cluster() as cluster:
         client = KazooClient(hosts=cluster.bootstrap_servers)
         with pytest.raises(KazooTimeoutError):
             client.start(timeout=0.3)

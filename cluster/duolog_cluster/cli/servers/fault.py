@@ -1,116 +1,140 @@
-"""`duolog fault`: the faults of `Cluster` for the command of `duolog run --faults`.
+"""`duolog fault`: the faults and questions of `Cluster` for the command of `duolog run --faults`.
 
-Both sides exchange one line of JSON over a Unix socket in the cluster's private directory.
+Each subcommand is a method of `Cluster`, and each argument has the name of its parameter.
 """
 
 from __future__ import annotations
 
 import argparse
-import asyncio
 import json
 import os
 from collections.abc import Sequence
-from contextlib import closing
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
-from duolog_protocol.errors import Error
+from duolog_protocol.errors import ConfigError, Error
 
-from ..common import parser, run_async, sentence
-
-if TYPE_CHECKING:
-    from ...testing.cluster import Cluster
+from ...testing.channel import CLUSTER, Channel, Reference, Remote
+from ..common import parser, sentence
 
 VARIABLE: Final = "DUOLOG_FAULTS"
-_OF_SERVERS: Final = {
-    "kill": "end a server as SIGKILL does",
-    "stop": "stop a server cleanly",
-    "restart": "start a server again with its data",
-    "pause": "suspend a server as SIGSTOP does",
-    "resume": "continue a paused server",
+_SELECTORS: Final = "--topic --client-id --broker --count --probability"
+COMMANDS: Final = {
+    "kill": ("member", "end a server as SIGKILL does"),
+    "stop": ("member", "stop a server cleanly"),
+    "restart": ("member", "start a server again with its data"),
+    "pause": ("member", "suspend a server as SIGSTOP does"),
+    "resume": ("member", "continue a paused server"),
+    "isolate": ("member", "cut a server off from the other servers"),
+    "heal": ("member?", "end the isolation of a server, or of all"),
+    "fill-disk": ("member", "use up the free space of a server's disk"),
+    "free-disk": ("member?", "give the space back, to one server or to all"),
+    "move-leader": ("topic partition? --to", "make another replica the leader, and print it"),
+    "fail-requests": (f"api error {_SELECTORS}", "refuse the next requests of an API"),
+    "delay-responses": (f"api seconds {_SELECTORS}", "answer the next requests late"),
+    "drop-responses": (f"api {_SELECTORS}", "execute the next requests, and close unanswered"),
+    "drop-connections": (f"api? {_SELECTORS}", "close connections, now or at the next requests"),
+    "fail-registry": ("status? --path --count --probability", "let the registry refuse requests"),
+    "delay-registry": ("seconds --path --count --probability", "let the registry answer late"),
+    "list": ("", "print the faults for requests, with their numbers and hits"),
+    "remove": ("numbers*", "end faults for requests; without numbers, all"),
+    "rebalance": ("group", "begin a rebalance of a group"),
+    "evict": ("group --member", "remove a member from its group, and print its id"),
+    "redeliver": (
+        "group --count",
+        "let a group get all records again, or the last of each partition",
+    ),
+    "advance-time": ("seconds", "make records, offsets, transactions and share locks older"),
+    "expire-session": ("id password", "end the ZooKeeper session of a client"),
+    "leader": ("topic partition?", "print the broker that leads a partition"),
+    "wait-isr": (
+        "topic partition? --timeout",
+        "wait until all replicas of a partition are in sync",
+    ),
+    "wait-consumed": ("group topic? --timeout", "wait until a group has committed all records"),
+    "wait-members": ("group count --timeout", "wait until a group has that many members"),
+    "requests": ("api? --count --topic --client-id --timeout", "print requests as lines of JSON"),
+    "findings": ("", "print the mistakes that the brokers have seen"),
 }
-_OF_PARTITIONS: Final = {
-    "leader": "print the broker that leads a partition",
-    "move-leader": "make another replica the leader, and print its broker",
-    "wait-isr": "wait until all replicas of a partition are in sync",
+"""Subcommand -> its arguments, in the notation of `nargs`, and its help."""
+METHODS: Final = {"list": "faults", "remove": "remove_faults"}
+"""The subcommands whose method has another name."""
+
+
+def _count(text: str) -> int | None:
+    return None if text == "all" else int(text)
+
+
+_ARGUMENTS: Final[dict[str, tuple[Any, str]]] = {
+    "member": (str, "broker-1, broker-2, zk-1 and so on"),
+    "--member": (str, "member id or client id (default: the oldest member)"),
+    "--to": (str, "the new leader, such as broker-2"),
+    "topic": (str, "name of the topic"),
+    "partition": (int, "default: 0"),
+    "group": (str, "id of the group"),
+    "api": (str, "such as Produce; * means all"),
+    "error": (lambda text: int(text) if text.isdecimal() else text, "such as NOT_ENOUGH_REPLICAS"),
+    "seconds": (float, "such as 0.5 or 3600"),
+    "status": (int, "status of HTTP (default 500)"),
+    "count": (int, "number of members"),
+    "numbers": (int, "as `duolog fault list` prints them"),
+    "id": (lambda text: int(text, 0), "session id, decimal or with 0x"),
+    "password": (bytes.fromhex, "password of the session in hexadecimal digits"),
+    "--topic": (str, "only the requests for this topic"),
+    "--client-id": (str, "only the requests of this client"),
+    "--broker": (str, "only the requests to this broker, such as broker-1"),
+    "--path": (str, "only the paths that begin with this text"),
+    "--count": (_count, "a number or `all`; a fault hits once, or with --probability always"),
+    "--probability": (float, "chance of a hit, from 0 to 1"),
+    "--timeout": (float, "maximum wait in seconds (default 30)"),
 }
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser("fault", "Inject a fault into the cluster of `duolog run --faults`.")
+    found = parser("fault", "Inject a fault into the cluster of `duolog run --faults`, or ask it.")
     verbs = found.add_subparsers(dest="verb", required=True, metavar="COMMAND")
-
-    def add(verb: str, text: str) -> argparse.ArgumentParser:
-        return verbs.add_parser(verb, help=text, description=sentence(text))
-
-    for verb, text in _OF_SERVERS.items():
-        add(verb, text).add_argument("server", help="broker-1, broker-2, zk-1 and so on")
-    for verb, text in _OF_PARTITIONS.items():
-        each = add(verb, text)
-        each.add_argument("topic", help="name of the topic")
-        each.add_argument("partition", type=int, nargs="?", default=0, help="default: 0")
-    each = add("fail-requests", "refuse the next requests of an API")
-    each.add_argument("api", help="such as Produce")
-    each.add_argument("error", help="such as NOT_LEADER_OR_FOLLOWER")
-    each.add_argument("--topic", help="only the requests for this topic")
-    each.add_argument("--count", type=int, default=1, help="number of requests (default 1)")
-    each = add("expire-session", "end the ZooKeeper session of a client")
-    each.add_argument("id", help="session id, decimal or with 0x")
-    each.add_argument("password", help="password of the session in hexadecimal digits")
+    for verb, (words, text) in COMMANDS.items():
+        each = verbs.add_parser(verb, help=text, description=sentence(text))
+        for word in words.split():
+            name = word.rstrip("?*")
+            kind, explanation = _ARGUMENTS[name]
+            number: dict[str, Any] = {"nargs": word[-1]} if word != name else {}
+            default = argparse.SUPPRESS if name.startswith("-") else None
+            each.add_argument(name, type=kind, help=explanation, default=default, **number)
     return found
 
 
 def run(words: Sequence[str]) -> int:
     """Order one fault, and return when it is in effect."""
-    order = _parser().parse_args(words)
+    given = vars(_parser().parse_args(words))
+    verb, numbers = given.pop("verb"), given.pop("numbers", None) or ()
+    given = {name: value for name, value in given.items() if value is not None or name == "count"}
     if not (path := os.environ.get(VARIABLE)):
         raise Error("faults need a cluster that was started by `duolog run --faults -- COMMAND`")
-    if text := run_async(_send(path, order)):
-        print(text)
+    if verb == "expire-session":
+        given = {"client_id": (given["id"], given["password"])}
+    elif verb == "wait-isr":
+        given.setdefault("partition", 0)
+    elif verb == "requests":
+        given["count"] = given.get("count") or 0
+
+    def resolve(reference: Reference) -> object:
+        return reference[1] if reference[0] == "member" else Remote(channel.call, reference)
+
+    channel = Channel(path, resolve)
+    try:
+        result = channel.call(CLUSTER, METHODS.get(verb, verb.replace("-", "_")), numbers, given)
+    except ConfigError as error:
+        raise Error(str(error)) from error
+    for line in _lines(verb, result):
+        print(line)
     return 0
 
 
-async def _send(path: str, order: argparse.Namespace) -> str:
-    reader, writer = await asyncio.open_unix_connection(path)
-    with closing(writer):
-        writer.write(json.dumps(vars(order)).encode() + b"\n")
-        line = await reader.readline()
-    is_done, text = json.loads(line) if line else (False, "the cluster has ended")
-    if not is_done:
-        raise Error(text)
-    return str(text)
-
-
-async def serve(cluster: Cluster, path: str) -> asyncio.Server:
-    """Accept faults for a cluster with threads."""
-
-    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with closing(writer):
-            try:
-                order = argparse.Namespace(**json.loads(await reader.readline()))
-                result = True, await _inject(cluster, order)
-            except (Error, ValueError, TimeoutError) as error:
-                result = False, str(error) or type(error).__name__
-            writer.write(json.dumps(result).encode() + b"\n")
-
-    return await asyncio.start_unix_server(answer, path)
-
-
-async def _inject(cluster: Cluster, order: argparse.Namespace) -> str:
-    match order.verb:
-        case "leader":
-            return (await cluster.leader(order.topic, order.partition)).name
-        case "move-leader":
-            return (await cluster.move_leader(order.topic, order.partition)).name
-        case "wait-isr":
-            await cluster.wait_isr(order.topic, order.partition)
-        case "fail-requests":
-            cluster.fail_requests(order.api, order.error, topic=order.topic, count=order.count)
-        case "expire-session":
-            await cluster.expire_session((int(order.id, 0), bytes.fromhex(order.password)))
-        case verb if verb in _OF_SERVERS:
-            servers = {each.name: each for each in (*cluster.brokers, *cluster.zk_servers)}
-            if order.server not in servers:
-                raise Error(f"unknown server {order.server!r}: use {', '.join(servers)}")
-            if pending := getattr(cluster, verb)(servers[order.server]):
-                await pending
-    return ""
+def _lines(verb: str, result: Any) -> list[str]:
+    if verb == "list":
+        return [each._call("__repr__") for each in result]
+    if verb == "requests":
+        return [json.dumps(each._asdict()) for each in result]
+    if verb == "findings":
+        return list(map(str, result))
+    return [result] if isinstance(result, str) else []

@@ -15,13 +15,14 @@ import sys
 import tempfile
 from collections.abc import Sequence
 from contextlib import AsyncExitStack, closing, suppress
-from typing import IO, Final
+from typing import IO, Any, Final
 
 from duolog_runtime.tasks import loop_factory, raise_file_limit
 
+from ...testing.chaos_report import describe_faults, seeds_of, with_seed
 from ..common import parser
 from . import fault
-from .start_options import add_start_options, broker_settings, create_topics, topic_of
+from .start_options import add_start_options, broker_settings, parse_with_settings
 
 _SIGNALS: Final = (
     *(signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT),
@@ -41,14 +42,26 @@ rm -rf -- "$0"
 def _parser() -> argparse.ArgumentParser:
     found = parser(
         "run",
-        "Start a temporary cluster on free ports, run a command, and remove the cluster:\n\n"
+        "Start a temporary cluster, run a command, and remove the cluster:\n\n"
         "  duolog run --topic orders:3 -- npm test\n\n"
         "The command finds the addresses in KAFKA_BOOTSTRAP_SERVERS and ZOOKEEPER_CONNECT.",
     )
     found.usage = "%(prog)s [OPTION ...] -- COMMAND ..."
-    found.add_argument("--brokers", type=int, default=1, metavar="N", help="number of brokers")
+    found.add_argument(
+        "--brokers", type=int, metavar="N", help="number of brokers (default 1, with --chaos 3)"
+    )
     found.add_argument("--zk", type=int, default=1, choices=(1, 3, 5), help="number of zkservers")
+    for flag, server in ("--port", "broker"), ("--zk-port", "zkserver"):
+        text = f"port of the first {server}; the others follow (default: any free ports)"
+        found.add_argument(flag, type=int, default=0, metavar="PORT", help=text)
     add_start_options(found)
+    found.add_argument(
+        "--chaos",
+        nargs="?",
+        metavar="SEED",
+        help="inject leader changes, restarts, lost responses and rebalances (default: a random "
+        "seed); FIRST-LAST repeats the command for each seed until it fails",
+    )
     found.add_argument("--faults", action="store_true", help="let the command use `duolog fault`")
     found.add_argument(
         "--registry", action="store_true", help="also run a schema registry: SCHEMA_REGISTRY_URL"
@@ -59,13 +72,41 @@ def _parser() -> argparse.ArgumentParser:
 def run(words: Sequence[str]) -> int:
     """Return the exit status of the command, as a shell reports it."""
     found = _parser()
-    end = words.index("--") if "--" in words else len(words)
-    options, command = found.parse_args(words[:end]), words[end + 1 :]
+    own, command = _split(found, words)
+    options = parse_with_settings(found, with_seed(own, "--chaos"))
     if not command:
         found.error("name the command after --")
+    if options.brokers is None:
+        options.brokers = 1 if options.chaos is None else 3
     if options.brokers < 1:
         found.error("--brokers must be at least 1")
+    if options.chaos is not None and not seeds_of(options.chaos):
+        found.error(f"--chaos takes a seed such as 7, or a range such as 1-5: {options.chaos}")
+    settings = broker_settings(options)
     raise_file_limit()
+    for seed in [None] if options.chaos is None else seeds_of(options.chaos):
+        if status := _run_guarded(options, settings, seed, command):
+            return status
+    return 0
+
+
+def _split(found: argparse.ArgumentParser, words: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return the options and the command, which follows `--` or is the first other word."""
+    at = 0
+    while at < len(words) and words[at].startswith("-") and words[at] != "--":
+        action, following = found._option_string_actions.get(words[at]), words[at + 1 : at + 2]
+        if words[at] == "--chaos":
+            has_value = any(map(seeds_of, following))
+        else:
+            is_flag = "=" in words[at] or (action is not None and action.nargs == 0)
+            has_value = not is_flag and not any(each.startswith("--") for each in following)
+        at += 1 + has_value
+    return list(words[:at]), list(words[at + (words[at : at + 1] in (["--"], ("--",))) :])
+
+
+def _run_guarded(
+    options: argparse.Namespace, settings: dict[str, Any], seed: int | None, command: Sequence[str]
+) -> int:
     data = tempfile.mkdtemp(prefix="duolog-")
     with (
         subprocess.Popen(
@@ -78,32 +119,36 @@ def run(words: Sequence[str]) -> int:
         asyncio.Runner(loop_factory=loop_factory("auto")) as runner,
     ):
         assert guard.stdin is not None
-        return runner.run(_with_cluster(options, command, data, guard.stdin))
+        return runner.run(_with_cluster(options, settings, seed, command, data, guard.stdin))
 
 
 async def _with_cluster(
-    options: argparse.Namespace, command: Sequence[str], data: str, guard: IO[bytes]
+    options: argparse.Namespace,
+    settings: dict[str, Any],
+    seed: int | None,
+    command: Sequence[str],
+    data: str,
+    guard: IO[bytes],
 ) -> int:
     from ...testing.cluster import Cluster
+    from ...testing.host import resolver, serve
     from ...testing.temporary_files import TemporaryFiles
 
-    topics = [topic_of(each) for each in options.topic]
     usual = {"ipv6_loopback": True, "default_replication_factor": min(options.brokers, 3)}
     cluster = Cluster(
         brokers=options.brokers,
         zk=options.zk,
+        port=options.port,
+        zk_port=options.zk_port,
         data=data,
         files=TemporaryFiles(),
-        broker_settings=usual | broker_settings(options.override),
+        topics=options.topic,
+        broker_settings=usual | settings,
         zk_settings={"ipv6_loopback": True},
         threads=options.faults,
+        chaos=seed,
     )
     async with cluster, AsyncExitStack() as stack:
-        for each in cluster.brokers:  # a clean stop would wait for the servers that have faults
-            stack.push_async_callback(cluster.kill, each)
-        await create_topics(cluster.client_settings(), topics)
-        for topic in topics:
-            await cluster.wait_isr(topic.name)
         environ = dict(os.environ)
         for name in (fault.VARIABLE, "DUOLOG_COMMAND_CONFIG"):  # they belong to another cluster
             environ.pop(name, None)
@@ -116,8 +161,15 @@ async def _with_cluster(
             environ["SCHEMA_REGISTRY_URL"] = url
         if options.faults:
             environ[fault.VARIABLE] = path = f"{data}/faults"
-            stack.enter_context(closing(await fault.serve(cluster, path)))
-        return await _run_command(command, environ, guard)
+            stack.enter_context(closing(await serve(path, resolver(cluster))))
+        status = await _run_command(command, environ, guard)
+        if seed is not None:
+            faults, repeat = cluster.chaos_faults(), f"--chaos={seed}"
+            passed = f"passed with {repeat}; faults: {len(faults)}"
+            lines = [describe_faults(faults, repeat) if status else passed]
+            for each in (*lines, *await cluster.findings()):
+                print(f"duolog: {each}", file=sys.stderr)
+        return status
 
 
 async def _run_command(command: Sequence[str], environ: dict[str, str], guard: IO[bytes]) -> int:

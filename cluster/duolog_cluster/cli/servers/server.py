@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sys
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
@@ -22,6 +23,10 @@ if TYPE_CHECKING:
 
 _BROKERS_WAIT_S: Final = 600
 """Maximum time that a topic of the start waits for the brokers of its replicas."""
+_STARTED: Final = (
+    "[KafkaServer id={}] started. Kafka Server started. Transitioning from RECOVERY to RUNNING."
+)
+"""The lines of Kafka's log for which Testcontainers and other tools wait."""
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -39,6 +44,8 @@ def _parser() -> argparse.ArgumentParser:
     )
     found.add_argument("file", nargs="?", metavar="FILE", help="server.properties, before flags")
     found.add_argument("--data", metavar="DIR", help="data directory of both servers")
+    found.add_argument("--port", metavar="PORT", help="port of the broker (default 9092)")
+    found.add_argument("--zk-port", metavar="PORT", help="port of the zkserver (default: any)")
     add_start_options(found)
     found.add_argument(
         "--image",
@@ -75,9 +82,16 @@ def _run_node(words: Sequence[str], environ: Mapping[str, str], *, is_image: boo
     from kbroker.settings.security_config import listener_security
 
     from ...launch.node import Node, local_host
-    from .start_options import create_topic_at, topic_of
+    from ...testing.arguments import kafka_name, topic_of
+    from .start_options import create_topic_at
 
     texts, words = take_option("--topic", words)
+    zk_ports, words = take_option("--zk-port", words)
+    if zk_ports:
+        environ = {**environ, "ZKSERVER_PORT": zk_ports[-1]}
+    overrides, words = take_option("--override", words)
+    for name, equals, value in (each.partition("=") for each in overrides):
+        words.append(f"--override={kafka_name(name)}{equals}{value}")
     given, flags, environ = separate(words, environ)
     may_be_zookeeper = is_image and not given and image_settings.has_no_settings(environ)
     if is_image:
@@ -107,6 +121,9 @@ def _run_node(words: Sequence[str], environ: Mapping[str, str], *, is_image: boo
                     # As in wurstmeister's image, this does not end a broker that serves clients.
                     logs.logger().error("topic_not_created", topic=each.name, error=str(error))
             announce(**values)
+            if is_image:
+                broker_id = node.broker.broker_id
+                print(_STARTED.format(1001 if broker_id < 0 else broker_id), file=sys.stderr)
 
         async def serve_broker(config: BrokerConfig) -> None:
             await serve(config, logs, stop, lambda **values: tasks.create_task(prepare(values)))

@@ -3,62 +3,78 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from duolog_protocol.errors import ConfigError, Error, broker_error
 
+from ...testing.arguments import TOPIC_FORM, converted_settings, kafka_name
+
 if TYPE_CHECKING:
     import argparse
 
     from duolog import NewTopic
 
-TOPIC_HELP: Final = "create NAME[:PARTITIONS[:REPLICAS[:CLEANUP_POLICY]]]; can be repeated"
+TOPIC_HELP: Final = (
+    f"create {TOPIC_FORM}, such as orders:3 or prices:1:cleanup.policy=compact; can be repeated"
+)
 _RETRY_S: Final = 60
-_FIXED: Final = {"data", "zookeeper", "broker_id", "host", "port", "listeners"}
+_FIXED: Final = {"data": "use --data", "zookeeper": "use --zk-port", "host": "use `duolog server`"}
 
 
 def add_start_options(to: argparse.ArgumentParser) -> None:
-    """Add --topic and --override."""
+    """Add --topic, --broker-id and --override."""
     to.add_argument("--topic", action="append", default=[], help=TOPIC_HELP)
+    to.add_argument(
+        "--broker-id", type=int, metavar="ID", help="id of the first broker; the others follow"
+    )
     to.add_argument(
         "--override",
         action="append",
         default=[],
         metavar="NAME=VALUE",
-        help="a broker setting under Kafka's name, such as log.retention.hours=1; can be repeated",
+        help="a broker setting, such as log.retention.hours=1 or KAFKA_NUM_PARTITIONS=3; can be "
+        "repeated. The flags of `kbroker --help` work too",
     )
 
 
-def topic_of(text: str) -> NewTopic:
-    """Parse the argument of --topic. Raises ConfigError."""
-    from duolog import NewTopic
+def parse_with_settings(found: argparse.ArgumentParser, words: Sequence[str]) -> argparse.Namespace:
+    """Parse the arguments of `up` or `run`. The flags of kbroker become elements of --override."""
+    own, kept, at = found._option_string_actions, [], 0
+    while at < len(words):
+        flag, equals, value = words[at].partition("=")
+        at += 1
+        if not flag.startswith("--") or flag in own or not _is_field(flag):
+            kept.append(words[at - 1])
+            continue
+        if not equals:
+            has_value = at < len(words) and not words[at].startswith("--")
+            value = words[at] if has_value else "true"
+            at += has_value
+        kept.append(f"--override={flag[2:]}={value}")
+    return found.parse_args(kept)
 
-    parts = re.fullmatch(r"([\w.-]+)(?::([1-9]\d{0,5})(?::([1-9]\d{0,3})(?::([\w,]+))?)?)?", text)
-    if parts is None:
-        rule = "must be NAME[:PARTITIONS[:REPLICAS[:CLEANUP_POLICY]]], such as orders:3"
-        raise ConfigError("topic", text, rule)
-    configs = {"cleanup.policy": parts[4]} if parts[4] else None
-    return NewTopic(parts[1], int(parts[2] or -1), int(parts[3] or -1), topic_configs=configs)
+
+def _is_field(flag: str) -> bool:
+    from kbroker.config import BrokerConfig
+
+    return flag[2:].replace("-", "_") in BrokerConfig.__dataclass_fields__
 
 
-def broker_settings(texts: Sequence[str]) -> dict[str, Any]:
-    """Convert the arguments of --override to fields of `BrokerConfig`. Raises ConfigError."""
-    if not texts:
-        return {}
-    from kbroker.settings.kafka_config import KafkaSettings, name_and_value
+def broker_settings(options: argparse.Namespace, more: Sequence[str] = ()) -> dict[str, Any]:
+    """Convert --override and --broker-id to fields of `BrokerConfig`. Raises ConfigError."""
+    found: dict[str, Any] = {}
+    if texts := [*more, *options.override]:
+        from kbroker.settings.kafka_config import name_and_value
 
-    settings = KafkaSettings(dict(name_and_value("--override", each) for each in texts))
-    if settings.unknown:
-        raise ConfigError("--override", settings.unknown[0], "is unknown; see `kbroker --help`")
-    if fixed := (_FIXED & settings.fields.keys()) or ["sasl.jaas.config"] * settings.has_jaas:
-        raise ConfigError("--override", min(fixed), "is set by this command: use `duolog server`")
-    if settings.without_effect:
-        print(f"duolog: without effect: {', '.join(settings.without_effect)}", file=sys.stderr)
-    config = settings.load(["--data", "unused"], {})
-    return {field: getattr(config, field) for field in settings.fields}
+        given = {kafka_name(x.partition("=")[0]): name_and_value("--override", x)[1] for x in texts}
+        found, without_effect = converted_settings(given)
+        for name in found.keys() & _FIXED.keys():
+            raise ConfigError("--override", name, f"is set by this command: {_FIXED[name]}")
+        if without_effect:
+            print(f"duolog: without effect: {', '.join(without_effect)}", file=sys.stderr)
+    return found if options.broker_id is None else found | {"broker_id": options.broker_id}
 
 
 async def create_topics(client_settings: dict[str, Any], topics: Sequence[NewTopic]) -> None:

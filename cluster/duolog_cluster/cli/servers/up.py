@@ -23,10 +23,11 @@ from duolog_protocol.errors import ConfigError, Error
 
 from ...extras import require
 from ...launch.processes import Daemon, DaemonFailedError, Pair, kbrokers_in, zkservers_in
+from ...testing.arguments import topic_of
 from ..common import parser
 from ..common.notices import notice
 from ..interrupts import STATUS
-from .start_options import add_start_options, broker_settings, create_topics, topic_of
+from .start_options import add_start_options, broker_settings, create_topics, parse_with_settings
 
 SIZES: Final = (1, 3, 5)
 _PORT: Final = 9092
@@ -39,7 +40,7 @@ _STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 def run(words: Sequence[str]) -> int:
     """Start the servers, print their addresses, and stop them on Ctrl-C or SIGTERM."""
-    options = _parser().parse_args(words)
+    options = parse_with_settings(_parser(), words)
     if options.data is None:
         with tempfile.TemporaryDirectory(prefix="duolog-") as data:
             return asyncio.run(_Up(options, data).run())
@@ -121,6 +122,12 @@ class _Up:
 
     def __init__(self, options: argparse.Namespace, data: str) -> None:
         """Raises ConfigError."""
+        overrides = [f"durability={options.durability}"] if options.durability else []
+        settings = {"ipv6_loopback": True} | broker_settings(options, overrides)
+        options.port = settings.pop("port", options.port)
+        first_id = int(settings.pop("broker_id", -1))
+        if "listeners" in settings and (options.secure or os.path.isdir(f"{data}/security")):
+            raise ConfigError("--override", "listeners", "is set by --secure: use --port")
         stored = zkservers_in(data)
         count = options.zk or stored or 1
         zk_port = options.zk_port
@@ -139,8 +146,6 @@ class _Up:
         self._options = options
         self._data = data
         self._topics = [topic_of(each) for each in options.topic]
-        overrides = [f"durability={options.durability}"] if options.durability else []
-        settings = {"ipv6_loopback": True} | broker_settings(overrides + options.override)
         self._pair = Pair(
             data,
             port=options.port,
@@ -152,6 +157,9 @@ class _Up:
             quiet=not options.verbose,
             secure=options.secure,
         )
+        if first_id >= 0:
+            for broker_id, each in enumerate(self._pair.kbrokers, first_id):
+                each.arguments.append(f"--broker-id={broker_id}")
         if self._pair.security and not options.json:
             for each in self._pair.kbrokers:
                 each.shown_events = _REFUSALS

@@ -1,0 +1,92 @@
+"""Starts the child process of `isolated=True`, and keeps it for all clusters of this process.
+
+It calls `posix` directly, because gevent, pyfakefs and mocks replace `os` and `subprocess`.
+"""
+
+from __future__ import annotations
+
+import atexit
+import posix
+import sys
+from _thread import allocate_lock
+from contextlib import suppress
+from typing import Any, Final
+
+from duolog_protocol.errors import Error
+
+_PROGRAM: Final = (
+    "import sys; sys.path[:] = sys.argv[1:]; from duolog_cluster.testing.host import main; main()"
+)
+_system: Final[Any] = posix
+
+
+class _Child:
+    def __init__(self) -> None:
+        self._lock = allocate_lock()
+        self._pid = 0
+        self._stdin = self._stdout = -1
+        self._path = ""
+
+    def begin(self) -> None:
+        """Start the process unless it runs, without waiting for it."""
+        with self._lock:
+            if self._pid and self._has_ended():
+                self._forget()
+            if self._pid:
+                return
+            (reading, self._stdin), (self._stdout, writing) = _system.pipe(), _system.pipe()
+            try:
+                self._pid = _system.posix_spawn(
+                    sys.executable,
+                    [sys.executable, "-c", _PROGRAM, *map(str, sys.path)],
+                    dict(sys.modules["os"].environ),
+                    file_actions=[
+                        (_system.POSIX_SPAWN_DUP2, reading, 0),
+                        (_system.POSIX_SPAWN_DUP2, writing, 1),
+                    ],
+                    setpgroup=0,  # after Ctrl-C, the cluster must serve the teardown of the test
+                )
+            finally:
+                _system.close(reading)
+                _system.close(writing)
+
+    def path(self) -> str:
+        """Return the path of the child's socket, once it listens. Raises Error."""
+        self.begin()
+        with self._lock:
+            while not self._path.endswith("\n"):
+                if not (piece := _system.read(self._stdout, 4096)):
+                    raise Error("the process of the isolated cluster has failed: see its stderr")
+                self._path += piece.decode()
+            return self._path[:-1]
+
+    def _has_ended(self) -> bool:
+        try:
+            return bool(_system.waitpid(self._pid, _system.WNOHANG)[0])
+        except ChildProcessError:  # another part of this process has waited for it
+            return True
+
+    def _forget(self) -> None:
+        if self._pid:
+            _system.close(self._stdin)
+            _system.close(self._stdout)
+        self._pid, self._path = 0, ""
+
+    def after_fork(self) -> None:
+        """Leave the process to the parent, whose end it must notice."""
+        self._lock = allocate_lock()
+        self._forget()
+
+    def end(self) -> None:
+        """End the process, and wait until it has deleted its data."""
+        if pid := self._pid:
+            _system.close(self._stdin)
+            with suppress(ChildProcessError):
+                _system.waitpid(pid, 0)
+            _system.close(self._stdout)
+            self._pid, self._path = 0, ""
+
+
+child: Final = _Child()
+atexit.register(child.end)
+_system.register_at_fork(after_in_child=child.after_fork)

@@ -1,0 +1,193 @@
+"""Rebalances, evictions and redeliveries: the events themselves, in the group's coordinator."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypeVar
+
+from duolog import Admin, TopicPartition
+from duolog.admin import any_group
+from duolog.values import OffsetSpec
+from duolog_protocol.broker.group_messages import (
+    LeaveGroupRequest,
+    LeavingMember,
+    OffsetCommitPartition,
+    OffsetCommitRequest,
+)
+from duolog_protocol.errors import ConfigError, Error, broker_error
+from kbroker.groups.classic.membership import GroupState
+from kbroker.groups.consumers.group import ConsumerGroup
+from kbroker.groups.coordinator import PartitionCoordinator
+from kbroker.groups.group import Group
+from kbroker.groups.shares.group import ShareGroup
+
+from .member import POLL_SECONDS, SERVE_SECONDS, Member, call_on, serving
+
+T = TypeVar("T")
+
+_REASON: Final = "the test ordered it"
+_REVOCATION_SECONDS: Final = 30.0
+"""Maximum time for which the members of a group with the consumer protocol have no target."""
+
+
+class GroupFaults:
+    """Faults for groups of all kinds. They raise Error if the group does not exist."""
+
+    def __init__(self, brokers: Sequence[Member], new_admin: Callable[[], Admin]) -> None:
+        self._brokers = brokers
+        self._new_admin = new_admin
+
+    async def rebalance(self, group: str) -> None:
+        """Begin a rebalance, as when a member comes and goes. Members learn it from heartbeats."""
+        await self._in_coordinator(group, lambda _, found: rebalance(found))
+
+    async def evict(self, group: str, member: str | None = None) -> str:
+        """Remove a member as if its session had expired, and return its member id.
+
+        The member loses its partitions, its next commit fails, and it joins again. `member` is a
+        member id or a client id; None means the oldest member.
+        """
+
+        def evict_one(coordinator: PartitionCoordinator, found: Group) -> str:
+            clients = members_of(found)
+            chosen = [each for each in clients if member in (None, each, clients[each])]
+            if not chosen:
+                known = ", ".join(clients) or "none"
+                raise Error(f"group {group!r} has no member {member or 'to evict'}; it has {known}")
+            evict(coordinator, found, chosen[:1])
+            return chosen[0]
+
+        return await self._in_coordinator(group, evict_one)
+
+    async def redeliver(self, group: str, count: int | None = None) -> None:
+        """Let a group get records again: all of them, or the last `count` of each partition.
+
+        This moves the committed offsets back and evicts all members, which then join again.
+        """
+        if count is not None and not (isinstance(count, int) and count > 0):
+            raise ConfigError("count", count, "must be a number of records, or None for all")
+        await self._in_coordinator(group, lambda *_: None)
+        async with self._new_admin() as admin:
+            positions = await any_group.positions(admin, group)
+            if not positions:
+                raise Error(f"group {group!r} has not committed offsets: use wait_consumed first")
+            starts = await admin.list_offsets(dict.fromkeys(positions, OffsetSpec.EARLIEST))
+            offsets = {
+                key: max(starts[key].offset, 0 if count is None else position - count)
+                for key, position in positions.items()
+            }
+            if not await self._rewind(group, offsets):
+                await admin.alter_share_group_offsets(group, offsets)
+
+    async def _rewind(self, group: str, offsets: dict[TopicPartition, int]) -> bool:
+        """Evict and commit in one step, so that no member comes between. False: a share group."""
+        loop = asyncio.get_running_loop()
+        stored: asyncio.Future[Any] = loop.create_future()
+        parts = [OffsetCommitPartition(*key, offset, -1, "") for key, offset in offsets.items()]
+
+        def on_stored(response: Any) -> None:
+            loop.call_soon_threadsafe(
+                lambda: None if stored.done() else stored.set_result(response)
+            )
+
+        def rewind(coordinator: PartitionCoordinator, found: Group) -> bool:
+            found.membership.forget_pending_members()
+            evict(coordinator, found, list(members_of(found)))
+            if isinstance(found.kind, ShareGroup):
+                return False
+            request = OffsetCommitRequest(group, -1, "", None, -1, tuple(parts))
+            coordinator.commit_offsets(request, on_stored)
+            return True
+
+        if not await self._in_coordinator(group, rewind):
+            return False
+        for each in (await stored).partitions:
+            if each.error_code:
+                raise broker_error(each.error_code)
+        return True
+
+    async def _in_coordinator(
+        self, group_id: str, change: Callable[[PartitionCoordinator, Group], T]
+    ) -> T:
+        def attempt(broker: Member) -> list[T]:
+            coordinator = broker.server.groups.find(group_id)
+            if not isinstance(coordinator, PartitionCoordinator):
+                return []
+            if group_id not in coordinator.groups:
+                raise unknown
+            return [change(coordinator, coordinator.groups[group_id])]
+
+        unknown = Error(f"group {group_id!r} does not exist: use wait_members first")
+        end = asyncio.get_running_loop().time() + SERVE_SECONDS
+        while asyncio.get_running_loop().time() < end:
+            for broker in serving(self._brokers).values():
+                server = broker.server
+                if not group_id or server.groups.topic.name not in server.control.image.topics:
+                    raise unknown
+                for result in await call_on(broker, attempt, broker):
+                    return result
+            await asyncio.sleep(POLL_SECONDS)
+        raise Error(f"group {group_id!r} has no coordinator after {SERVE_SECONDS:g} s")
+
+
+def members_of(group: Group) -> dict[str, str]:
+    """Return the client id of each member, by member id."""
+    kind = group.kind
+    if isinstance(kind, ConsumerGroup):
+        return {name: each.profile.client_id for name, each in kind.members.items()}
+    if isinstance(kind, ShareGroup):
+        return {name: each.subscriber.client_id for name, each in kind.members.items()}
+    return {name: each.client.client_id for name, each in group.membership.members.by_id.items()}
+
+
+def evict(coordinator: PartitionCoordinator, group: Group, member_ids: Sequence[str]) -> None:
+    """Remove members. Call this on the loop of the coordinator."""
+    if isinstance(group.kind, ShareGroup):
+        for each in member_ids:
+            group.kind._remove(each, "expired")
+    else:
+        leaving = [LeavingMember(each, None, _REASON) for each in member_ids]
+        coordinator.leave(LeaveGroupRequest(group.group_id, tuple(leaving)))
+
+
+def rebalance(group: Group) -> None:
+    """Begin a rebalance. Call this on the loop of the coordinator. Raises Error."""
+    if group.is_empty:
+        raise Error(f"group {group.group_id!r} has no members: use wait_members first")
+    if isinstance(group.kind, ShareGroup):
+        group.kind.raise_epoch()
+    elif isinstance(group.kind, ConsumerGroup):
+        end = asyncio.get_running_loop().time() + _REVOCATION_SECONDS
+        _revoke_all(group, group.kind, end)
+    elif group.membership.state is not GroupState.PREPARING:
+        group.membership._prepare_rebalance(_REASON)
+
+
+def _revoke_all(group: Group, kind: ConsumerGroup, end: float) -> None:
+    """Take the partitions away and give them back: a new epoch alone would change nothing."""
+    loop = asyncio.get_running_loop()
+    if not _is_alive(group, kind):
+        return
+    if any(each.is_taking for each in kind.members.values()) and loop.time() < end:
+        loop.call_later(5 * POLL_SECONDS, _revoke_all, group, kind, end)
+        return
+    kind.raise_epoch(_REASON)
+    for each in kind.members.values():
+        kind.set_target(each, frozenset())
+    kind.set_assignment_epoch(kind.epoch)
+
+    def give_back(epoch: int) -> None:
+        if _is_alive(group, kind) and kind.epoch == epoch:
+            if kind.owners and loop.time() < end:
+                loop.call_later(5 * POLL_SECONDS, give_back, epoch)
+            else:
+                kind.raise_epoch(_REASON)
+
+    give_back(kind.epoch)
+
+
+def _is_alive(group: Group, kind: ConsumerGroup) -> bool:
+    """Return whether the group still has this kind, members and its coordinator."""
+    is_led = group.membership.state is not GroupState.DEAD
+    return group.kind is kind and bool(kind.members) and is_led

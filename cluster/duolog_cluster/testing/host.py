@@ -1,0 +1,123 @@
+"""The side of `channel` that has the cluster, and the child process of `isolated=True`.
+
+One child serves all clusters of its parent. It ends, and deletes their data, when its standard
+input closes; this also happens if the parent is killed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import itertools
+import os
+import sys
+from collections.abc import Callable
+from contextlib import closing, suppress
+from typing import Any
+
+from duolog_runtime.tasks import loop_factory, raise_file_limit
+
+from ..security.tokens import TokenIssuer
+from . import shield
+from .channel import GET, Reference, pack, unpack
+from .cluster import Cluster
+from .member import Member, find_member
+from .request_faults import RequestFault
+
+
+async def serve(path: str, resolve: Callable[[Reference], object]) -> asyncio.Server:
+    """Answer calls on a socket; `resolve` returns the object of a reference."""
+
+    async def execute(data: bytes) -> object:
+        target, name, arguments, keywords = unpack(data, resolve)
+        result = getattr(resolve(target), name)
+        if arguments != GET:
+            result = result(*arguments, **keywords)
+        return await result if inspect.iscoroutine(result) else result
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(ConnectionError, asyncio.CancelledError):
+            try:
+                data = pack((None, await execute(await reader.read())), _reference_of)
+            except Exception as error:
+                values = (str(error),) if isinstance(error, OSError) else error.args
+                data = pack(((type(error), values, vars(error)), None), _reference_of)
+            writer.write(data)
+            await writer.drain()
+
+    return await asyncio.start_unix_server(answer, path)
+
+
+def resolver(cluster: Cluster) -> Callable[[Reference], object]:
+    """Return the function that finds the objects of a cluster."""
+
+    def resolve(reference: Reference) -> object:
+        kind, name = reference
+        if kind == "member":
+            return find_member(name, [*cluster.brokers, *cluster.zk_servers])
+        if kind == "fault":
+            return cluster.faults()[name - 1]
+        if kind == "issuer":
+            assert cluster.access is not None
+            return cluster.access.issuer
+        return cluster
+
+    return resolve
+
+
+def _reference_of(value: object) -> Reference | None:
+    if isinstance(value, Member):
+        return "member", value.name
+    if isinstance(value, RequestFault):
+        return "fault", value.number
+    return ("issuer", None) if isinstance(value, TokenIssuer) else None
+
+
+class _Host:
+    """The clusters of the child process, by the paths of their sockets."""
+
+    def __init__(self, directory: str) -> None:
+        self._paths = (f"{directory}/{number}" for number in itertools.count())
+        self.running: dict[str, tuple[Cluster, asyncio.Server]] = {}
+
+    async def start(self, **arguments: Any) -> str:
+        """Start a cluster, and return the path of its socket."""
+        cluster, path = Cluster(**arguments, threads=True), next(self._paths)
+        await cluster.__aenter__()
+        self.running[path] = cluster, await serve(path, resolver(cluster))
+        return path
+
+    async def stop(self, path: str) -> tuple[dict[Reference, dict[str, Any]], str]:
+        """Stop a cluster. Returns the last attributes of its objects, and its description."""
+        cluster, server = self.running.pop(path)
+        members = [*cluster.brokers, *cluster.zk_servers]
+        last: dict[Reference, dict[str, Any]] = {
+            ("member", each.name): {"port": each.port} for each in members
+        }
+        server.close()
+        await cluster.close()
+        with suppress(FileNotFoundError):
+            os.unlink(path)
+        for each in cluster.faults():
+            last["fault", each.number] = {"count": each.count, "is_active": False}
+        return last, cluster.describe()
+
+
+async def _serve_parent(directory: str) -> None:
+    host = _Host(directory)
+    with closing(await serve(f"{directory}/host", lambda _: host)):
+        print(f"{directory}/host", flush=True)
+        await asyncio.to_thread(sys.stdin.buffer.read)
+        for path in list(host.running):
+            await host.stop(path)
+
+
+def main() -> None:
+    """Run the child process."""
+    raise_file_limit()
+    directory = shield.new_directory("duolog-")
+    try:
+        with asyncio.Runner(loop_factory=loop_factory("auto")) as runner:
+            runner.run(_serve_parent(directory))
+    finally:
+        shield.remove_directory(directory)

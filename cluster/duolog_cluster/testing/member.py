@@ -1,0 +1,108 @@
+"""One server of a test cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Iterable
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from duolog_protocol.errors import Error
+
+if TYPE_CHECKING:
+    from duolog_runtime.logs import RecordingLogger
+
+    from .server_thread import ServerThread
+
+T = TypeVar("T")
+
+SERVE_SECONDS: Final = 30.0
+POLL_SECONDS: Final = 0.002
+"""Interval between two checks of a condition in the servers."""
+OWN_CLIENT_ID: Final = "duolog-cluster"
+"""Client id of the cluster's own clients, which no fault affects."""
+
+
+class Member:
+    """One server of the cluster."""
+
+    def __init__(self, name: str, log: RecordingLogger) -> None:
+        self.name = name
+        self.log = log
+        """Log events of this server; they survive restarts."""
+        self.port = 0
+        self.stop = asyncio.Event()
+        self.task: asyncio.Task[None] | None = None
+        self.server: Any = None
+        """The daemon's own object: a kbroker `Broker`, or a `ZkMember` around a `ZkServer`."""
+        self.thread: ServerThread | None = None
+        """The thread on which the server runs; None means the caller's event loop."""
+
+    def __repr__(self) -> str:
+        return self.name
+
+    @property
+    def address(self) -> str:
+        """HOST:PORT for clients."""
+        return f"127.0.0.1:{self.port}"
+
+    @property
+    def broker_id(self) -> int:
+        """Id of a broker that was started, as clients see it."""
+        return int(self.server.control.broker_id)
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the server is suspended by `Cluster.pause`."""
+        return self.thread is not None and self.thread.is_paused
+
+    @property
+    def is_isolated(self) -> bool:
+        """Whether `Cluster.isolate` has separated the server from the others."""
+        return self.thread is not None and self.thread.loop.is_isolated
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the server's task is running."""
+        return self.task is not None and not self.task.done()
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the server is neither stopped, paused nor isolated."""
+        return self.is_running and not self.is_paused and not self.is_isolated
+
+
+async def on_its_loop(member: Member, coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine on the event loop of a server."""
+    return await (coroutine if member.thread is None else member.thread.run(coroutine))
+
+
+async def call_on(member: Member, function: Callable[..., T], *arguments: Any) -> T:
+    """Call a function on the event loop of a server."""
+
+    async def call() -> T:
+        return function(*arguments)
+
+    return await on_its_loop(member, call())
+
+
+def serving(brokers: Iterable[Member]) -> dict[int, Member]:
+    """Return the brokers that are neither stopped, paused nor isolated, by id."""
+    return {
+        each.broker_id: each
+        for each in brokers
+        if each.is_serving and each.server is not None and each.server.control is not None
+    }
+
+
+def find_member(given: object, members: Iterable[Member]) -> Member:
+    """Return a server that is given as itself or by its name. Raises Error."""
+    by_name = {each.name: each for each in members}
+    if isinstance(given, str):
+        if given not in by_name:
+            raise Error(f"unknown server {given!r}: use {', '.join(by_name)}")
+        return by_name[given]
+    if not isinstance(given, Member):
+        raise Error(f"{given!r} is not a server: pass an item of `brokers` or `zk_servers`")
+    if by_name.get(given.name) is not given:
+        raise Error(f"{given.name} does not fit here: use {', '.join(by_name)} of this cluster")
+    return given

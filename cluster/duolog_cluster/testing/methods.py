@@ -1,0 +1,25 @@
+"""Gives a class the methods of its parts, with their signatures and docstrings."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import wraps
+from inspect import iscoroutinefunction
+from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def of_part(
+    attribute: str, method: Callable[Concatenate[Any, P], T]
+) -> Callable[Concatenate[Any, P], T]:
+    """Return a method that calls `method` on the part in an attribute."""
+
+    def call(self: Any, *arguments: Any, **keywords: Any) -> Any:
+        return method(getattr(self, attribute), *arguments, **keywords)
+
+    async def call_and_wait(self: Any, *arguments: Any, **keywords: Any) -> Any:
+        return await call(self, *arguments, **keywords)
+
+    return cast(Any, wraps(method)(call_and_wait if iscoroutinefunction(method) else call))  # type: ignore[no-any-return]

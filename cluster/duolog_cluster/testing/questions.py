@@ -1,0 +1,342 @@
+"""Questions to a test cluster, so that no test sleeps or writes a consumer.
+
+The answers come from the cluster's own clients, which log in as the administrator and meet no
+faults. A wait that times out raises Error with the last state that it saw.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections import Counter, deque
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from duolog import (
+    Admin,
+    Consumer,
+    ConsumerRecord,
+    GroupIdNotFoundError,
+    NewTopic,
+    Producer,
+    RecordMetadata,
+    TopicPartition,
+)
+from duolog.admin import any_group
+from duolog.values import GroupDescription, GroupMember
+from duolog_protocol.errors import ConfigError, Error
+
+from .arguments import text_of
+from .interceptor import SeenRequest
+from .member import SERVE_SECONDS
+from .partitions import Partitions
+from .request_faults import api_keys
+
+if TYPE_CHECKING:
+    from .schemas import Schemas
+
+T = TypeVar("T")
+Headers = Mapping[str, str | bytes | None] | Sequence[tuple[str, str | bytes | None]]
+
+_POLL_SECONDS: Final = 0.01
+_GRACE_SECONDS: Final = 2.0
+"""Time after the timeout for an attempt in progress, so that a timeout of 0 asks once."""
+_SHOWN_COUNT: Final = 5
+
+
+class _NotYetError(Exception):
+    """The condition of a wait does not hold; the message is the present state."""
+
+
+class Questions:
+    """The methods with which a test writes, reads and waits."""
+
+    def __init__(
+        self,
+        settings: Callable[[], dict[str, Any]],
+        partitions: Partitions,
+        requests: deque[tuple[int, SeenRequest]],
+    ) -> None:
+        """`settings` returns the arguments of the cluster's own clients."""
+        self._settings = settings
+        self._partitions = partitions
+        self._requests = requests
+        self._producer: Producer | None = None
+        self._schemas: Schemas | None = None
+        self._starting = asyncio.Lock()
+
+    async def close(self) -> None:
+        """Stop the clients."""
+        producer, schemas, self._producer, self._schemas = self._producer, self._schemas, None, None
+        if producer is not None:
+            with suppress(Error):
+                await producer.stop(timeout=0.01)
+        if schemas is not None:
+            await schemas.close()
+
+    def _with_schemas(self) -> Schemas:
+        if self._schemas is None:
+            from ..extras import require
+
+            require("registry")
+            from .schemas import Schemas
+
+            self._schemas = Schemas(self._settings)
+        return self._schemas
+
+    async def create_topic(
+        self,
+        name: str,
+        partitions: int = -1,
+        *,
+        replicas: int = -1,
+        settings: Mapping[str, Any] | None = None,
+        timeout: float = SERVE_SECONDS,
+    ) -> None:
+        """Create a topic, and return when all brokers know it. -1 means the brokers' default.
+
+        `settings` have Kafka's names, such as `{"cleanup.policy": "compact"}`. Raises Error.
+        """
+        configs = {key: text_of(value) for key, value in (settings or {}).items()}
+        async with Admin(**self._settings()) as admin:
+            new = NewTopic(name, partitions, replicas, topic_configs=configs)
+            await admin.create_topics([new], timeout=timeout)
+        await self._partitions.until_known(name, timeout)
+
+    async def produce(
+        self,
+        topic: str,
+        value: Any,
+        *,
+        key: Any = None,
+        partition: int | None = None,
+        headers: Headers = (),
+        timestamp_ms: int | None = None,
+        encode: bool = False,
+        timeout: float = SERVE_SECONDS,
+    ) -> RecordMetadata:
+        """Store one record, and return its partition and offset. Raises Error.
+
+        Bytes and None stay as they are, text becomes UTF-8, and other values become JSON. With
+        `encode`, the latest schema of the subject TOPIC-value encodes the value, and that of
+        TOPIC-key the key if that subject exists.
+        """
+        if encode:
+            key, value = await self._with_schemas().encode(topic, key, value)
+        async with self._starting:
+            if self._producer is None:
+                producer = Producer(**self._settings(), linger_ms=0, max_request_size=1 << 25)
+                await producer.start(timeout)
+                self._producer = producer
+        pairs = headers.items() if isinstance(headers, Mapping) else headers
+        return await self._producer.send_and_wait(
+            *(topic, _bytes_of(value), _bytes_of(key), partition, timestamp_ms),
+            [(name, _bytes_of(each)) for name, each in pairs],
+            timeout=timeout,
+        )
+
+    async def records(
+        self,
+        topic: str,
+        count: int = 0,
+        *,
+        decode: bool = False,
+        committed: bool = True,
+        timeout: float = SERVE_SECONDS,
+    ) -> list[ConsumerRecord]:
+        """Return all records of a topic, by partition and offset, once it has at least `count`.
+
+        `decode` replaces keys and values that have a schema by dicts or other values of JSON.
+        `committed=False` includes open and aborted transactions.
+        """
+        found: list[ConsumerRecord] = []
+        positions: dict[TopicPartition, int] = {}
+
+        async def read() -> None:
+            if not (keys := self._keys_of(topic)):
+                if count:
+                    raise _NotYetError(self._missing(topic))
+                raise Error(self._missing(topic))
+            await self._read(keys, positions, found, committed)
+            if len(found) < count:
+                last = ", ".join(repr(each.value)[:80] for each in found[-_SHOWN_COUNT:])
+                raise _NotYetError(f"it has {len(found)}" + (f"; the last: {last}" if last else ""))
+
+        await _wait(f"topic {topic!r} does not have {count} records", timeout, read)
+        found.sort(key=lambda each: (each.partition, each.offset))
+        return await self._with_schemas().decode(found) if decode else found
+
+    def _keys_of(self, topic: str) -> list[TopicPartition]:
+        images = [each for each in self._partitions.images() if topic in each.topics]
+        numbers = {number for each in images for number in each.topics[topic].partitions}
+        return [TopicPartition(topic, each) for each in sorted(numbers)]
+
+    def _missing(self, topic: str) -> str:
+        if not (images := self._partitions.images()):
+            return "no broker is running"
+        names = sorted(name for name in images[0].topics if not name.startswith("__"))
+        return f"topic {topic!r} does not exist; the topics are {', '.join(names[:20]) or 'none'}"
+
+    async def _read(
+        self,
+        keys: Sequence[TopicPartition],
+        positions: dict[TopicPartition, int],
+        found: list[ConsumerRecord],
+        committed: bool,
+        limit: float = float("inf"),
+    ) -> None:
+        """Add the records from the positions, or the starts, up to the present ends."""
+        consumer = Consumer(
+            **self._settings(),
+            auto_offset_reset="earliest",
+            fetch_max_wait_ms=10,
+            isolation_level="read_committed" if committed else "read_uncommitted",
+        )
+        async with consumer:
+            ends = await consumer.end_offsets(keys)
+            left = [each for each in keys if positions.get(each, 0) < ends[each]]
+            if left:
+                consumer.assign(left)
+            for each in positions.keys() & left:
+                consumer.seek(each, positions[each])
+            while left and len(found) < limit:
+                for key, records in (await consumer.getmany(*left, timeout_ms=10)).items():
+                    found += records
+                    positions[key] = records[-1].offset + 1
+                for each in left:
+                    positions[each] = await consumer.position(each)
+                left = [each for each in left if positions[each] < ends[each]]
+
+    async def wait_consumed(
+        self, group: str, topic: str | None = None, *, timeout: float = SERVE_SECONDS
+    ) -> None:
+        """Wait until a group has committed all records of its topics, or of one topic.
+
+        A share group must have acknowledged them. Aborted and open transactions do not count.
+        """
+
+        async def check() -> None:
+            async with Admin(**self._settings()) as admin:
+                described = await _describe(admin, group)
+                if described is None:
+                    raise _NotYetError(await _missing_group(admin))
+                is_share = described.group_type == "share"
+                positions = await any_group.positions(admin, group, is_share=is_share)
+                if is_share:
+                    offsets = await admin.list_share_group_offsets(group)
+                    done = {key for key, each in offsets.items() if each.lag == 0}
+                else:
+                    done = set()
+            topics = {name for each in described.members for name in each.topics}
+            topics |= {key.topic for each in described.members for key in each.assignment}
+            topics = {topic} if topic else topics | {each.topic for each in positions}
+            keys = [key for name in sorted(topics) for key in self._keys_of(name)]
+            if not keys:
+                raise _NotYetError(self._missing(min(topics)) if topics else _state_of(described))
+            waiting: list[ConsumerRecord] = []
+            if keys := [each for each in keys if each not in done]:
+                await self._read(keys, dict(positions), waiting, committed=True, limit=1)
+            if waiting:
+                key = TopicPartition(*waiting[0][:2])
+                at = f"committed {positions[key]}" if key in positions else "no commit"
+                text = f"offset {waiting[0].offset} of {key.topic}-{key.partition} waits ({at})"
+                raise _NotYetError(f"{text}; {_state_of(described)}")
+
+        await _wait(f"group {group!r} has not consumed its records", timeout, check)
+
+    async def wait_members(
+        self, group: str, count: int, *, timeout: float = SERVE_SECONDS
+    ) -> tuple[GroupMember, ...]:
+        """Wait until a group has exactly `count` members and no rebalance; return the members."""
+
+        async def check() -> tuple[GroupMember, ...]:
+            async with Admin(**self._settings()) as admin:
+                found = await _describe(admin, group)
+                if found is None and count:
+                    raise _NotYetError(await _missing_group(admin))
+            if found is None:
+                return ()
+            if len(found.members) != count or found.state not in ("Stable", "Empty"):
+                raise _NotYetError(_state_of(found))
+            return found.members
+
+        return await _wait(f"group {group!r} does not have {count} members", timeout, check)
+
+    async def requests(
+        self,
+        api: str = "*",
+        count: int = 0,
+        *,
+        topic: str | None = None,
+        client_id: str | None = None,
+        timeout: float = SERVE_SECONDS,
+    ) -> list[SeenRequest]:
+        """Return the program's requests of an API in their order, once there are at least `count`.
+
+        The cluster keeps the last 50,000 requests.
+        """
+        keys = api_keys(api)
+
+        async def select() -> list[SeenRequest]:
+            seen = self._requests.copy()
+            found = [
+                each
+                for key, each in seen
+                if (keys is None or key in keys)
+                and topic in (None, *each.topics)
+                and client_id in (None, each.client_id)
+            ]
+            if len(found) < count:
+                counts = Counter(each.api for _, each in seen).most_common()
+                others = ", ".join(f"{number} {name}" for name, number in counts) or "nothing"
+                raise _NotYetError(f"{len(found)} match; the brokers have received {others}")
+            return found
+
+        return await _wait(f"there are no {count} requests of {api}", timeout, select)
+
+
+async def _wait(failure: str, timeout: float, attempt: Callable[[], Awaitable[T]]) -> T:
+    """Repeat an attempt until it succeeds. Raises Error after the timeout."""
+    now = asyncio.get_running_loop().time
+    began, state = now(), "the brokers did not answer"
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout + _GRACE_SECONDS):
+            while True:
+                try:
+                    return await attempt()
+                except _NotYetError as error:
+                    state = str(error)
+                except Error as error:
+                    if not error.retriable:
+                        raise
+                    state = str(error)
+                if (waited := now() - began) >= timeout:
+                    break
+                await asyncio.sleep(min(_POLL_SECONDS + waited / 20, 0.2))
+    raise Error(f"{failure} after {timeout:g} s: {state}")
+
+
+async def _describe(admin: Admin, group: str) -> GroupDescription | None:
+    with suppress(GroupIdNotFoundError):
+        return (await admin.describe_consumer_groups([group]))[0]
+    return await any_group.find_share_group(admin, group)
+
+
+async def _missing_group(admin: Admin) -> str:
+    names = sorted(each.group_id for each in await admin.list_consumer_groups())
+    return f"it does not exist; the groups are {', '.join(names[:20]) or 'none'}"
+
+
+def _state_of(group: GroupDescription) -> str:
+    clients = ", ".join(each.client_id for each in group.members[:_SHOWN_COUNT])
+    return f"it is {group.state} with {len(group.members)} members" + (clients and f" ({clients})")
+
+
+def _bytes_of(value: Any) -> bytes | None:
+    if value is None or isinstance(value, bytes | bytearray | memoryview):
+        return None if value is None else bytes(value)
+    try:
+        return (value if isinstance(value, str) else json.dumps(value)).encode()
+    except (TypeError, ValueError) as error:
+        raise ConfigError("value", value, "must be bytes, text or a value of JSON") from error

@@ -1,0 +1,101 @@
+"""Faults of whole servers: pauses, the network, the disk, and their connections."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from duolog_protocol.errors import Error
+from duolog_runtime.files import Files
+
+from .full_disk import FillableFiles
+from .interceptor import Interceptor
+from .member import Member, call_on, find_member
+from .request_faults import ONCE, RequestFault, RequestFaults
+from .server_thread import ServerThread
+
+
+class ServerFaults:
+    """Each method takes a server or its name, and raises Error for anything else."""
+
+    def __init__(self, members: Sequence[Member], files: Files, faults: RequestFaults) -> None:
+        self._members = members
+        self._faults = faults
+        self.disks = {each: FillableFiles(files) for each in members}
+        self.interceptors: dict[Member, Interceptor] = {}
+        """Those of the latest runs of the brokers."""
+
+    def _thread_of(self, given: Member | str, participle: str) -> ServerThread:
+        member = find_member(given, self._members)
+        if member.thread is None:
+            raise Error(
+                f"{member.name} cannot be {participle}: create the cluster with threads=True"
+            )
+        return member.thread
+
+    def pause(self, member: Member | str) -> None:
+        """Suspend a member as SIGSTOP does, until `resume`. Idempotent.
+
+        Clients can still connect, but get no replies. Raises Error if the cluster has no threads.
+        """
+        self._thread_of(member, "paused").pause()
+
+    def resume(self, member: Member | str) -> None:
+        """Continue a paused member. Idempotent."""
+        if (thread := find_member(member, self._members).thread) is not None:
+            thread.resume()
+
+    async def isolate(self, member: Member | str) -> None:
+        """Cut a member off from the other servers, until `heal`. Clients still reach it.
+
+        Its connections to them break, and new ones time out. Needs threads, as `pause` does.
+        """
+        self._thread_of(member, "isolated").loop.is_isolated = True
+        for each in self._members:
+            if each.thread is not None:
+                loop = each.thread.loop
+                if each.is_paused:
+                    loop.call_soon_threadsafe(loop.break_cut_connections)
+                else:
+                    await call_on(each, loop.break_cut_connections)
+
+    def heal(self, member: Member | str | None = None) -> None:
+        """End the isolation of a member; None means all members. Idempotent."""
+        for each in self._members if member is None else [find_member(member, self._members)]:
+            if each.thread is not None:
+                each.thread.loop.is_isolated = False
+
+    def fill_disk(self, member: Member | str) -> None:
+        """Use up the free space of a member's disk, until `free_disk`; a restart keeps it full."""
+        self.disks[find_member(member, self._members)].room_bytes = 0
+
+    def free_disk(self, member: Member | str | None = None) -> None:
+        """Give the disk of a member its space back; None means all members. Idempotent."""
+        for each in self._members if member is None else [find_member(member, self._members)]:
+            self.disks[each].room_bytes = None
+
+    async def drop_connections(
+        self,
+        api: str | None = None,
+        *,
+        topic: str | None = None,
+        count: int | None = ONCE,
+        client_id: str | None = None,
+        broker: Member | str | None = None,
+        probability: float | None = None,
+    ) -> RequestFault:
+        """Close the connections on which the next requests arrive, before these have any effect.
+
+        Without `api`, `topic`, `count` and `probability`, the open connections close now, and the
+        count of the result is their number. See `fail_requests` for the arguments.
+        """
+        is_now = (api, topic, probability) == (None, None, None) and type(count) is type(ONCE)
+        text = "drop the open connections" if is_now else f"drop the connection at {api or '*'}"
+        fault = self._faults.new(
+            "drop connection", text, api or "*", topic, client_id, broker, count, probability
+        )
+        if is_now:
+            fault.remove()
+            for member, each in self.interceptors.items():
+                if fault.broker in (None, member) and member.is_running and not member.is_paused:
+                    fault.count += await call_on(member, each.drop_connections, client_id)
+        return self._faults.add(fault)

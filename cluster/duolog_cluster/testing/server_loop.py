@@ -1,0 +1,63 @@
+"""The event loop of one server. It knows the server's connections, and can cut them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+from weakref import WeakSet
+
+from .member import POLL_SECONDS
+
+if TYPE_CHECKING:
+    from asyncio import SelectorEventLoop as _Loop
+else:
+    try:
+        from uvloop import Loop as _Loop
+    except ImportError:
+        from asyncio import SelectorEventLoop as _Loop
+
+
+class ServerLoop(_Loop):
+    """An event loop that records the ports it opens and the connections it makes."""
+
+    is_isolated = False
+    """Whether connections to and from the other servers are cut."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.ports: set[int] = set()
+        self.outgoing: dict[asyncio.Transport, int] = {}
+        """The connections to other servers, with their ports."""
+        self.peers: WeakSet[ServerLoop] = WeakSet()
+        """The loops of the servers of the same cluster."""
+
+    async def create_server(self, *arguments: Any, **options: Any) -> Any:
+        """Listen, and record the port."""
+        server = await super().create_server(*arguments, **options)
+        self.ports |= {each.getsockname()[1] for each in server.sockets}
+        return server
+
+    async def create_connection(  # type: ignore[override]
+        self, factory: Callable[[], Any], host: str, port: int, **options: Any
+    ) -> Any:
+        """Connect. While the way is cut, the attempt gets no answer."""
+        while self._is_cut(port):  # noqa: ASYNC110 - another thread ends the cut
+            await asyncio.sleep(5 * POLL_SECONDS)
+        transport, protocol = await super().create_connection(factory, host, port, **options)
+        kept = {each: to for each, to in self.outgoing.items() if not each.is_closing()}
+        self.outgoing = kept | {transport: port}
+        if self._is_cut(port):
+            self.call_soon(transport.abort)
+        return transport, protocol
+
+    def _is_cut(self, port: int) -> bool:
+        if port in self.ports:
+            return False
+        return any(port in x.ports and (self.is_isolated or x.is_isolated) for x in self.peers)
+
+    def break_cut_connections(self) -> None:
+        """Abort the connections from or to an isolated server."""
+        for transport, port in self.outgoing.items():
+            if self._is_cut(port) and not transport.is_closing():
+                transport.abort()

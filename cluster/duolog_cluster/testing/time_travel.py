@@ -1,0 +1,169 @@
+"""`advance_time`: makes the data of a cluster older.
+
+The clients stay in the real time, so the brokers' clocks cannot stay ahead: sessions and tokens
+would expire, and each new record would look old. This module runs the jobs that depend on time
+with a clock that is ahead by the age of their data, and shortens the running timeouts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from duolog_protocol.errors import DiskFullError, Error
+from duolog_runtime.clocks import Clock
+from kbroker.transactions.state_records import State
+
+from .member import POLL_SECONDS, SERVE_SECONDS, Member, call_on, on_its_loop, serving
+from .request_faults import checked_seconds
+
+Ends = dict[tuple[str, int], int]
+"""End offsets by topic id and partition."""
+_OPEN = (State.ONGOING, State.PREPARE_ABORT, State.PREPARE_COMMIT)
+
+
+class AheadClock:
+    """The clock of one broker. Its time of day can be ahead during a block."""
+
+    def __init__(self, clock: Clock) -> None:
+        self.now_ms = clock.now_ms
+        self._wall_ms = clock.wall_ms
+        self._ahead_ms = 0
+
+    def wall_ms(self) -> int:
+        """See `Clock`."""
+        return self._wall_ms() + self._ahead_ms
+
+    @contextmanager
+    def ahead(self, by_ms: int) -> Iterator[None]:
+        """Be ahead during a block that does not wait."""
+        self._ahead_ms = by_ms
+        try:
+            yield
+        finally:
+            self._ahead_ms = 0
+
+
+class TimeTravel:
+    """The ages of the data of one cluster."""
+
+    def __init__(
+        self, brokers: Sequence[Member], clock: Clock, group_ages_ms: dict[str, int]
+    ) -> None:
+        """The caller deletes an entry of `group_ages_ms` when its group is used."""
+        self._brokers = brokers
+        self.clocks = {each: AheadClock(clock) for each in brokers}
+        self._steps: list[tuple[Ends, int]] = []
+        """For each advance: the ends of the logs at that time, and `_total_ms` before it."""
+        self._total_ms = 0
+        self._group_ages_ms = group_ages_ms
+
+    async def advance_time(self, seconds: float, *, timeout: float = SERVE_SECONDS) -> None:
+        """Make records, offsets, open transactions and share locks `seconds` older.
+
+        When this returns, the running brokers have applied retention and compaction, aborted
+        transactions and released locks. Sessions, tokens and new records keep the real time.
+        """
+        by_ms = round(checked_seconds(seconds) * 1000)
+        brokers, ends = list(serving(self._brokers).values()), Ends()
+        waiting_for = "the logs"
+        try:
+            async with asyncio.timeout(timeout):
+                for each in brokers:
+                    await on_its_loop(each, self._roll(each, ends))
+                self._steps.append((ends, self._total_ms))
+                self._total_ms += by_ms
+                waiting_for = "the abort of a transaction"
+                for each in brokers:
+                    await call_on(each, _age_locks, each.server, self.clocks[each], by_ms)
+                    await call_on(each, self._expire_offsets, each, by_ms)
+                    await on_its_loop(
+                        each, _age_transactions(each.server, self.clocks[each], by_ms)
+                    )
+                waiting_for = "retention and compaction"
+                for each in brokers:
+                    await on_its_loop(each, self._clean(each))
+        except TimeoutError:
+            raise Error(f"advance_time has waited {timeout:g} s for {waiting_for}") from None
+
+    async def _roll(self, broker: Member, ends: Ends) -> None:
+        """Close the active segments, so that old records do not share one with new records."""
+        for key, log in _user_logs(broker.server).items():
+            await _until(lambda log=log: not log.is_busy)  # type: ignore[misc]
+            if not log.offline:
+                ends[key] = max(ends.get(key, 0), log.log_end_offset)
+                try:
+                    log.roll(self.clocks[broker].wall_ms())
+                except DiskFullError:
+                    return
+
+    def _expire_offsets(self, broker: Member, by_ms: int) -> None:
+        for coordinator in broker.server.groups.coordinators:
+            for name in list(coordinator.groups):
+                age_ms = self._group_ages_ms[name] = self._group_ages_ms.get(name, 0) + by_ms
+                with self.clocks[broker].ahead(age_ms):
+                    coordinator.clean_up(name)
+
+    async def _clean(self, broker: Member) -> None:
+        server, clock = broker.server, self.clocks[broker]
+        logs, cleaner = server.logs, server.cleaner
+
+        def is_idle() -> bool:
+            return not (logs.deletions._is_checking or cleaner._is_busy)
+
+        for ends, before_ms in self._steps:
+            await _until(is_idle)
+            topics = server.control.image.topics
+            limits = {
+                key: min(offset, ends[name])
+                for key, offset in server.replicas.all_high_watermarks().items()
+                if key.topic in topics and (name := (topics[key.topic].topic_id, key[1])) in ends
+            }
+            with clock.ahead(self._total_ms - before_ms):
+                logs.apply_retention(limits)
+        while True:
+            await _until(is_idle)
+            with clock.ahead(self._total_ms):
+                cleaner.start()
+            if is_idle():
+                return
+
+
+def _user_logs(server: Any) -> Mapping[tuple[str, int], Any]:
+    topics = server.control.image.topics
+    return {
+        (topics[key.topic].topic_id, key.partition): log
+        for key, log in server.logs.logs.items()
+        if key.topic in topics and not key.topic.startswith("__")
+    }
+
+
+def _age_locks(server: Any, clock: AheadClock, by_ms: int) -> None:
+    for partitions in list(server.shares.partitions.by_group.values()):
+        for partition in list(partitions.values()):
+            if (window := partition.window) is not None:
+                for each in window._ranges:
+                    if each.owner is not None:
+                        each.deadline_ms -= by_ms
+                window.expire(clock.now_ms())
+                partition.on_changed()
+
+
+async def _age_transactions(server: Any, clock: AheadClock, by_ms: int) -> None:
+    host, expired = server.transactions.coordinator, []
+    await _until(lambda: not host.is_loading)
+    for coordinator in host.coordinators:
+        for name, timer in coordinator._timeouts.items():
+            if timer.deadline_ms is not None:
+                left_ms = timer.deadline_ms - clock.now_ms() - by_ms
+                coordinator._timers.arm(timer, max(left_ms, 0))
+                if left_ms <= 0:
+                    expired.append((coordinator.transactions, name))
+    await _until(lambda: not any(x in known and known[x].state in _OPEN for known, x in expired))
+
+
+async def _until(condition: Callable[[], bool]) -> None:
+    while not condition():  # noqa: ASYNC110 - the servers have no events for tests
+        await asyncio.sleep(POLL_SECONDS)

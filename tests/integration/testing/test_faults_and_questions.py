@@ -1,0 +1,332 @@
+"""The faults and the questions of a cluster, in this process and in a child process."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import multiprocessing
+import socket
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from functools import partial
+from threading import Event
+from unittest import mock
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, Request, build_opener
+
+import pytest
+from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka.admin import AdminClient, ConfigResource
+
+from duolog import Producer as NativeProducer
+from duolog import ShareConsumer
+from duolog_cluster.launch.zk_members import free_ports
+from duolog_cluster.testing.blocking import BlockingCluster
+from duolog_cluster.testing.cluster import Cluster
+from duolog_protocol.errors import ConfigError, Error
+
+FAST = {"log_level": 0, "reconnect.backoff.ms": 10, "retry.backoff.ms": 10}
+GROUP = {"group.id": "g", "auto.offset.reset": "earliest", "fetch.wait.max.ms": 10}
+
+
+def send(cluster, *topics, **settings):
+    """Send one record to each topic in one request, and return the codes of their errors."""
+    producer, codes = Producer(cluster.confluent_settings() | FAST | settings), {}
+    for each in topics:
+        producer.list_topics(each, 20)
+    for each in topics:
+        producer.produce(
+            each,
+            b"x",
+            on_delivery=lambda error, x: codes.update({x.topic(): error and error.code()}),
+        )
+    assert producer.flush(20) == 0
+    return [codes[each] for each in topics]
+
+
+def values(cluster, topic="t", count=0):
+    return [each.value for each in cluster.records(topic, count)]
+
+
+@contextmanager
+def worker(cluster, protocol):
+    """Run a consumer that commits each record. Yields its records and rebalances."""
+    events, stop = [], Event()
+    own = {"heartbeat.interval.ms": 20} if protocol == "classic" else {}
+    settings = cluster.confluent_settings() | FAST | GROUP | own | {"group.protocol": protocol}
+
+    def work():
+        with closing(Consumer(settings)) as consumer:
+            consumer.subscribe(
+                ["t"],
+                on_revoke=lambda *_: events.append("revoked"),
+                on_lost=lambda *_: events.append("lost"),
+            )
+            while not stop.is_set():
+                if record := consumer.poll(0.01):
+                    events.append(record.value())
+                    consumer.commit(record)
+
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(work)
+        try:
+            yield events
+        finally:
+            stop.set()
+            running.result()
+
+
+def test_a_lost_response_stores_a_record_twice_unless_the_producer_is_idempotent(new_cluster):
+    with new_cluster(topics={"t": 1, "once": 1}) as cluster:
+        faults = [cluster.drop_responses("Produce", topic=each) for each in ("t", "once")]
+        assert send(cluster, "t") == send(cluster, "once", **{"enable.idempotence": True}) == [None]
+        assert (values(cluster), values(cluster, "once")) == ([b"x", b"x"], [b"x"])
+        (finding,) = cluster.findings()
+        assert "stored 1 record twice in 't'" in finding.text and "idempotence" in finding.remedy
+    assert [each.count for each in faults] == [1, 1]
+
+
+def test_a_dropped_connection_has_no_effect_and_a_delayed_response_has(new_cluster):
+    with new_cluster(topics={"t": 1}) as cluster:
+        dropped = cluster.drop_connections("Produce", count=2)
+        assert (send(cluster, "t"), dropped.count, values(cluster)) == ([None], 2, [b"x"])
+        cluster.delay_responses("Produce", 600)
+        producer = Producer(cluster.confluent_settings() | FAST | {"client.id": "slow"})
+        producer.produce("t", b"late")
+        assert values(cluster, count=2) == [b"x", b"late"]
+        assert producer.flush(0.05) == 1
+        assert cluster.drop_connections(client_id="other").count == 0
+        assert cluster.drop_connections(client_id="slow").count >= 1
+        assert producer.flush(20) == 0
+
+
+def test_faults_select_requests_and_spare_other_topics(new_cluster):
+    with new_cluster(brokers=2, topics={"t": 1, "u": 1}) as cluster:
+        (other,) = set(cluster.brokers) - {cluster.leader("t")}
+        refuse = partial(cluster.fail_requests, "Produce", "INVALID_RECORD", topic="t")
+        missing = [refuse(client_id="other"), refuse(broker=other), refuse(probability=0)]
+        with refuse(probability=1) as always:
+            for _ in range(2):
+                assert send(cluster, "t", "u") == [KafkaError.INVALID_RECORD, None]
+        assert send(cluster, "t") == [None]
+        assert [each.count for each in (*missing, always)] == [0, 0, 0, 2]
+        cluster.remove_faults()
+        assert not any(each.is_active for each in cluster.faults())
+        with pytest.raises(ConfigError, match="from 0 to 1"):
+            refuse(probability=50)
+        assert {each.fields["acks"] for each in cluster.requests("Produce", 3, topic="t")} == {-1}
+
+
+def test_a_fetch_and_settings_fail_for_one_topic(new_cluster):
+    with new_cluster(topics={"t": 1, "u": 1}) as cluster:
+        for each in "tu":
+            cluster.produce(each, each)
+        cluster.fail_requests("Fetch", "TOPIC_AUTHORIZATION_FAILED", topic="t", count=None)
+        with closing(Consumer(cluster.confluent_settings() | FAST | GROUP)) as consumer:
+            consumer.assign([TopicPartition(each, 0, 0) for each in "tu"])
+            found = set()
+            while len(found) < 2:
+                record = consumer.poll(20)
+                found.add(record.error().code() if record.error() else record.value())
+        assert found == {b"u", KafkaError.TOPIC_AUTHORIZATION_FAILED}
+        cluster.fail_requests("DescribeConfigs", "TOPIC_AUTHORIZATION_FAILED", topic="t")
+        admin = AdminClient(cluster.confluent_settings() | FAST)
+        results = admin.describe_configs([ConfigResource("topic", each) for each in "tu"])
+        assert [bool(each.exception(20)) for each in results.values()] == [True, False]
+
+
+@pytest.mark.parametrize("protocol", ["classic", pytest.param("consumer", marks=pytest.mark.long)])
+def test_a_group_rebalances_loses_a_member_and_gets_records_again(new_cluster, protocol):
+    with new_cluster(topics={"t": 1}) as cluster, worker(cluster, protocol) as events:
+        cluster.produce("t", "a")
+        cluster.wait_consumed("g")
+        cluster.rebalance("g")
+        while "revoked" not in events:
+            cluster.wait_members("g", 1)
+        (member,) = cluster.wait_members("g", 1)
+        cluster.produce("t", "b")
+        cluster.wait_consumed("g")
+        assert cluster.evict("g") == member.member_id
+        cluster.wait_members("g", 1)
+        cluster.produce("t", "c")
+        cluster.wait_consumed("g")
+        cluster.redeliver("g", 2)
+        cluster.wait_consumed("g")
+        assert events == [b"a", "revoked", b"b", "lost", b"c", "lost", b"b", b"c"]
+
+
+def test_a_timeout_names_what_was_seen(new_cluster):
+    with new_cluster(topics={"t": 1}) as cluster:
+        cluster.produce("t", {"id": 1}, key="k", headers={"trace": "7"})
+        (record,) = cluster.records("t")
+        assert (record.key, record.value, record.headers) == (
+            b"k",
+            b'{"id": 1}',
+            (("trace", b"7"),),
+        )
+        for question, text in [
+            (partial(cluster.records, "t", 2), "it has 1; the last: b'{\"id\": 1}'"),
+            (partial(cluster.records, "typo", 1), "the topics are t"),
+            (partial(cluster.wait_consumed, "g"), "the groups are none"),
+            (partial(cluster.wait_members, "g", 1), "it does not exist"),
+            (partial(cluster.requests, "Produce", 1), "have received nothing"),
+        ]:
+            with pytest.raises(Error, match=text):
+                question(timeout=0)
+        with pytest.raises(Error, match="does not exist"):
+            cluster.rebalance("g")
+
+
+def test_time_deletes_and_compacts_records_by_their_own_age(new_cluster):
+    with new_cluster(topics={"t": {"retention.ms": 3_600_000}}) as cluster:
+        cluster.create_topic("prices", settings={"cleanup.policy": "compact"})
+        for each in ("old", "new"):
+            cluster.produce("prices", each, key="chair")
+        cluster.produce("t", "first")
+        cluster.advance_time(2400)
+        assert (values(cluster), values(cluster, "prices")) == ([b"first"], [b"new"])
+        cluster.produce("t", "second")
+        cluster.advance_time(2400)
+        assert values(cluster) == [b"second"]
+        cluster.advance_time(2400)
+        assert values(cluster) == []
+
+
+@pytest.mark.one_loop
+async def test_time_aborts_transactions_and_releases_share_locks(isolated):
+    async with Cluster(topics={"t": 1}, isolated=isolated) as cluster:
+        settings = cluster.client_settings()
+        async with ShareConsumer("t", **settings, group_id="s") as first:
+            await cluster.wait_members("s", 1)
+            while not (found := await first.poll(50)):
+                await cluster.produce("t", "job")
+            await cluster.advance_time(31)
+            async with ShareConsumer("t", **settings, group_id="s") as second:
+                again, *_ = await second.poll(20_000)
+            assert found and again.delivery_count == 2
+        producer = NativeProducer(**settings, transactional_id="x", transaction_timeout_ms=60_000)
+        async with producer:
+            await producer.begin_transaction()
+            await producer.send_and_wait("t", b"open")
+            await cluster.advance_time(30)
+            assert [each.kind for each in await cluster.findings()] == ["open_transaction"]
+            await cluster.advance_time(31)
+            assert await cluster.findings() == []
+            with pytest.raises(Error):
+                await producer.commit_transaction()
+
+
+def test_the_brokers_see_an_early_commit_and_a_member_that_stays(new_cluster):
+    with (
+        new_cluster(topics={"t": 1}) as cluster,
+        closing(Consumer(cluster.confluent_settings() | FAST | GROUP)) as consumer,
+    ):
+        cluster.produce("t", "a")
+        consumer.subscribe(["t"])
+        consumer.commit(consumer.poll(20), asynchronous=False)
+        assert [each.kind for each in cluster.findings()] == ["member_did_not_leave"]
+        consumer.commit(offsets=[TopicPartition("t", 0, 2)], asynchronous=False)
+        consumer.close()
+        cluster.wait_members("g", 0)
+        assert [each.kind for each in cluster.findings()] == ["commit_beyond_fetch"]
+
+
+@pytest.mark.long
+def test_an_isolated_leader_is_replaced_and_returns(new_cluster):
+    settings = {"zookeeper_session_timeout_ms": 1000}
+    with new_cluster(brokers=3, topics={"t": 1}, broker_settings=settings) as cluster:
+        first = cluster.leader("t")
+        cluster.isolate(first)
+        assert cluster.leader("t") is not first
+        socket.create_connection(("127.0.0.1", first.port)).close()
+        cluster.produce("t", "a")
+        cluster.heal()
+        cluster.wait_isr("t")
+        assert cluster.move_leader("t", to=first) is first and values(cluster) == [b"a"]
+
+
+def test_a_full_disk_refuses_records_until_it_has_room(new_cluster):
+    with new_cluster(topics={"t": 1}) as cluster:
+        cluster.produce("t", "a")
+        cluster.fill_disk("broker-1")
+        assert send(cluster, "t", retries=0, **{"message.timeout.ms": 1000}) != [None]
+        cluster.free_disk()
+        assert send(cluster, "t") == [None]
+        assert values(cluster) == [b"a", b"x"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mechanism", ["SCRAM-SHA-512", "OAUTHBEARER"])
+def test_questions_and_faults_work_with_logins(new_cluster, mechanism):
+    with new_cluster(
+        security="SASL_SSL", sasl_mechanism=mechanism, acls=[], topics=["t"]
+    ) as cluster:
+        assert cluster.client_settings()["security_protocol"] == "SASL_SSL"
+        cluster.advance_time(86_400)
+        fault = cluster.drop_connections("SaslAuthenticate")
+        producer = Producer(cluster.confluent_settings() | FAST)
+        producer.produce("t", b"a")
+        assert (producer.flush(20), fault.count, values(cluster)) == (0, 1, [b"a"])
+
+
+@pytest.mark.long
+def test_records_have_schemas_while_the_registry_fails(new_cluster):
+    fields = [{"name": "id", "type": "int"}]
+    schema = json.dumps({"type": "record", "name": "Order", "fields": fields})
+    with new_cluster(topics=["t"]) as cluster:
+        url = f"{cluster.schema_registry_url}/subjects/t-value/versions"
+        body = json.dumps({"schema": schema}).encode()
+        request = Request(url, body, {"Content-Type": "application/json"})
+        register = partial(build_opener(ProxyHandler({})).open, request)
+        cluster.fail_registry(503, path="/subjects")
+        with pytest.raises(HTTPError, match="503") as refused:
+            register()
+        refused.value.close()
+        register().close()
+        cluster.delay_registry(600, count=None)
+        with pytest.raises(TimeoutError):
+            register(timeout=0.1)
+        cluster.produce("t", {"id": 3}, key="k", encode=True)
+        assert values(cluster) == [b"\0\0\0\0\1\6"]
+        assert [each[5:7] for each in cluster.records("t", decode=True)] == [(b"k", {"id": 3})]
+
+
+def test_ports_ids_and_the_settings_of_a_container_apply(new_cluster):
+    port, zk_port = free_ports(2)
+    settings = {"KAFKA_NUM_PARTITIONS": "3", "KAFKA_BROKER_ID": "7", "log.retention.hours": 1}
+    settings["KAFKA_ZOOKEEPER_CONNECT"] = "zookeeper:2181"
+    with new_cluster(port=port, zk_port=zk_port, broker_settings=settings, topics=["t"]) as cluster:
+        assert cluster.bootstrap_servers == f"127.0.0.1:{port}"
+        assert cluster.zookeeper == f"127.0.0.1:{zk_port}"
+        assert cluster.leader("t", 2).broker_id == 7
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_mocks_and_forks_do_not_reach_the_servers(new_cluster):
+    with new_cluster() as cluster:
+        with (
+            mock.patch("os.mkdir") as mkdir,
+            mock.patch("os.pwrite") as pwrite,
+            mock.patch.object(asyncio, "sleep") as sleep,
+        ):
+            cluster.create_topic("t")
+            assert send(cluster, "t") == [None]
+        assert not (mkdir.called or pwrite.called or sleep.called)
+        child = multiprocessing.get_context("fork").Process(target=Event().wait, daemon=True)
+        child.start()
+        try:
+            cluster.kill(cluster.brokers[0])
+            with pytest.raises(ConnectionRefusedError):
+                socket.create_connection(("127.0.0.1", cluster.brokers[0].port))
+            cluster.restart(cluster.brokers[0])
+            assert values(cluster) == [b"x"]
+        finally:
+            child.kill()
+            child.join()
+
+
+def test_kept_data_gives_new_topics_new_ids(tmp_path):
+    for name in ("a", "b", "c"):
+        with BlockingCluster(data=str(tmp_path), topics=["a", name][name == "a" :]) as cluster:
+            topics = cluster.brokers[0].server.control.image.topics
+    assert len({each.topic_id for each in topics.values()}) == 3
