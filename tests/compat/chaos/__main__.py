@@ -1,0 +1,56 @@
+"""Check that chaos finds eight usual bugs and accepts their corrections: `make chaos-examples`.
+
+Each program must pass without chaos, fail within five seeds, and pass 50 seeds once corrected.
+The arguments go to pytest. It needs npm, for kafkajs.
+"""
+
+import os
+import re
+import subprocess
+import sys
+from collections import defaultdict
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+NODE = ROOT / ".kafka-clients/chaos"
+PROGRAMS_COUNT = 8
+
+
+def outcomes(*options, **variables):
+    """Return the results of each program, in the order of its seeds."""
+    files = [Path(__file__).with_name("programs.py"), ROOT / "examples/chaos"]
+    command = [sys.executable, "-m", "pytest", "-c", os.devnull, f"--rootdir={ROOT}", "-q", "-rA"]
+    environ = os.environ | {"NODE_PATH": str(NODE / "node_modules")} | variables
+    done = subprocess.run(
+        [*command, "--tb=short", "--show-capture=no", *options, *sys.argv[1:], *files],
+        env=environ,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    (NODE / "last-run.txt").write_text(done.stdout)
+    found = defaultdict(dict)
+    pattern = r"^(PASSED|FAILED|ERROR) \S*::(\w+)(?:\[chaos(\d+)\])?"
+    for result, name, seed in re.findall(pattern, done.stdout, re.MULTILINE):
+        found[name][int(seed or 0)] = result == "PASSED"
+    return found
+
+
+def main():
+    NODE.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["npm", "install", "-s", "--prefix", NODE, "kafkajs@2.2.4"], check=True)
+    plain, buggy = outcomes(), outcomes("--duolog-chaos=1-5")
+    fixed = outcomes("--duolog-chaos=1-50", FIXED="1")
+    right_count = 0
+    for name in sorted(plain):
+        failing = sorted(seed for seed, has_passed in buggy[name].items() if not has_passed)
+        passed_count = sum(fixed[name].values())
+        right_count += bool(plain[name][0] and failing and passed_count == 50)
+        without = "passes" if plain[name][0] else "FAILS"
+        print(f"{name}: {without}; fails with seeds {failing}; corrected: {passed_count} of 50")
+    print(f"{right_count} of {PROGRAMS_COUNT} right")
+    return right_count != PROGRAMS_COUNT
+
+
+if __name__ == "__main__":
+    sys.exit(main())
