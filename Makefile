@@ -14,6 +14,8 @@
 # make upgrade       upgrade a cluster of an older release under load (ARGS=CHECKOUT, which has a .venv)
 # make compose-check check the cluster of docker-compose.yml; needs a Docker engine
 # make chart-check   check the Helm chart with Kubernetes' control plane; needs a Docker engine and root
+# make testcontainers-check start the image with Testcontainers in four languages; needs a Docker engine
+# make chaos-examples check that chaos finds eight usual bugs and accepts their corrections (ARGS='-n 4')
 # make first-use     check the installation, and the speed and the cleanup of the pytest fixtures
 # make kazoo         run kazoo's test suite with zkserver (ARGS=--quick for a part, ARGS='--servers 3' for an ensemble)
 # make compat        compare zkserver with Apache ZooKeeper: its shells, a model of Kafka, the guide's examples
@@ -111,6 +113,13 @@ compose-check: $(VENV)/ready
 
 chart-check: $(VENV)/ready
 	$(PY) -m tests.deploy.check_chart
+
+.PHONY: testcontainers-check chaos-examples
+testcontainers-check: $(VENV)/ready
+	$(PY) -m tests.deploy.check_testcontainers $(ARGS)
+
+chaos-examples: $(VENV)/ready
+	$(PY) -m tests.compat.chaos $(ARGS)
 
 first-use: $(VENV)/ready
 	for check in speed leaks install forms; do $(PY) -m tests.first_use $$check || exit; done

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
-from . import startup
+from . import fixture, startup
 from .kafka import (
     access,
     batches,
@@ -60,6 +60,7 @@ CLAIMS: Final[dict[str, Callable[[list[str]], int]]] = {
     "failover": failover.main,
     "scale": scale.main,
     "stalls": stalls.main,
+    "fixture": fixture.main,
     "startup": startup.main,
 }
 NAMES: Final = ["selftest", *CLAIMS]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import json
 import os
 import re
@@ -16,7 +17,9 @@ import pytest
 
 from duolog import Admin, Producer, ZkClient
 from duolog_cluster.__main__ import main
-from duolog_cluster.cli.servers import kafka_tools
+from duolog_cluster.cli.servers import fault, kafka_tools
+from duolog_cluster.testing.blocking import BlockingCluster
+from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import NoAuthError
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -122,3 +125,57 @@ async def test_up_takes_topics_and_settings_and_serves_ipv6():
                 (await admin.describe_configs("orders"))["orders"]["retention.ms"]
             )
             assert await zk.exists("/brokers/topics/orders")
+
+
+def test_each_fault_is_a_method_with_these_parameters():
+    for verb, (words, _) in fault.COMMANDS.items():
+        name = fault.METHODS.get(verb, verb.replace("-", "_"))
+        parameters = inspect.signature(getattr(Cluster, name)).parameters
+        assert hasattr(BlockingCluster, name)
+        if verb != "expire-session":
+            assert {x.strip("-?*").replace("-", "_") for x in words.split()} <= parameters.keys()
+
+
+@pytest.mark.long
+def test_faults_and_guessed_spellings_work_in_a_shell():
+    script = """
+        duolog topic create --topic t --if-not-exists
+        duolog fault drop-responses Produce --topic t --count all --client-id other
+        duolog fault drop-connections Produce
+        echo a | duolog produce --topic t -H trace=7 -q
+        duolog consume --topic t --from-beginning -e -f '%h %s\\n'
+        duolog fault remove 1
+        duolog fault list
+        duolog fault advance-time 61
+        duolog fault leader t 2
+        duolog consume t -e
+        duolog --help 2>&1 | true
+    """
+    options = "--faults", "--topic", "t:retention.ms=60000", "--num-partitions", "3"
+    with started("duolog", "run", *options, "sh", "-ec", script) as run:
+        assert run.communicate(timeout=90)[0].splitlines() == [
+            "t exists",
+            "trace=7 a",
+            "1: drop the response to Produce, topic t, client other; hits: 0 (ended)",
+            "2: drop the connection at Produce; hits: 1 (ended)",
+            "broker-1",
+        ]
+        assert run.returncode == 0
+
+
+@pytest.mark.long
+def test_chaos_names_its_faults_when_the_command_fails(capfd):
+    script = "echo a | duolog produce t && duolog consume t -e && false"
+    with started("duolog", "run", "--topic", "t", "--chaos", "2", "sh", "-c", script) as run:
+        assert (run.communicate(timeout=90)[0], run.returncode) == ("a\n", 1)
+    printed = capfd.readouterr().err
+    assert "--chaos=2 repeats them" in printed and "Produce 1 for 't'" in printed
+    assert "moved the leader" in printed
+
+
+@pytest.mark.parametrize(
+    ("word", "hint"), [("start", "'up'"), ("consumr", "'consume'"), ("xyz", "'xyz'. `duolog")]
+)
+def test_a_hint_is_near_or_absent(capsys, word, hint):
+    assert main([word]) == 2
+    assert hint in capsys.readouterr().err

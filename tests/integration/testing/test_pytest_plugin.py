@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -74,8 +77,14 @@ def test_the_fixtures_start_clusters_and_report_their_state(tmp_path: Path) -> N
     assert "only named arguments, not {'orders': 3}" in done.stdout
 
 
-def test_the_examples_of_the_guides_run(tmp_path: Path) -> None:
-    guides = ("test-your-program.md", "replace-your-kafka-container.md")
+@pytest.mark.parametrize(
+    "guides",
+    [
+        ("test-your-program.md", "replace-your-kafka-container.md"),
+        pytest.param(["faults.md"], marks=pytest.mark.long),
+    ],
+)
+def test_the_examples_of_the_guides_run(tmp_path, guides):
     text = "".join((ROOT / "docs/test" / each).read_text() for each in guides)
     programs = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     for number, program in enumerate(programs):
@@ -88,4 +97,55 @@ def test_the_examples_of_the_guides_run(tmp_path: Path) -> None:
         check=False,
         timeout=120,
     )
-    assert f"{len(programs)} passed" in done.stdout, done.stdout + done.stderr
+    assert f"{text.count('def test_')} passed" in done.stdout, done.stdout + done.stderr
+
+
+def run_pytest(*words, **variables):
+    command = [sys.executable, "-m", "pytest", "-c", os.devnull, "-p", "no:asyncio"]
+    options = {"capture_output": True, "text": True, "timeout": 120, "env": os.environ | variables}
+    done = subprocess.run([*command, "-p", "no:cacheprovider", *words], check=False, **options)
+    return done.stdout + done.stderr
+
+
+MARKS = """
+import pytest
+
+pytestmark = pytest.mark.duolog(topics=["a"], broker_settings={"num.partitions": "2"}, broker_id=5)
+
+
+@pytest.mark.duolog(topics={"b": 1}, broker_settings={"KAFKA_NUM_PARTITIONS": 3})
+def test_marks_combine(duolog_cluster):
+    assert duolog_cluster.is_isolated
+    assert duolog_cluster.leader("a", 2).broker_id == duolog_cluster.leader("b").broker_id == 5
+
+
+@pytest.mark.duolog(brokers=2)
+def test_this_mark_has_no_effect(duolog_module_cluster):
+    assert len(duolog_module_cluster.brokers) == 1
+"""
+
+
+def test_marks_combine_or_warn(tmp_path):
+    (tmp_path / "test_marks.py").write_text(MARKS)
+    printed = run_pytest("-o", "duolog_isolated=true", "--duolog-chaos", tmp_path)
+    assert "2 passed, 1 warning" in printed and "the mark duolog has no effect" in printed, printed
+    assert re.search(r"--duolog-chaos=\d+", printed)
+
+
+def test_chaos_finds_the_bug_as_the_readme_shows():
+    (block,) = re.findall(
+        r"\$ pytest (examples/chaos.*?)\n\n", (ROOT / "README.md").read_text(), re.S
+    )
+    command, *lines = block.splitlines()
+    path, option = command.split()
+    printed = run_pytest(ROOT / path, option)
+    assert [each for each in lines if each.strip() not in printed] == [], printed
+
+
+@pytest.mark.long
+def test_the_examples_fail_only_with_chaos_and_their_bugs():
+    examples = ROOT / "examples/chaos"
+    assert "2 passed" in run_pytest(examples)
+    failed = re.findall(r"FAILED \S*::(\w+)", run_pytest(examples, "--duolog-chaos=1-5"))
+    assert len(set(failed)) == 2
+    assert "10 passed" in run_pytest(examples, "--duolog-chaos=1-5", FIXED="1")
