@@ -5,8 +5,8 @@
 - A test after the first costs at most 50 ms with the servers in its process, and at most 100 ms
   with `isolated=True`.
 
-The cost is that of pytest's setup and teardown of `duolog_cluster`, with one topic: the median of
-the tests of a run, except the first.
+The cost is that of pytest's setup and teardown of `duolog_cluster`, without and with a topic: the
+median of the tests of a run, except the first.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ COUNT: Final = 30
 TESTS: Final = f"""
 import pytest
 
-@pytest.mark.duolog(topics={{"orders": 1}})
+@pytest.mark.duolog(topics=TOPICS)
 @pytest.mark.parametrize("number", range({COUNT}))
 def test_nothing(duolog_cluster, number):
     assert duolog_cluster.bootstrap_servers
@@ -48,22 +48,20 @@ def measure(directory: Path, is_isolated: bool) -> Figures:
     costs_us: Counter[str] = Counter()
     for name, seconds in re.findall(r"COST (\S+) (\S+)", done.stdout):
         costs_us[name] += round(float(seconds) * 1e6)
-    first, *others = costs_us.values()
-    return {"first": first / 1e3, "later": statistics.median(others) / 1e3}
+    _, *others = costs_us.values()
+    return {"later": statistics.median(others) / 1e3}
 
 
 def run(session: Session, _arguments: object) -> None:
     """Measure and fill the table."""
-    (session.directory / "test_cost.py").write_text(TESTS)
     (session.directory / "conftest.py").write_text(REPORTER)
     (session.directory / "pytest.ini").touch()
     for name, bound in ("in the process", 50), ("isolated", 100):
-        runs = session.alternate(name, partial(measure, session.directory, bound > 50), None)
-        wanted = Wanted(bound, at_most=True, absolute=True)
-        session.add(
-            runs.row(f"a test {name}", "ms", "later", wanted),
-            runs.row("  the first", "ms", "first"),
-        )
+        for topics in ([], ["orders:1"]):
+            (session.directory / "test_cost.py").write_text(TESTS.replace("TOPICS", str(topics)))
+            runs = session.alternate(name, partial(measure, session.directory, bound > 50), None)
+            what = f"a test {name}{', with a topic' if topics else ''}"
+            session.add(runs.row(what, "ms", "later", Wanted(bound, at_most=True, absolute=True)))
 
 
 def main(arguments_given: list[str] | None = None) -> int:

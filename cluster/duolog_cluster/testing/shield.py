@@ -12,11 +12,12 @@ from __future__ import annotations
 import asyncio
 import os
 import posix
+import select
 import sys
 from _socket import socket
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from select import POLLIN, poll
+from functools import lru_cache
 from stat import S_ISDIR, S_ISSOCK
 from types import FunctionType, ModuleType
 from typing import Any, Final, TypeVar
@@ -71,6 +72,11 @@ _ASYNCIO: Final = _copy_of(
 
 def shield_event_loops() -> None:
     """Give the loaded modules of the servers the copy of asyncio. Idempotent."""
+    _shield_modules(len(sys.modules))
+
+
+@lru_cache(1)
+def _shield_modules(_loaded_count: int) -> None:
     for name, module in list(sys.modules.items()):
         if name.partition(".")[0] in _PACKAGES and vars(module).get("asyncio") is asyncio:
             vars(module)["asyncio"] = _ASYNCIO
@@ -142,8 +148,8 @@ class _Forks:
         if self._pipes:
             reading, writing = self._pipes.pop()
             _system.close(writing)
-            waiting = poll()
-            waiting.register(reading, POLLIN)
+            waiting = select.poll()
+            waiting.register(reading, select.POLLIN)
             waiting.poll(_FORK_WAIT_MS)
             _system.close(reading)
 
