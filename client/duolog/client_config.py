@@ -12,9 +12,15 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.properties import JAAS_OPTION, read_java_properties, unescaped
+from duolog_runtime.jaas import parse_module
+from duolog_runtime.properties import read_java_properties
 from duolog_runtime.text_files import read_small_text
-from duolog_runtime.tls_context import client_tls_context
+from duolog_runtime.tls_context import (
+    StoreSecrets,
+    TlsFiles,
+    dialling_tls_context,
+    enabled_versions,
+)
 
 _LITERAL: Final = (
     *("sasl.username", "sasl.password"),
@@ -27,6 +33,8 @@ _SYNONYMS: Final = {
     "ssl.truststore.location": "ssl.ca.location",
     "ssl.truststore.certificates": "ssl.ca.pem",
     "ssl.keystore.location": "ssl.certificate.location",
+    "ssl.keystore.certificate.chain": "ssl.certificate.pem",
+    "ssl.keystore.key": "ssl.key.pem",
 }
 _ARGUMENTS: Final = {
     "bootstrap.servers": "bootstrap_servers",
@@ -51,10 +59,12 @@ def read_client_config(path: str | os.PathLike[str]) -> dict[str, Any]:
 def read_properties(path: str) -> dict[str, str]:
     """Return the settings of a file under librdkafka's names. Raises ConfigError."""
     given = read_java_properties("command_config", path, _LITERAL)
-    found = {_SYNONYMS.get(name, name): value for name, value in given.items()}
-    for name, _, quoted, bare in JAAS_OPTION.findall(found.pop("sasl.jaas.config", "")):
-        if name in ("username", "password"):
-            found[f"sasl.{name}"] = unescaped(quoted) or bare
+    found = {_SYNONYMS.get(name, name): str(value) for name, value in given.items()}
+    if text := found.pop("sasl.jaas.config", ""):
+        options = parse_module("sasl.jaas.config", text).options
+        found |= {
+            f"sasl.{name}": options[name] for name in options.keys() & {"username", "password"}
+        }
     return found
 
 
@@ -77,18 +87,26 @@ def arguments_of(settings: Mapping[str, str]) -> dict[str, Any]:
 
 def tls_context_of(settings: Mapping[str, str]) -> ssl.SSLContext:
     """Create the TLS context for librdkafka's settings. Raises ConfigError."""
-    for name in ("ssl.ca.pem", "ssl.key.pem", "ssl.keystore.key"):
-        if name in settings:
-            rule = "is not supported: save it as a PEM file and set its location"
-            raise ConfigError(name, "***", rule)
-    identification = settings.get("ssl.endpoint.identification.algorithm", "https")
-    return client_tls_context(
-        settings.get("ssl.ca.location"),
-        settings.get("ssl.certificate.location"),
-        settings.get("ssl.key.location"),
-        settings.get("ssl.key.password"),
-        check_hostname=identification.lower() not in ("", "none"),
+    files = TlsFiles(
+        settings.get("ssl.certificate.location", ""),
+        settings.get("ssl.key.location", ""),
+        ca_file=settings.get("ssl.ca.location", ""),
+        prefix="",
+        secrets=StoreSecrets(
+            keystore_password=settings.get("ssl.keystore.password", ""),
+            key_password=settings.get("ssl.key.password", ""),
+            truststore_password=settings.get("ssl.truststore.password", ""),
+            keystore_key=settings.get("ssl.key.pem", ""),
+            keystore_certificate_chain=settings.get("ssl.certificate.pem", ""),
+            truststore_certificates=settings.get("ssl.ca.pem", ""),
+        ),
+        versions=enabled_versions(
+            "ssl.enabled.protocols", settings.get("ssl.enabled.protocols", "")
+        ),
+        checks_mode=False,
     )
+    identification = settings.get("ssl.endpoint.identification.algorithm", "https")
+    return dialling_tls_context(files, check_hostname=identification.lower() not in ("", "none"))
 
 
 class _TokenFile:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -24,6 +25,8 @@ _NEIGHBOURS: Final = 20
 _CACHED_NAMES: Final = 300_000
 _WATCHES: Final = 8
 _WATCH_SECONDS: Final = 10
+_KEYS: Final = re.compile(rb"\b(salt|stored_key|server_key)(=|\\u003[dD])[^,\"]*")
+_USERS: Final = re.compile(r"/config/users(/|$)")
 _LETTERS: Final = dict(
     zip("cdrwa", (Perms.CREATE, Perms.DELETE, Perms.READ, Perms.WRITE, Perms.ADMIN), strict=True)
 )
@@ -95,6 +98,8 @@ async def _znode(tree: Tree, call: Arguments) -> Any:
     else:
         ids = ("czxid", "mzxid", "pzxid", "ephemeral_owner")  # too large for JavaScript's numbers
         found["stat"] = stat._asdict() | {n: hex(getattr(stat, n) % 2**64) for n in ids}
+        if data and _USERS.search(path):
+            data = _KEYS.sub(rb"\1=(hidden)", data)
         found["data"] = rendered(data, "auto", 4 << 20)
         if data and (found["data"]["format"] == "msgpack" or b"\r" in data):
             found["hex"] = data.hex(" ")  # the editor's text would not give the same bytes
@@ -128,6 +133,13 @@ def _path(call: Arguments) -> str:
     return path
 
 
+def _editable_path(call: Arguments) -> str:
+    """The editor would store hidden keys, and another ACL would reveal them."""
+    if _USERS.search(path := _path(call)):
+        raise web.HTTPForbidden(text="This znode has credentials: use `duolog user` to change them")
+    return path
+
+
 def _data(call: Arguments) -> bytes | None:
     return bytes_of(call.get("data", str), call.get("format", str))
 
@@ -145,7 +157,7 @@ async def _unless_changed(change: Awaitable[object]) -> None:
 
 
 async def _set(tree: Tree, call: Arguments) -> None:
-    await _unless_changed(tree.zk.set(_path(call), _data(call), _version(call)))
+    await _unless_changed(tree.zk.set(_editable_path(call), _data(call), _version(call)))
 
 
 async def _create(tree: Tree, call: Arguments) -> None:
@@ -164,7 +176,7 @@ async def _set_acls(tree: Tree, call: Arguments) -> None:
         if not separator or {*letters} - _LETTERS.keys():
             raise web.HTTPBadRequest(text=f"Write SCHEME:ID:cdrwa, not {line[:80]!r}")
         acls.append(Acl(sum(_LETTERS[each] for each in {*letters}), scheme, name))
-    await _unless_changed(tree.zk.set_acls(_path(call), acls, _version(call)))
+    await _unless_changed(tree.zk.set_acls(_editable_path(call), acls, _version(call)))
 
 
 async def _delete(tree: Tree, call: Arguments) -> None:

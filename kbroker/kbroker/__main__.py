@@ -32,13 +32,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
     set_survivors_aside()  # before the large imports, which then need fewer collections
     from duolog_protocol.batches.walk_form import FORM
 
-    from .settings.kafka_config import KafkaSettings, separate
+    from .settings.kafka_config import KafkaSettings, separate, unread_variables
 
     def load() -> tuple[KafkaSettings, BrokerConfig]:
         given, flags, environ = separate(
             sys.argv[1:] if arguments is None else arguments, os.environ
         )
-        settings = KafkaSettings(given)
+        settings = KafkaSettings(given | unread_variables(environ) if given else given)
         config = settings.load(flags, environ)
         settings.check_metadata_protection(config)
         return settings, config

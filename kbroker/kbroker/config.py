@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final, Literal
 
@@ -16,7 +16,7 @@ from .groups.settings import GroupSettings
 from .groups.shares.settings import ShareSettings
 from .partitions.setting_types import INT64_MAX, InvalidSettingError, text_of
 from .partitions.topic_config import TopicConfig
-from .settings.security_config import check_security
+from .settings.security_config import KafkaSecrets, check_security
 from .settings.setting_ranges import apply_ranges
 
 TOPIC_DEFAULTS: Final = {
@@ -331,7 +331,7 @@ class BrokerConfig:
     metrics_host: str = ""
     """Address for HTTP metrics, which need no login; empty means `host`."""
     ssl_keystore_location: str = ""
-    """PEM file with the certificate chain and the private key (Kafka: same name)."""
+    """PEM, JKS or PKCS#12 file with the certificate chain and the key (Kafka: same name)."""
     ssl_keystore_type: str = "PEM"
     """Format of the keystore; the content of the file decides (Kafka: same name)."""
     ssl_key_location: str = ""
@@ -339,11 +339,13 @@ class BrokerConfig:
     ssl_key_password_file: str = ""
     """File with the password of an encrypted key (Kafka: `ssl.key.password` has the password)."""
     ssl_truststore_location: str = ""
-    """PEM file with the authorities of clients and of other brokers (Kafka: same name)."""
+    """File with the authorities of clients and of other brokers (Kafka: same name)."""
     ssl_truststore_type: str = "PEM"
     """Format of the truststore; the content of the file decides (Kafka: same name)."""
     ssl_client_auth: Literal["none", "requested", "required"] = "none"
     """Whether clients of SSL listeners present a certificate (Kafka: same name)."""
+    ssl_enabled_protocols: str = "TLSv1.2,TLSv1.3"
+    """Versions of TLS; older ones than 1.2 are never used (Kafka: same name)."""
     ssl_principal_mapping_rules: str = "DEFAULT"
     """Rules that derive a user name from the subject of a certificate:
     RULE:PATTERN/REPLACEMENT/[L|U][,...][,DEFAULT] (Kafka: same name)."""
@@ -420,6 +422,8 @@ class BrokerConfig:
     """Maximum number of member ids of a group with which no client has joined yet."""
     ipv6_loopback: bool = False
     """Also accept clients on ::1, if possible, for those that resolve localhost to it."""
+    kafka_secrets: KafkaSecrets | None = field(default=None, repr=False, metadata={"internal": 1})
+    """Passwords, keys and users from Kafka's settings. This field is no setting."""
 
     def __post_init__(self) -> None:
         if not self.data:
@@ -490,8 +494,8 @@ class BrokerConfig:
         try:
             return _topic_config(tuple(given.items()))
         except InvalidSettingError as error:
-            field = field_of(TOPIC_DEFAULTS[error.field])
-            raise ConfigError(field, error.value, error.rule) from None
+            setting = field_of(TOPIC_DEFAULTS[error.field])
+            raise ConfigError(setting, error.value, error.rule) from None
 
     def group_settings(self) -> GroupSettings:
         """Settings of the group coordinator. Raises ConfigError."""

@@ -5,6 +5,8 @@ Needs the extra `oauth`. The methods block: call them in a thread, one at a time
 
 from __future__ import annotations
 
+import json
+from contextlib import suppress
 from http.client import HTTPException
 from typing import Any, Final
 from urllib.request import urlopen
@@ -30,6 +32,18 @@ _RETRY_MS: Final = 5_000
 """Minimum time between two loads, so that tokens with unknown keys cannot overload the issuer."""
 _TIMEOUT_SECONDS: Final = 3
 _MAX_BYTES: Final = 4 * 1024 * 1024
+
+
+def _usable_keys(key_set: Any) -> list[jwt.PyJWK]:
+    """Skip the keys that cannot be loaded, as Kafka does. Raises ValueError if none remains."""
+    found = []
+    for each in key_set.get("keys", ()):
+        with suppress(jwt.PyJWTError, ValueError, LookupError, AttributeError, TypeError):
+            if each["kty"] in _ALGORITHMS and each.get("alg") != "none":
+                found.append(jwt.PyJWK(each))
+    if not found:
+        raise ValueError("no usable key")
+    return found
 
 
 class TokenVerifier:
@@ -103,7 +117,7 @@ class TokenVerifier:
         try:
             with urlopen(self._url, timeout=_TIMEOUT_SECONDS) as response:
                 data = response.read(_MAX_BYTES)
-            self._keys = jwt.PyJWKSet.from_json(data.decode(encoding_of(data))).keys
+            self._keys = _usable_keys(json.loads(data.decode(encoding_of(data))))
         except (OSError, HTTPException) as error:
             self._problem = f"cannot be read: {error}"
         except (jwt.PyJWTError, ValueError, AttributeError, TypeError):

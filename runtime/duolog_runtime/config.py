@@ -9,7 +9,8 @@ A settings class is a frozen dataclass. Each field has a default and a docstring
 its unit and its original name, which `--help` prints. Field types are int, float, bool, str,
 Literal[...] of str, tuple[str, ...], and each of these or None. The text for a field whose name
 ends in `_bytes` can have a unit, as in "64MiB"; for `_ms` as in "30s". `field(metadata={"flag":
-"data"})` gives a setting another name than its field.
+"data"})` gives a setting another name than its field. A field with the metadata `internal` is no
+setting: no flag, variable or file can fill it.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from typing import (
 
 from duolog_protocol.errors import ConfigError
 
+from .problems import Problems
 from .text_files import encoding_of
 from .version import VERSION
 
@@ -68,6 +70,7 @@ def load_config(
     prefix: str,
     read_file: Callable[[str], str] = ...,
     inherited: Mapping[str, str] = ...,
+    internal: Mapping[str, Any] = ...,
 ) -> tuple[A]: ...
 @overload
 def load_config(
@@ -77,6 +80,7 @@ def load_config(
     prefix: str,
     read_file: Callable[[str], str] = ...,
     inherited: Mapping[str, str] = ...,
+    internal: Mapping[str, Any] = ...,
 ) -> tuple[A, B]: ...
 @overload
 def load_config(
@@ -96,6 +100,7 @@ def load_config(
     prefix: str,
     read_file: Callable[[str], str] | None = None,
     inherited: Mapping[str, str] | None = None,
+    internal: Mapping[str, Any] | None = None,
 ) -> tuple[Any, ...]:
     """Create one instance of each settings class.
 
@@ -106,6 +111,7 @@ def load_config(
         prefix: prefix of the environment variables, such as "ZKSERVER_".
         read_file: returns the text of the TOML file at a path, or raises OSError.
         inherited: texts from Kafka's or ZooKeeper's settings; all other sources override them.
+        internal: values of the fields that are no settings.
 
     Raises:
         ConfigError: an unknown setting or an invalid value.
@@ -122,9 +128,13 @@ def load_config(
     from_variable = variables.pop("config", None)
     config = flags.pop("config", from_variable)
     file = {} if config is None else _from_file(settings, str(config[0]), read_file or _read_text)
-    base = {name: (text, "the properties") for name, text in (inherited or {}).items()}
+    base = {name: (str(text), "the properties") for name, text in (inherited or {}).items()}
     given = {**base, **file, **variables, **flags}
-    values = {settings[name].field: settings[name].convert(*given[name]) for name in given}
+    values, problems = dict(internal or {}), Problems()
+    for name, raw in given.items():
+        with problems:
+            values[settings[name].field] = settings[name].convert(*raw)
+    problems.check()
     for setting in settings.values():
         if setting.required and setting.field not in values:
             raise ConfigError(setting.name, None, "is required")
@@ -359,7 +369,7 @@ def _settings(classes: tuple[type[Any], ...]) -> dict[str, _Setting]:
     for each in classes:
         hints = get_type_hints(each)
         for field in dataclasses.fields(each):
-            if not field.init:
+            if not field.init or "internal" in field.metadata:
                 continue
             name = str(field.metadata.get("flag", field.name)).replace("-", "_")
             assert name not in settings and name not in {"config", "help"}, name

@@ -14,7 +14,8 @@ from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Final, Generic, Literal, NamedTuple, TypeVar
 
 from duolog_protocol.errors import ConfigError
@@ -22,6 +23,8 @@ from duolog_protocol.stream_decoder import READ_BYTES
 
 from .clocks import Clock
 from .logs import Logger
+from .problems import Problems
+from .properties import HIDDEN
 
 ClientAuth = Literal["none", "want", "need"]
 """Certificate of a client: "none": not requested; "want": requested; "need": required."""
@@ -34,14 +37,14 @@ _VERIFY: Final = {
     "want": ssl.CERT_OPTIONAL,
     "need": ssl.CERT_REQUIRED,
 }
+_NEEDS_LIBRARY: Final = "needs a library: pip install cryptography"
 _MISMATCH: Final = ("KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH")
 _KAFKA_NAMES: Final = {
     "certificate_file": "keystore_location",
     "key_file": "key_location",
     "ca_file": "truststore_location",
 }
-_JAVA_KEYSTORES: Final = (b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce")
-_PKCS12_VERSION: Final = b"\x02\x01\x03"
+VERSIONS: Final = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 _Signature = tuple[tuple[int, int, int] | None, ...]
 """(modification time in ns, size, inode) of each file, or None for a missing one"""
 
@@ -49,21 +52,50 @@ _Signature = tuple[tuple[int, int, int] | None, ...]
 T = TypeVar("T")
 
 
+class StoreSecrets(NamedTuple):
+    """The passwords of stores, and PEM texts that replace files, as Kafka's settings have them."""
+
+    keystore_password: str = ""
+    key_password: str = ""
+    truststore_password: str = ""
+    keystore_key: str = ""
+    keystore_certificate_chain: str = ""
+    truststore_certificates: str = ""
+
+    def __repr__(self) -> str:
+        return "<StoreSecrets>"
+
+
 class TlsFiles(NamedTuple):
-    """Paths of a server's certificate files, all in PEM format."""
+    """Paths of a server's certificate files, each in the format PEM, JKS or PKCS#12."""
 
     certificate_file: str
     """The server's certificate, followed by the certificates between it and the authority."""
     key_file: str = ""
     """Its private key; empty: the key is in the certificate file."""
     key_password_file: str = ""
-    """File with the password of the key in its first line; empty: the key is not encrypted. Only
-    for connections of clients."""
+    """File with the password of the key or its store in its first line; it has priority over
+    `secrets`."""
     ca_file: str = ""
     """The authorities that may issue the certificates of clients."""
     client_auth: ClientAuth = "none"
     prefix: str = "tls_"
     """Prefix of the names of these settings, for error messages."""
+    secrets: StoreSecrets = StoreSecrets()
+    versions: tuple[str, ...] = tuple(VERSIONS)
+    """The enabled names of `VERSIONS`; at least one."""
+    checks_mode: bool = True
+    """Whether a key in PEM format is refused if all users can read its file."""
+
+    @property
+    def has_identity(self) -> bool:
+        """Whether there is a certificate with a key."""
+        return bool(self.certificate_file or self.secrets.keystore_key)
+
+    @property
+    def has_authorities(self) -> bool:
+        """Whether there are trusted certificates."""
+        return bool(self.ca_file or self.secrets.truststore_certificates)
 
     def setting(self, field: str) -> str:
         """Return the name of the setting for a field. Settings with `ssl_` have Kafka's names."""
@@ -146,7 +178,7 @@ def peer_tls_contexts(files: TlsFiles) -> PeerContexts:
     dialling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     dialling.check_hostname = False
     _load_own(dialling, files)
-    _load_authorities(dialling, files.ca_file, files.setting("ca_file"))
+    _load_authorities(dialling, files)
     for each in (accepting, dialling):
         each.minimum_version = ssl.TLSVersion.TLSv1_3
     return PeerContexts(accepting, dialling)
@@ -159,11 +191,12 @@ def dialling_tls_context(files: TlsFiles, *, check_hostname: bool) -> ssl.SSLCon
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = check_hostname
-    if files.ca_file:
-        _load_authorities(context, files.ca_file, files.setting("ca_file"))
+    _limit_versions(context, files)
+    if files.has_authorities:
+        _load_authorities(context, files)
     else:
         context.load_default_certs()
-    if files.certificate_file:
+    if files.has_identity:
         _load_own(context, files)
     return context
 
@@ -174,39 +207,106 @@ def server_tls_context(files: TlsFiles) -> ssl.SSLContext:
     Raises ConfigError with the name of the setting.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    _limit_versions(context, files)
     context.options |= ssl.OP_NO_RENEGOTIATION
     context.num_tickets = 0
-    _load_own(context, files)
     context.verify_mode = _VERIFY[files.client_auth]
-    if files.client_auth != "none":
-        ca_field = files.setting("ca_file")
-        if not files.ca_file:
-            rule = f"is required, because {files.prefix}client_auth requests certificates"
-            raise ConfigError(ca_field, "", rule)
-        _load_authorities(context, files.ca_file, ca_field)
+    problems = Problems()
+    with problems:
+        _load_own(context, files)
+    with problems:
+        if files.client_auth != "none":
+            if not files.has_authorities:
+                rule = f"is required, because {files.prefix}client_auth requests certificates"
+                raise ConfigError(files.setting("ca_file"), "", rule)
+            _load_authorities(context, files)
+    problems.check()
     return context
+
+
+def enabled_versions(setting: str, text: str) -> tuple[str, ...]:
+    """Return the supported names in Java's list of protocols; all for an empty list."""
+    listed = {each.strip().lower() for each in text.split(",")} - {""}
+    found = tuple(each for each in VERSIONS if each.lower() in listed or not listed)
+    if not found:
+        raise ConfigError(setting, text, f"must contain {' or '.join(VERSIONS)}")
+    return found
+
+
+def _limit_versions(context: ssl.SSLContext, files: TlsFiles) -> None:
+    context.minimum_version = min(VERSIONS[each] for each in files.versions)
+    if "TLSv1.3" not in files.versions:
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
 
 
 def _load_own(context: ssl.SSLContext, files: TlsFiles) -> None:
     """Load the certificate and its key. Raises ConfigError."""
+    from . import keystores
+
+    field, value, secrets = files.setting("certificate_file"), files.certificate_file, files.secrets
+    password = secrets.key_password
+    if files.key_password_file:
+        text = _read(files.setting("key_password_file"), files.key_password_file, private=True)
+        password = text.split(b"\n", 1)[0].rstrip(b"\r").decode(errors="surrogateescape")
+    if secrets.keystore_key:
+        field, value = files.setting("keystore_key"), HIDDEN
+    elif not keystores.is_java_store(content := _read(field, value)):
+        _load_pem_files(context, files, password or secrets.keystore_password)
+        return
+    try:
+        identity = (
+            keystores.identity_of_pem(
+                secrets.keystore_certificate_chain, secrets.keystore_key, password
+            )
+            if secrets.keystore_key
+            else keystores.identity_of_store(content, secrets.keystore_password, password)
+        )
+        with _as_file(identity.pem) as path:
+            context.load_cert_chain(path, password=identity.password)
+    except UnicodeError:
+        raise ConfigError(field, value, "has a password that is not UTF-8") from None
+    except OSError as error:  # an SSLError is an OSError
+        raise ConfigError(field, value, f"cannot be loaded: {error}") from error
+    except ValueError as error:
+        raise ConfigError(field, value, str(error)) from None
+    except ImportError:
+        raise ConfigError(field, value, _NEEDS_LIBRARY) from None
+
+
+@contextmanager
+def _as_file(content: bytes) -> Iterator[str]:
+    """Yield a path, because the ssl module loads keys only from files. Prefers memory."""
+    with ExitStack() as stack:
+        if hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
+            descriptor = os.memfd_create("identity")
+            stack.callback(os.close, descriptor)
+            path = f"/proc/self/fd/{descriptor}"
+        else:
+            from tempfile import TemporaryDirectory
+
+            path = os.path.join(stack.enter_context(TemporaryDirectory()), "identity")
+        with open(path, "wb") as file:
+            file.write(content)
+        yield path
+
+
+def _load_pem_files(context: ssl.SSLContext, files: TlsFiles, secret: str) -> None:
     certificate_field = files.setting("certificate_file")
     password_field = files.setting("key_password_file")
     key_field, key_file = files.setting("key_file"), files.key_file
     certificate = _read(certificate_field, files.certificate_file)
     if not key_file:
         key_field, key_file = certificate_field, files.certificate_file
-    key = _read(key_field, key_file, private=True)
+    key = _read(key_field, key_file, private=files.checks_mode)
     _require_pem(certificate_field, files.certificate_file, certificate, "CERTIFICATE")
     _require_pem(key_field, key_file, key, "PRIVATE KEY")
 
     def password() -> bytes:
-        if not files.key_password_file:
+        if not secret:
             has_setting = files.prefix in ("tls_", "ssl_")
-            rule = f"is encrypted: set {password_field}" if has_setting else "must not be encrypted"
+            rule = f"is encrypted: set {password_field}" if has_setting else "is encrypted"
             raise ConfigError(key_field, key_file, rule)
-        text = _read(password_field, files.key_password_file, private=True)
-        return text.split(b"\n", 1)[0].rstrip(b"\r")
+        return secret.encode(errors="surrogateescape")
 
     try:
         context.load_cert_chain(files.certificate_file, key_file, password)
@@ -215,6 +315,8 @@ def _load_own(context: ssl.SSLContext, files: TlsFiles) -> None:
             rule = f"does not belong to the certificate in {files.certificate_file}"
         elif files.key_password_file:
             rule = f"cannot be loaded with the password in {files.key_password_file}: {error}"
+        elif secret and b"ENCRYPTED" in key:
+            rule = "cannot be opened: the password of its key is wrong, or the file is damaged"
         else:
             rule = f"cannot be loaded: {error}"
         raise ConfigError(key_field, key_file, rule) from error
@@ -228,41 +330,54 @@ def client_tls_context(
     key_file: str | None = None,
     key_password: str | None = None,
     check_hostname: bool = True,
+    ca_password: str | None = None,
 ) -> ssl.SSLContext:
     """Create a TLS context for a client, which verifies the certificate of the server.
 
-    - `ca_file`: PEM file with the trusted authorities; default: those of the system.
+    - `ca_file`, `ca_password`: the trusted authorities; default: those of the system.
     - `certificate_file`, `key_file`, `key_password`: certificate of the client, if the server
       requires one. The key can be in the certificate file.
     - `check_hostname`: also verify the name of the server.
 
-    Raises ConfigError if a file cannot be loaded.
+    Each file can have the format PEM, JKS or PKCS#12. Raises ConfigError if one cannot be loaded.
     """
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.check_hostname = check_hostname
-    if ca_file is None:
-        context.load_default_certs()
-    else:
-        _load_authorities(context, ca_file)
-    if certificate_file is not None:
-        try:
-            context.load_cert_chain(certificate_file, key_file, lambda: key_password or "")
-        except (OSError, ValueError) as error:  # an SSLError is an OSError
-            if isinstance(error, ssl.SSLError):
-                _read("certificate_file", certificate_file)  # recognizes Java's formats
-            rule = f"cannot be loaded: {error}"
-            raise ConfigError("certificate_file", certificate_file, rule) from error
-    return context
+    secrets = StoreSecrets(key_password=key_password or "", truststore_password=ca_password or "")
+    if "" in (ca_file, certificate_file):
+        raise ConfigError("ca_file" if ca_file == "" else "certificate_file", "", "is empty")
+    files = TlsFiles(
+        certificate_file or "",
+        key_file or "",
+        ca_file=ca_file or "",
+        prefix="",
+        secrets=secrets,
+        checks_mode=False,
+    )
+    return dialling_tls_context(files, check_hostname=check_hostname)
 
 
-def _load_authorities(context: ssl.SSLContext, path: str, field: str = "tls_ca_file") -> None:
-    authorities = _read(field, path)
-    _require_pem(field, path, authorities, "CERTIFICATE")
+def _load_authorities(context: ssl.SSLContext, files: TlsFiles) -> None:
+    """Trust each certificate, also one that is not self-signed, as Java does."""
+    from . import keystores
+
+    field, value, secrets = files.setting("ca_file"), files.ca_file, files.secrets
+    trusted: str | bytes
     try:
-        context.load_verify_locations(cadata=authorities.decode("ascii", "ignore"))
-    except (ssl.SSLError, ValueError, TypeError) as error:
-        raise ConfigError(field, path, f"cannot be loaded: {error}") from error
+        if secrets.truststore_certificates:
+            field, value = files.setting("truststore_certificates"), HIDDEN
+            trusted = b"".join(keystores.certificates_of_pem(secrets.truststore_certificates))
+        elif keystores.is_java_store(content := _read(field, value)):
+            trusted = b"".join(keystores.trusted_of_store(content, secrets.truststore_password))
+        else:
+            _require_pem(field, value, content, "CERTIFICATE")
+            trusted = content.decode("ascii", "ignore")
+        context.load_verify_locations(cadata=trusted)
+    except (ssl.SSLError, TypeError) as error:
+        raise ConfigError(field, value, f"cannot be loaded: {error}") from error
+    except ValueError as error:
+        raise ConfigError(field, value, str(error)) from None
+    except ImportError:
+        raise ConfigError(field, value, _NEEDS_LIBRARY) from None
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
 
 
 def _read(field: str, path: str, *, private: bool = False) -> bytes:
@@ -273,7 +388,6 @@ def _read(field: str, path: str, *, private: bool = False) -> bytes:
     try:
         with open(path, "rb") as file:
             content = file.read(MAX_FILE_BYTES + 1)
-            _refuse_java_format(field, path, content[:8])
             if private and os.fstat(file.fileno()).st_mode & 0o007:
                 rule = "is accessible for all users of this machine: run chmod o= on it"
                 raise ConfigError(field, path, rule)
@@ -282,23 +396,6 @@ def _read(field: str, path: str, *, private: bool = False) -> bytes:
     if len(content) > MAX_FILE_BYTES:
         raise ConfigError(field, path, f"is larger than {MAX_FILE_BYTES} bytes")
     return content
-
-
-def _refuse_java_format(field: str, path: str, start: bytes) -> None:
-    """Raise ConfigError with the converting command, if a file begins like JKS or PKCS#12."""
-    is_jks = start.startswith(_JAVA_KEYSTORES)
-    if not is_jks and not (start.startswith(b"\x30") and _PKCS12_VERSION in start):
-        return
-    from shlex import quote
-
-    source, kind, first = quote(str(path)), "PKCS#12", ""
-    if is_jks:
-        first = f"keytool -importkeystore -srckeystore {source} -destkeystore "
-        source, kind = quote(f"{path}.p12"), "JKS"
-        first += f"{source} -deststoretype PKCS12 && "
-    option = "-nokeys" if field.endswith(("ca_file", "truststore_location")) else "-nodes"
-    command = f"{first}openssl pkcs12 -in {source} {option} -out {quote(f'{path}.pem')}"
-    raise ConfigError(field, path, f"is a {kind} file; convert it to PEM: {command}")
 
 
 def _require_pem(field: str, path: str, content: bytes, what: str) -> None:

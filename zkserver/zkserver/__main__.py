@@ -101,7 +101,7 @@ def main() -> None:
     refuse_optimized_python()
     words = sys.argv[1:]
     if not words or words[0].startswith("-"):
-        sys.exit(run_server(words, os.environ))
+        sys.exit(run_server(words, os.environ, exit_on_config_error("zkserver", _jvm_settings)))
     if not {".", "/"} & {*words[0]}:
         from .tools.cli import main as run_tool
 
@@ -111,18 +111,29 @@ def main() -> None:
     from .zoo_config import ZooSettings
 
     zoo = exit_on_config_error(
-        "zkserver", lambda: ZooSettings(read_java_properties("file", words[0]))
+        "zkserver", lambda: ZooSettings(read_java_properties("file", words[0]), environ=os.environ)
     )
     sys.exit(run_server(words[1:], os.environ, zoo))
+
+
+def _jvm_settings() -> ZooSettings | None:
+    """Return the settings in ZooKeeper's own variables for the JVM, if they ask for security."""
+    own = {name: text for name, text in os.environ.items() if name.endswith("JVMFLAGS")}
+    if not own:
+        return None
+    from duolog_runtime.jvm_options import jvm_properties
+    from duolog_runtime.properties import may_protect
+
+    from .zoo_config import ZooSettings
+
+    return ZooSettings({}, environ=own) if any(map(may_protect, jvm_properties(own))) else None
 
 
 def run_server(
     words: Sequence[str], environ: Mapping[str, str], zoo: ZooSettings | None = None
 ) -> int:
     """Run a server until SIGINT or SIGTERM. Returns the exit code."""
-    config, core_config = exit_on_config_error(
-        "zkserver", lambda: _settings(words, environ, zoo.fields if zoo else {})
-    )
+    config, core_config = exit_on_config_error("zkserver", lambda: _settings(words, environ, zoo))
     logs = DaemonLogs(config.log_level)
     if zoo:
         zoo.report(logs.logger())
@@ -136,11 +147,16 @@ def run_server(
 
 
 def _settings(
-    words: Sequence[str], environ: Mapping[str, str], inherited: Mapping[str, str]
+    words: Sequence[str], environ: Mapping[str, str], zoo: ZooSettings | None
 ) -> tuple[ServerConfig, CoreConfig]:
     try:
         return load_config(
-            (ServerConfig, CoreConfig), words, environ, "ZKSERVER_", inherited=inherited
+            (ServerConfig, CoreConfig),
+            words,
+            environ,
+            "ZKSERVER_",
+            inherited=zoo.fields if zoo else {},
+            internal={"jaas_users": tuple(zoo.users.items())} if zoo else {},
         )
     except HelpRequested as request:
         raise HelpRequested(f"{request}\n{_TOOLS_HELP}") from None

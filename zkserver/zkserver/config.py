@@ -165,6 +165,10 @@ class ServerConfig:
     the connection (`allowSaslFailedClients`)."""
     ipv6_loopback: bool = False
     """Also accept clients on ::1, if possible, for those that resolve localhost to it."""
+    jaas_users: tuple[tuple[str, str], ...] = field(
+        default=(), repr=False, metadata={"internal": 1}
+    )
+    """Users and passwords from ZooKeeper's JAAS file. This field is no setting."""
 
     def __post_init__(self) -> None:
         require(self.data_directory != "", "data", self.data_directory, "must not be empty")
@@ -237,6 +241,7 @@ class ServerConfig:
     def visible_settings(self) -> dict[str, object]:
         """Return all settings. Secrets are masked."""
         values = {each.name: getattr(self, each.name) for each in fields(self)}
+        del values["jaas_users"]
         secrets = {each.name for each in fields(self) if not each.repr}
         return {k: MASKED if v and k in secrets else v for k, v in values.items()}
 
@@ -294,7 +299,7 @@ class ServerConfig:
             )
         needed = {
             "x509": (self.tls_client_auth != "none", "tls_client_auth=want or need"),
-            "sasl": (self.sasl_users_file != "", "sasl_users_file"),
+            "sasl": (bool(self.sasl_users_file or self.jaas_users), "sasl_users_file"),
         }
         for scheme in self.enforce_auth_schemes:
             rule = "must contain only digest, ip, x509 and sasl"

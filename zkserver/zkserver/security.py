@@ -27,10 +27,10 @@ def load_auth(config: ServerConfig, rng: Random) -> AuthProviders:
         enforced_schemes=frozenset(config.enforce_auth_schemes),
         allow_failed_sasl=config.allow_failed_sasl,
     )
-    users = None
-    if config.sasl_users_file:
-        users = SaslUsers(read_users(config.sasl_users_file), rng)
-    return AuthProviders(settings, users)
+    users = (
+        read_users(config.sasl_users_file) if config.sasl_users_file else dict(config.jaas_users)
+    )
+    return AuthProviders(settings, SaslUsers(users, rng) if users else None)
 
 
 def load_tls(config: ServerConfig, clock: Clock, log: Logger) -> ServerTls | None:

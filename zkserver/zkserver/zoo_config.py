@@ -12,8 +12,11 @@ from pathlib import Path
 from typing import Final
 
 from duolog_runtime.config import is_loopback, require
+from duolog_runtime.jaas import FILE_SETTING, read_sections, users_of
+from duolog_runtime.jvm_options import jvm_properties
 from duolog_runtime.logs import Logger
-from duolog_runtime.properties import HIDDEN, may_protect
+from duolog_runtime.problems import Problems
+from duolog_runtime.properties import HIDDEN, may_protect, problem_of, written_name
 from duolog_runtime.text_files import read_secret
 
 _NAMES: Final = {
@@ -39,31 +42,58 @@ _NAMES: Final = {
 }
 """ZooKeeper's name without case and separators, as variables have lost both -> setting."""
 _TICKS: Final = {"initlimit": "init_limit_ms", "synclimit": "sync_limit_ms"}
+_REQUIRES_SASL: Final = {
+    ("sessionrequireclientsaslauth", "true"),
+    ("requireclientauthscheme", "sasl"),
+}
+_SASL_PROVIDER: Final = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
 _ANY: Final = "0.0.0.0"
 
 
 class ZooSettings:
     """Settings under ZooKeeper's names in lower case, and their conversion."""
 
-    def __init__(self, given: Mapping[str, str], host: str = "127.0.0.1") -> None:
-        """`host` is the default address of a standalone server. Raises ConfigError."""
+    def __init__(
+        self,
+        given: Mapping[str, str],
+        host: str = "127.0.0.1",
+        environ: Mapping[str, str] | None = None,
+    ) -> None:
+        """`host` is the default address of a standalone server, and `environ` has the options of
+        the JVM. Raises ConfigError."""
+        given, problems = {**given, **jvm_properties(environ or {})}, Problems()
         self.fields = fields = {"four_letter_words": "srvr"}
         """Texts for the settings of zkserver."""
         self.without_effect: list[str] = []
-        members, ticks = {}, {}
+        self.users: dict[str, str] = {}
+        """Passwords of the section `Server` of the JAAS file."""
+        members, ticks, requiring = {}, {}, ""
         for name, value in given.items():
             bare = re.sub(r"^zookeeper\.|[._-]", "", name)
             if re.fullmatch(r"server\d+", bare):
                 members[bare.removeprefix("server")] = value
             elif bare in _NAMES:
                 fields[_NAMES[bare]] = "0" if (bare[-7:], value) == ("timeout", "-1") else value
+            elif name == FILE_SETTING:
+                with problems:
+                    self.users = _users_of(written_name(name, value), value)
+            elif (bare, value.lower()) in _REQUIRES_SASL:
+                fields["enforce_auth_schemes"] = "sasl"
+                requiring = written_name(name, value)
+            elif bare.startswith("authprovider") and value == _SASL_PROVIDER:
+                self.without_effect.append(name)  # the users of the JAAS file enable SASL
             elif bare in _TICKS:
                 ticks[_TICKS[bare]] = _number(name, value)
             elif bare == "autopurgesnapretaincount":
                 fields["snap_retain_count"] = str(max(_number(name, value), 3))
             else:
-                _check_harmless(name, bare, value)
+                with problems:
+                    _check_harmless(name, bare, value)
                 self.without_effect.append(name)
+        rule = f"needs users: name a file with a section Server in -D{FILE_SETTING}"
+        has_users = bool(self.users) or "ZKSERVER_SASL_USERS_FILE" in (environ or {})
+        problems.require(has_users or not requiring, requiring, HIDDEN, rule)
+        problems.check()
         for field, count in ticks.items():
             fields[field] = str(
                 max(count * _number("tickTime", fields.get("tick_ms", "2000")), 500)
@@ -105,13 +135,23 @@ class ZooSettings:
             log.warning("listeners_exposed", host=self.fields["host"])
 
 
+def _users_of(setting: str, path: str) -> dict[str, str]:
+    modules = read_sections(setting, path).get("Server", [])
+    has_kerberos = any("Krb5" in each.class_name for each in modules)
+    require(not has_kerberos, setting, path, "has Kerberos, which is not supported")
+    return users_of(reversed(modules))  # in ZooKeeper, the last module with a user decides
+
+
 def _check_harmless(name: str, bare: str, value: str) -> None:
+    if problem := problem_of(value):
+        raise problem
+    shown = written_name(name, value)
     is_off = value.lower() in ("", "false", "no") and "allow" not in bare
     rule = "may protect the server: replace it by the TLS or SASL settings of `zkserver --help`"
-    require(is_off or not (may_protect(name) or "unification" in bare), name, HIDDEN, rule)
+    require(is_off or not (may_protect(name) or "unification" in bare), shown, HIDDEN, rule)
     changes_quorum = re.fullmatch(r"(group|weight)\d+|dynamicconfigfile|oraclepath", bare)
     rule = "is not supported: list the members as server.ID; a quorum is their majority"
-    require(not changes_quorum, name, value, rule)
+    require(not changes_quorum, shown, value, rule)
 
 
 def _number(name: str, text: str) -> int:

@@ -10,11 +10,16 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from duolog_protocol.errors import ConfigError
 from duolog_runtime.config import is_injected, require
-from duolog_runtime.properties import HIDDEN, may_protect, read_java_properties
+from duolog_runtime.jvm_options import VARIABLES
+from duolog_runtime.properties import HIDDEN, Written, read_java_properties, unescaped
+from duolog_runtime.text_files import read_secret
 
 DATA: Final = {"KBROKER_DATA": "/data/kbroker", "ZKSERVER_DATA": "/data/zkserver"}
 """Variables of the Dockerfile. The directories that the user has chosen have priority."""
+SECRETS: Final = "/etc/kafka/secrets"
+BITNAMI_CONFIG: Final = ("/bitnami/kafka/config", "/opt/bitnami/kafka/config")
 _KAFKA_FILES: Final = (
     "/etc/kafka/server.properties",
     "/opt/kafka/config/server.properties",
@@ -60,12 +65,8 @@ def kafka_settings(environ: Mapping[str, str], given: Mapping[str, str]) -> dict
     for key, value in variables.items():
         name = re.sub("_{1,3}", lambda run: "._-"[len(run[0]) - 1], key)
         found[f"kafka.{name}" if name in _NOT_SETTINGS else name] = value
-    for name, value in _java_properties(environ).items():
-        if name == "java.security.auth.login.config":
-            found[name] = value
-            continue
-        rule = "is an option of the JVM that may protect the broker: use kbroker's settings"
-        require(not may_protect(name), name, HIDDEN, rule)
+    _add_confluent_stores(found)
+    _add_bitnami_files(found)
     for name in ("HOSTNAME_COMMAND", "PORT_COMMAND", "BROKER_ID_COMMAND", "RACK_COMMAND"):
         require(not environ.get(name), name, HIDDEN, "is not run: set the value itself")
     protocol = found.pop("zookeeper.protocol", "PLAINTEXT")
@@ -108,26 +109,104 @@ def zookeeper_settings(environ: Mapping[str, str]) -> dict[str, str]:
             lines.append(f"server.{server_id or number}={address}")
     found |= {_ZOO_SYNONYMS.get(name, name): value for name, value in variables.items()}
     found |= {each.partition("=")[0].lower(): each.partition("=")[2] for each in lines}
-    return found | _java_properties(environ)
+    return found
 
 
 def _variables(environ: Mapping[str, str], prefix: str) -> dict[str, str]:
     """Return the variables with a prefix. Compose passes unset variables with an empty value."""
     return {
-        name[found.end() :].lower(): value.strip()
+        name[found.end() :].lower(): Written(_as_property(value), name)
         for name, value in environ.items()
         if (found := re.match(prefix, name))
         and not is_injected(name, value)
+        and not VARIABLES.fullmatch(name)
         and (value.strip() or name.endswith("_IDENTIFICATION_ALGORITHM"))
     }
 
 
-def _java_properties(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the options -DNAME=VALUE for the JVM, except those of JMX."""
-    ends = ("_OPTS", "JVMFLAGS", "EXTRA_ARGS", "JAVA_TOOL_OPTIONS")
-    text = " ".join(value for name, value in environ.items() if name.endswith(ends))
-    pairs = re.findall(r"-D(?!com\.sun\.management|java\.security\.egd)([\w.-]+)=([^\s\"']*)", text)
-    return {name.lower(): value for name, value in pairs}
+def _as_property(value: str) -> str:
+    """The images write each variable into a properties file, so its escapes apply."""
+    return unescaped(re.sub(r"\\\n\s*", "", value)).strip()
+
+
+def _add_confluent_stores(found: dict[str, str]) -> None:
+    """Replace `*_FILENAME` and `*_CREDENTIALS`, which name files in the folder of secrets."""
+    for name, value in list(found.items()):
+        if not (parts := re.fullmatch(r"(.*ssl\.(?:key|\w+store))\.(filename|credentials)", name)):
+            continue
+        del found[name]
+        path, variable = f"{SECRETS}/{value}", getattr(value, "name", name)
+        if parts[2] == "filename":
+            found.setdefault(f"{parts[1]}.location", Written(path, variable))
+            continue
+        try:
+            found[f"{parts[1]}.password"] = Written(read_secret(name, path).strip(), variable)
+        except ConfigError as error:
+            found[name] = Written("", variable, f"names a file in {SECRETS} that {error.rule}")
+
+
+def _add_bitnami_files(found: dict[str, str]) -> None:
+    """Convert Bitnami's mounted files and its variables for TLS and users."""
+
+    def mounted(name: str) -> str:
+        return next(filter(os.path.exists, [f"{each}/{name}" for each in BITNAMI_CONFIG]), "")
+
+    ending, password = found.pop("tls.type", "jks").lower(), found.pop("certificate.password", "")
+    # Bitnami's default for client certificates is "required".
+    is_tls_implied = "ssl.keystore.location" not in found and mounted(
+        f"certs/kafka.keystore.{ending}"
+    )
+    for name, value in {
+        "ssl.keystore.location": mounted(f"certs/kafka.keystore.{ending}"),
+        "ssl.key.location": mounted("certs/kafka.keystore.key") if ending == "pem" else "",
+        "ssl.truststore.location": found.pop("tls.truststore.file", "")
+        or mounted(f"certs/kafka.truststore.{ending}"),
+        "ssl.client.auth": found.pop("tls.client.auth", "required" if is_tls_implied else ""),
+        **dict.fromkeys(
+            ("ssl.key.password", "ssl.keystore.password", "ssl.truststore.password"), password
+        ),
+        "java.security.auth.login.config": mounted("kafka_jaas.conf"),
+    }.items():
+        if value:
+            found.setdefault(name, value)
+    if not found.keys() & {"client.users", "client.passwords"}:
+        return
+    users = re.split(r"[,;\s]+", found.pop("client.users", "user"))
+    passwords = re.split(r"[,;\s]+", found.pop("client.passwords", ""))
+    if len(users) != len(passwords) or not all(passwords):
+        rule = "must have one password for each user of KAFKA_CLIENT_USERS"
+        found["client.passwords"] = Written("", "KAFKA_CLIENT_PASSWORDS", rule)
+        return
+    _add_bitnami_users(found, dict(zip(users, passwords, strict=True)))
+
+
+def _add_bitnami_users(found: dict[str, str], users: dict[str, str]) -> None:
+    from kbroker.settings.jaas_users import PLAIN_MODULE
+    from kbroker.settings.kafka_config import SCRAM_USER
+
+    def quoted(text: str) -> str:
+        return '"' + re.sub(r'(["\\])', r"\\\1", text) + '"'
+
+    for name in ("client.listener.name", "client.sasl.mechanism", "client.sasl.mechanisms"):
+        found.pop(name, None)  # they configure the image's own clients
+    found.pop("controller.user", None)
+    found.pop("controller.password", None)
+    user, password = found.pop("inter.broker.user", "user"), found.pop("inter.broker.password", "")
+    found.setdefault("sasl.enabled.mechanisms", "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512")
+    found |= {SCRAM_USER + name: text for name, text in users.items()}
+    protocols = found.get("listener.security.protocol.map", "")
+    listeners = found.get("listeners", "")
+    for name in re.findall(r"([\w-]+)://", listeners):
+        has_sasl = re.search(rf"(^|,)\s*{name}:SASL", protocols or f"{name}:{name}")
+        if not has_sasl or "java.security.auth.login.config" in found:
+            continue
+        options = {f"user_{each}": text for each, text in users.items()}
+        if password and name == found.get("inter.broker.listener.name", "INTERNAL"):
+            options |= {"username": user, "password": password, f"user_{user}": password}
+        pairs = " ".join(f"{quoted(key)}={quoted(text)}" for key, text in options.items())
+        for mechanism in ("plain", "scram-sha-256", "scram-sha-512"):
+            setting = f"listener.name.{name.lower()}.{mechanism}.sasl.jaas.config"
+            found.setdefault(setting, f"{PLAIN_MODULE} required {pairs};")
 
 
 def _files(paths: Iterable[str]) -> dict[str, str]:

@@ -14,7 +14,7 @@ import hashlib
 import hmac
 import re
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -58,8 +58,14 @@ class Mechanisms:
         users: Callable[[], Users],
         random_bytes: Callable[[int], bytes],
         verify_token: Callable[[str], LoggedIn] | None = None,
+        passwords: Mapping[str, Mapping[str, str]] | None = None,
     ) -> None:
-        """`random_bytes` must be unpredictable. `verify_token` is slow and raises LoginError."""
+        """`random_bytes` must be unpredictable. `verify_token` is slow and raises LoginError.
+
+        `passwords` has the users of JAAS by mechanism. As in Kafka, those of PLAIN exclude the
+        stored credentials.
+        """
+        self._passwords = passwords or {}
         self._users = users
         self._random_bytes = random_bytes
         self._verify_token = verify_token
@@ -77,11 +83,13 @@ class Mechanisms:
         acting_as, user, password = _parse(_PLAIN, token, "PLAIN with user and password")
         answer = "Authentication failed: Invalid username or password"
         users = self._users()
-        expected = users.password_of(user)
+        expected, credentials = users.password_of(user), users.stored.get(user, {})
+        if "PLAIN" in self._passwords:
+            expected, credentials = self._passwords["PLAIN"].get(user, expected), {}
         is_right = expected is not None and hmac.compare_digest(
             expected.encode(), password.encode()
         )
-        for mechanism, stored in users.stored.get(user, {}).items():
+        for mechanism, stored in credentials.items():
             found = yield partial(derive, mechanism, password, stored.salt, stored.iterations)
             # All must match, so that a change of one credential ends the old password.
             is_right = hmac.compare_digest(found.stored_key, stored.stored_key)
@@ -114,7 +122,10 @@ class Mechanisms:
             raise LoginError("the final message belongs to another exchange", user)
 
         credential = users.stored.get(user, {}).get(mechanism)  # it may have changed meanwhile
-        if (password := users.password_of(user)) is not None:
+        password = users.password_of(user)
+        if password is None and credential is None:
+            password = self._passwords.get(mechanism, {}).get(user) or None
+        if password is not None:
             known, credential = self._derived.get((user, mechanism), (None, None))
             if credential is None or known != password or credential.salt != salt:
                 credential = yield partial(derive, mechanism, password, salt, iterations)

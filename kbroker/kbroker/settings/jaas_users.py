@@ -1,93 +1,74 @@
-"""Converts the users of Kafka's PlainLoginModule to the content of `sasl_users_file`.
+"""Finds the users of each listener, and the login of the broker, in Kafka's JAAS settings.
 
-Kafka has separate users for each listener, and kbroker one list. A conversion that would give a
-user more access than Kafka does is refused. Errors never show a password.
+Errors never show a password. Source: Kafka's `JaasContext`.
 """
 
 from __future__ import annotations
 
-import os
-import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.config import require
-from duolog_runtime.properties import HIDDEN, JAAS_OPTION, unescaped
-from duolog_runtime.text_files import read_small_text
+from duolog_runtime.jaas import FILE_SETTING, LoginModule, read_sections, users_of
+from duolog_runtime.problems import Problems
+from duolog_runtime.properties import HIDDEN
 
-from .security_config import listener_security, split
+from .security_config import KafkaSecrets, listener_security
 
 if TYPE_CHECKING:
     from ..config import BrokerConfig
 
-FILE_SETTING: Final = "java.security.auth.login.config"
-USERS_FILE: Final = "jaas-users"
-"""File in the data directory, which each start replaces."""
-_QUOTED: Final = r'"(?:\\.|[^"\\])*"'
-_OTHERWISE: Final = "write lines USER=PASSWORD into a file, and set sasl.users.file"
+PLAIN_MODULE: Final = "org.apache.kafka.common.security.plain.PlainLoginModule"
+_MODULES: Final = (
+    PLAIN_MODULE,
+    "org.apache.kafka.common.security.scram.ScramLoginModule",
+    "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule",
+)
+
+Inline = Mapping[tuple[str, str], tuple[str, LoginModule]]
+"""Listener and mechanism -> name of the setting and its module."""
 
 
-def is_jaas(name: str) -> bool:
-    """Return whether this module converts a setting."""
-    pattern = r"listener\.name\..+\.plain\.sasl\.jaas\.config"
-    return name == FILE_SETTING or re.fullmatch(pattern, name) is not None
+def add_users(config: BrokerConfig, inline: Inline, path: str, secrets: KafkaSecrets) -> None:
+    """Add the users and the broker's login to `secrets`. Raises ConfigError."""
+    problems, listeners = Problems(), listener_security(config)
+    has_sasl = any(each.mechanisms for each in listeners.values())
+    sections = read_sections(FILE_SETTING, path) if path and has_sasl else {}
+    for name, listener in listeners.items():
+        section = sections.get(f"{name.lower()}.KafkaServer") or sections.get("KafkaServer", [])
+        for mechanism in listener.mechanisms:
+            setting, modules = FILE_SETTING, section
+            if (name, mechanism) in inline:
+                setting, *modules = inline[name, mechanism]
+            if not modules:
+                rule = f"has no section KafkaServer for the listener {name}: add it"
+                problems.require(not path or bool(config.sasl_users_file), setting, path, rule)
+                continue
+            with problems:
+                _check_modules(setting, modules)
+            users = users_of(each for each in modules if each.class_name == PLAIN_MODULE)
+            if mechanism == "PLAIN":
+                secrets.passwords[name, mechanism] = users
+                is_usable = bool(users or config.sasl_users_file or listener.mechanisms[1:])
+                rule = f'lets nobody log in at the listener {name}: add user_NAME="PASSWORD"'
+                problems.require(is_usable, setting, HIDDEN, rule)
+            logins = [each.options for each in modules if "username" in each.options]
+            used = config.inter_broker_listener(), config.sasl_mechanism_inter_broker_protocol
+            if logins and (name, mechanism) == used and not config.sasl_inter_broker_user:
+                secrets.login = logins[0]["username"], logins[0].get("password", "")
+    if secrets.login and config.sasl_mechanism_inter_broker_protocol != "PLAIN":
+        # Kafka's brokers cannot log in unless `kafka-storage --add-scram` has stored this user.
+        user, password = secrets.login
+        secrets.add_scram_user(
+            listeners, config.sasl_mechanism_inter_broker_protocol, user, password
+        )
+    problems.check()
 
 
-def converted(given: Mapping[str, str], config: BrokerConfig) -> dict[str, str]:
-    """Write the users file, and return the fields of `BrokerConfig` for it. Raises ConfigError."""
-    sections = _sections(given[FILE_SETTING]) if FILE_SETTING in given else {}
-    options: dict[str, dict[str, str]] = {}
-    for name, listener in listener_security(config).items():
-        if not listener.mechanisms:
-            continue
-        setting = f"listener.name.{name.lower()}.plain.sasl.jaas.config"
-        text = given.get(setting) or given.get(setting.replace("_", "."))
-        text = text or sections.get(f"{name.lower()}.KafkaServer") or sections.get("KafkaServer")
-        modules = re.findall(r"(\w+LoginModule)\s", re.sub(_QUOTED, "", text or ""))
-        rule = f"is converted only if each SASL listener has one PlainLoginModule: {_OTHERWISE}"
-        is_plain = modules == ["PlainLoginModule"] and "PLAIN" in listener.mechanisms
-        require(is_plain, setting, HIDDEN, rule)
-        pairs = JAAS_OPTION.findall(text or "")
-        options[name] = {key: unescaped(quoted) or bare for key, _, quoted, bare in pairs}
-    if not options:
-        rule = "protects nothing, because no listener has SASL: change a listener, or remove it"
-        raise ConfigError("sasl.jaas.config", HIDDEN, rule)
-    users, *others = (
-        {key[5:]: value for key, value in each.items() if key.startswith("user_")}
-        for each in options.values()
-    )
-    for holds, rule in (
-        (not config.sasl_users_file, "cannot be combined with sasl.users.file"),
-        (all(each == users for each in others), "must have the same users for all listeners"),
-        (bool(users) and all(users.values()), 'needs user_NAME="PASSWORD" for each user'),
-        (not re.search("[\r\n]", "".join(users.values())), "has a line break in a password"),
-    ):
-        require(holds, "sasl.jaas.config", HIDDEN, rule)
-    fields = {"sasl_users_file": os.path.join(config.data, USERS_FILE)}
-    if user := options.get(config.inter_broker_listener(), {}).get("username"):
-        is_super = f"User:{user}" in split(config.super_users, ";")
-        rule = f"must contain User:{user}, because the user of the brokers is exempt from ACLs"
-        require(is_super or not config.authorizer_class_name, "super.users", HIDDEN, rule)
-        fields["sasl_inter_broker_user"] = user
-    _write(fields["sasl_users_file"], "".join(f"{key}={text}\n" for key, text in users.items()))
-    return fields
-
-
-def _sections(path: str) -> dict[str, str]:
-    """Return the text of each section of a JAAS file, without comments."""
-    text = read_small_text(FILE_SETTING, path)
-    text = re.sub(rf"({_QUOTED})|//[^\n]*|/\*.*?\*/", lambda each: each[1] or " ", text, flags=re.S)
-    return dict(re.findall(rf'([\w.-]+)\s*\{{((?:{_QUOTED}|[^"}}])*)\}}', text))
-
-
-def _write(path: str, text: str) -> None:
-    try:
-        os.makedirs(os.path.dirname(path), exist_ok=True)
-        flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
-        with open(os.open(f"{path}.new", flags, 0o600), "w", encoding="utf-8") as file:
-            os.fchmod(file.fileno(), 0o600)
-            file.write(text)
-        os.replace(f"{path}.new", path)
-    except OSError as error:
-        raise ConfigError("data", path, f"cannot be written: {error.strerror}") from error
+def _check_modules(setting: str, modules: list[LoginModule]) -> None:
+    for each in modules:
+        if each.class_name not in _MODULES:
+            rule = f"has the module {each.class_name}: use one of {', '.join(_MODULES)}"
+            raise ConfigError(setting, HIDDEN, rule)
+        if any(option.startswith("unsecuredValidator") for option in each.options):
+            raise ConfigError(setting, HIDDEN, "must not check unsigned tokens: they are refused")

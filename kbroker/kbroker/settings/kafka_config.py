@@ -9,27 +9,53 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.config import is_injected, is_loopback, load_config, require
+from duolog_runtime.jaas import FILE_SETTING, LoginModule, parse_module
+from duolog_runtime.jvm_options import jvm_properties
 from duolog_runtime.logs import Logger
-from duolog_runtime.properties import HIDDEN, may_protect, read_java_properties
+from duolog_runtime.problems import Problems
+from duolog_runtime.properties import (
+    HIDDEN,
+    Written,
+    may_protect,
+    problem_of,
+    read_java_properties,
+    written_name,
+)
 
 from ..config import BrokerConfig, field_of
 from ..controller.listeners import parse_listeners
 from . import jaas_users
 from .kafka_settings import DURATIONS, SYNONYMS, row_of
-from .security_config import ListenerSecurity, listener_security, split
+from .security_config import MECHANISMS, KafkaSecrets, ListenerSecurity, listener_security, split
 
 PREFIX: Final = "KBROKER_"
-_FIELDS: Final = BrokerConfig.__dataclass_fields__
+SCRAM_USER: Final = "scram user "
+"""Prefix of the initial SCRAM users among the settings. No file can have such a name."""
+_FIELDS: Final = BrokerConfig.__dataclass_fields__.keys() - {"kafka_secrets"}
+_SECRET: Final = (
+    r"(zookeeper\.)?ssl\.(key|trust)store\.password"
+    r"|ssl\.(key\.password|keystore\.key|keystore\.certificate\.chain|truststore\.certificates)"
+)
+_IMAGE_SECURITY: Final = (
+    r"KAFKA_(CFG_)?((AUTHORIZER_CLASS_NAME|SASL_ENABLED_MECHANISMS|LISTENER_NAME_.*|CLIENT_USERS)=.+"
+    r"|(SSL|TLS)_CLIENT_AUTH=req.*|(ADVERTISED_)?LISTENER\w+=.*(SSL|SASL).*)"
+)
+_OF_LISTENER: Final = (
+    r"listener\.name\.(.+?)(?:\.(plain|oauthbearer|scram[._-]sha[._-]\d+)(?!\.sasl\.enabled))?"
+    r"\.((?:ssl|sasl)\.(?!ssl\.|sasl\.|plain|scram|oauthbearer\.sasl\.|host\.|[a-z]+\.ssl\.).+)"
+)
 _UNSET: Final = {
     ("broker.id", "-1"),
     ("sasl.mechanism.inter.broker.protocol", ""),
     ("sasl.mechanism.inter.broker.protocol", "GSSAPI"),
     ("security.protocol", "PLAINTEXT"),
     ("ssl.client.auth", ""),
+    ("zookeeper.sasl.enabled", "FALSE"),
+    ("zookeeper.sasl.client", "FALSE"),
 }
 """Lines with which templates and images express that a setting is not used."""
 
@@ -38,7 +64,7 @@ class KafkaSettings:
     """Settings under Kafka's names, and their conversion."""
 
     def __init__(self, given: Mapping[str, str]) -> None:
-        """Raises ConfigError."""
+        """`load` raises the errors."""
         self.given = given
         self.fields: dict[str, str] = {}
         """Texts for the fields of `BrokerConfig`."""
@@ -46,22 +72,39 @@ class KafkaSettings:
         self.unknown: list[str] = []
         self.has_jaas = False
         self._controllers = split(given.get("controller.listener.names", "").upper())
-        overrides = list(split(given.get("listener.overrides", ""), ";"))
+        self._problems = Problems()
+        self._secrets = KafkaSecrets()
+        self._inline: dict[tuple[str, str], tuple[str, LoginModule]] = {}
+        self._overrides = list(split(given.get("listener.overrides", ""), ";"))
+        self._written = {field_of(name): written_name(name, text) for name, text in given.items()}
         for name, value in given.items():
-            if jaas_users.is_jaas(name):
-                self.has_jaas = True
-            elif (name, value.upper()) in _UNSET:
-                self.without_effect.append(name)
-            elif name.startswith("listener.name."):
-                overrides += self._of_listener(name, value)
-            elif field_of(name) in _FIELDS:
-                self.fields[field_of(name)] = value.lower() if name == "ssl.client.auth" else value
-            else:
-                self._classify(name, name, value)
-        if overrides:
-            self.fields["listener_overrides"] = ";".join(overrides)
-        self._convert_names()
-        self._convert_listeners()
+            with self._problems:
+                self._convert(name, value)
+        if self._overrides:
+            self.fields["listener_overrides"] = ";".join(self._overrides)
+        for step in (self._convert_names, self._convert_listeners):
+            with self._problems:
+                step()
+
+    def _convert(self, name: str, value: str) -> None:
+        if problem := problem_of(value):
+            raise problem
+        protocols = self.given.get("listener.security.protocol.map") or self.given.get("listeners")
+        is_redundant = name == "security.protocol" and value.upper() in re.split(
+            r"[\s,:]", (protocols or "").upper()
+        )
+        if name == FILE_SETTING or name.startswith(SCRAM_USER):
+            self.has_jaas = True
+        elif (name, value.upper()) in _UNSET or is_redundant:
+            self.without_effect.append(name)
+        elif re.fullmatch(_SECRET, name):
+            self._secrets.stores["", name] = value
+        elif name.startswith("listener.name."):
+            self._of_listener(name, value)
+        elif field_of(name) in _FIELDS:
+            self.fields[field_of(name)] = value.lower() if name == "ssl.client.auth" else value
+        else:
+            self._classify(name, name, value)
 
     def _classify(self, shown: str, name: str, value: str) -> None:
         row = row_of(name)
@@ -74,17 +117,31 @@ class KafkaSettings:
         elif row.fate != "converted" or shown != name:
             self.without_effect.append(shown)
 
-    def _of_listener(self, name: str, value: str) -> list[str]:
-        """Return a setting of one listener as an element of `listener_overrides`, if it is one."""
-        parts = re.fullmatch(r"listener\.name\.(.+)\.((?:ssl|sasl)\..+)", name)
-        if parts and field_of(parts[2]) in ListenerSecurity._fields:
-            return [f"{field_of(parts[1])}.{parts[2]}={value}"]
-        if name.endswith("store.type"):
+    def _of_listener(self, name: str, value: str) -> None:
+        """Convert `listener.name.NAME[.MECHANISM].SETTING`. Variables have dots for _ and -."""
+        parts = re.fullmatch(_OF_LISTENER, name)
+        if parts is None or ".unverified." in name:
+            self._classify(name, "", value)
+            return
+        given, setting = self.given, parts[3]
+        texts = given.get("listeners", ""), given.get("listener.security.protocol.map", "")
+        known = [*re.findall(r"(?:^|,)\s*([\w-]+):", ",".join(texts).upper()), *self._controllers]
+        pattern = re.sub(r"\W|_", "[_-]", parts[1].upper())
+        listener = next((e for e in known if re.fullmatch(pattern, e)), field_of(parts[1]).upper())
+        if listener in self._controllers or name.endswith("store.type"):
             self.without_effect.append(name)
+        elif field_of(setting) in ListenerSecurity._fields:
+            require(";" not in value, name, value, "must not contain a semicolon")
+            value = value.lower() if setting == "ssl.client.auth" else value
+            self._overrides.append(f"{listener}.{setting}={value}")
+        elif re.fullmatch(_SECRET, setting):
+            self._secrets.stores[listener, setting] = value
+        elif setting == "sasl.jaas.config" and parts[2]:
+            self.has_jaas = True
+            mechanism = re.sub("[._]", "-", parts[2]).upper()
+            self._inline[listener, mechanism] = name, parse_module(name, value)
         else:
-            is_known = parts and ".unverified." not in name
-            self._classify(name, parts[2] if parts and is_known else "", value)
-        return []
+            self._classify(name, setting, value)
 
     def _convert_names(self) -> None:
         for name, field in SYNONYMS.items():
@@ -120,8 +177,60 @@ class KafkaSettings:
                 fields.setdefault("insecure", "true")
 
     def load(self, flags: Sequence[str], environ: Mapping[str, str]) -> BrokerConfig:
-        """Return the configuration, and store the users of JAAS. Raises as `load_config` does."""
-        (config,) = load_config((BrokerConfig,), flags, environ, PREFIX, inherited=self.fields)
+        """Return the configuration. Raises as `load_config` does, with all problems at once."""
+        problems, jaas_file = self._problems, self.given.get(FILE_SETTING, "")
+        for name, value in jvm_properties(environ).items() if self.given else ():
+            if name == FILE_SETTING and not jaas_file:
+                jaas_file, self._written[field_of(name)] = value, written_name(name, value)
+            elif name != FILE_SETTING and (name, value.upper()) not in _UNSET:
+                rule = "is an option of the JVM that may protect the broker: use kbroker's settings"
+                shown = written_name(name, value)
+                problems.require(not may_protect(name), shown, HIDDEN, rule)
+                if problem := problem_of(value):
+                    problems.add(problem)
+        with problems:
+            config = self._loaded(flags, environ)
+            with problems:
+                self._add_users(config, jaas_file)
+            self._check_stores(config)
+        problems.check(lambda field: self._written.get(field_of(field), field))
+        return config
+
+    def _add_users(self, config: BrokerConfig, jaas_file: str) -> None:
+        listeners = listener_security(config)
+        for (listener, _), (name, _) in self._inline.items():
+            rule = f"protects nothing, because no listener {listener} has SASL: correct it"
+            has_sasl = listener in listeners and bool(listeners[listener].mechanisms)
+            self._problems.require(has_sasl, name, HIDDEN, rule)
+        for listener, setting in self._secrets.stores:
+            name, rule = f"listener.name.{listener.lower()}.{setting}", "must name a listener"
+            self._problems.require(listener in ("", *listeners), name, HIDDEN, rule)
+        for name, password in self.given.items():
+            for mechanism in MECHANISMS[1:3] if name.startswith(SCRAM_USER) else ():
+                user = name.removeprefix(SCRAM_USER)
+                self._secrets.add_scram_user(listeners, mechanism, user, password)
+        jaas_users.add_users(config, self._inline, jaas_file, self._secrets)
+
+    def _check_stores(self, config: BrokerConfig) -> None:
+        """Report unusable stores together with other problems; else the broker reports them."""
+        for listener in listener_security(config).values():
+            if listener.has_tls and self._problems.errors:
+                from duolog_runtime.tls_context import server_tls_context
+
+                from .security_files import tls_files
+
+                with self._problems:
+                    server_tls_context(tls_files(config, listener))
+
+    def _loaded(self, flags: Sequence[str], environ: Mapping[str, str]) -> BrokerConfig:
+        is_secured = self._secrets.stores or re.search("SSL|SASL", str(self.fields).upper())
+        internal = {"kafka_secrets": self._secrets} if is_secured or self.has_jaas else {}
+        (config,) = load_config(
+            (BrokerConfig,), flags, environ, PREFIX, inherited=self.fields, internal=internal
+        )
+        is_chosen = config.inter_broker_listener_name or config.security_inter_broker_protocol
+        if internal and not is_chosen and "PLAINTEXT" in config.opened_listeners():
+            config = replace(config, security_inter_broker_protocol="PLAINTEXT")  # as in Kafka
         if config.data == self.fields.get("data"):
             require("," not in config.data, "log.dirs", config.data, "must be a single directory")
         has_host = take_option("--host", flags)[0] or f"{PREFIX}HOST" in environ
@@ -135,19 +244,21 @@ class KafkaSettings:
                 field = f"sasl_oauthbearer_expected_{name.rpartition('.')[2]}"
                 has_tokens = config.sasl_oauthbearer_jwks_endpoint_url
                 require(getattr(config, field) or not has_tokens, name, value, f"needs {field}")
-        if self.has_jaas:
-            users: dict[str, Any] = jaas_users.converted(self.given, config)
-            config = replace(config, **users)
         return config
 
     def is_secured(self, config: BrokerConfig) -> bool:
         """Return whether the settings ask for ACLs, TLS or SASL, also between controllers."""
+        used = {each.protocol for each in listener_security(config).values()}
+        is_open = used == {"PLAINTEXT"} and not config.authorizer_class_name
+        return not is_open or self.protects_controllers(config)
+
+    def protects_controllers(self, config: BrokerConfig) -> bool:
+        """Return whether Kafka would refuse a stranger who reaches a controller's listener."""
         pairs = split(config.listener_security_protocol_map.upper().replace(" ", ""))
         protocols = {"SSL": "SSL", "SASL_SSL": "SASL_SSL", "SASL_PLAINTEXT": "SASL_PLAINTEXT"}
         protocols |= dict(each.split(":") for each in pairs)
         used = {protocols.get(name, "PLAINTEXT") for name in self._controllers}
-        used |= {each.protocol for each in listener_security(config).values()}
-        return bool(config.authorizer_class_name) or used != {"PLAINTEXT"}
+        return bool(config.authorizer_class_name) or not used <= {"PLAINTEXT"}
 
     def check_metadata_protection(self, config: BrokerConfig) -> None:
         """Raise ConfigError if zkserver would expose the metadata that KRaft protects."""
@@ -167,6 +278,16 @@ class KafkaSettings:
 
 def _is_remote(listeners: str) -> bool:
     return not all(is_loopback(e.host) for e in parse_listeners("listeners", listeners).values())
+
+
+def unread_variables(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the images' variables that ask for security, as settings that stop the start."""
+    rule = "is read only by `duolog server --image`: use that command, or unset the variable"
+    return {
+        name: Written("", name, rule)
+        for name, value in environ.items()
+        if re.fullmatch(_IMAGE_SECURITY, f"{name}={value}", re.DOTALL)
+    }
 
 
 def name_and_value(flag: str, text: str) -> tuple[str, str]:

@@ -65,18 +65,19 @@ TABLE: Final = (
     Row(
         "refused",
         "sasl.jaas.config",
-        "only listener.name.NAME.plain.sasl.jaas.config is converted: set sasl.users.file",
+        "Kafka ignores it on a broker: write listener.name.NAME.MECHANISM.sasl.jaas.config",
     ),
     Row(
-        "refused",
-        "ssl.key.password ssl.keystore.key ssl.keystore.certificate.chain "
-        "ssl.truststore.certificates ssl.*.filename ssl.*.credentials",
-        "use PEM files: set ssl.keystore.location, ssl.truststore.location, ssl.key.password.file",
+        "converted",
+        "ssl.key.password *ssl.*store.password ssl.keystore.key ssl.keystore.certificate.chain "
+        "ssl.truststore.certificates",
+        "kept in memory, and never described",
     ),
+    Row("refused", "*ssl.cipher.suites", "kbroker always uses Python's ciphers"),
     Row(
         "refused",
-        "*ssl.cipher.suites *ssl.enabled.protocols",
-        "kbroker always allows TLS 1.2 and 1.3, with Python's ciphers",
+        "zookeeper.ssl.enabled.protocols",
+        "the connections to zkserver allow TLS 1.2 and 1.3",
         ("tlsv1.2,tlsv1.3", "tlsv1.3,tlsv1.2", "tlsv1.2,tlsv1.1,tlsv1", "tlsv1.2"),
     ),
     Row(
@@ -90,7 +91,16 @@ TABLE: Final = (
         "*.policy.class.name client.quota.callback.class principal.builder.class sasl.*.class "
         "config.providers security.providers ssl.engine.factory.class ssl.provider",
         "kbroker cannot load Java classes",
-        ("org.apache.kafka.common.security.authenticator.defaultkafkaprincipalbuilder",),
+        tuple(
+            f"org.apache.kafka.common.security.{each}"
+            for each in (
+                "authenticator.defaultkafkaprincipalbuilder",
+                "oauthbearer.oauthbearervalidatorcallbackhandler",
+                "oauthbearer.oauthbearerlogincallbackhandler",
+                "oauthbearer.secured.oauthbearervalidatorcallbackhandler",
+                "oauthbearer.secured.oauthbearerlogincallbackhandler",
+            )
+        ),
     ),
     Row(
         "refused",
@@ -162,9 +172,9 @@ TABLE: Final = (
     ),
     Row(
         "no effect",
-        "*ssl.*store.password zookeeper.ssl.*store.type *ssl.protocol ssl.*manager.algorithm "
+        "zookeeper.ssl.*store.type *ssl.protocol ssl.*manager.algorithm "
         "ssl.allow.* ssl.secure.random.implementation",
-        "details of Java's TLS; a store that is not PEM stops the start",
+        "details of Java's TLS; the content of a store decides about its format",
     ),
     Row(
         "converted",

@@ -2,29 +2,58 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.config import is_loopback, require
+from duolog_runtime.problems import Problems
 
 if TYPE_CHECKING:
     from ..config import BrokerConfig
 
 PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
-_AUTHORIZERS: Final = ("", "StandardAuthorizer", "AclAuthorizer")
+_AUTHORIZERS: Final = ("", "StandardAuthorizer", "AclAuthorizer", "SimpleAclAuthorizer")
+
+
+class KafkaSecrets:
+    """The secrets in Kafka's settings. No flag sets them, and no request describes them."""
+
+    def __init__(self) -> None:
+        self.stores: dict[tuple[str, str], str] = {}
+        """By listener (empty for all) and name of the setting, such as ssl.key.password."""
+        self.passwords: dict[tuple[str, str], dict[str, str]] = {}
+        """Passwords of users, by listener and mechanism."""
+        self.login: tuple[str, str] | None = None
+        """User and password with which this broker logs in to the others."""
+
+    def add_scram_user(
+        self, listeners: Mapping[str, object], mechanism: str, user: str, password: str
+    ) -> None:
+        """Add a user to all listeners, as a stored credential would."""
+        for name in listeners:
+            self.passwords.setdefault((name, mechanism), {})[user] = password
 
 
 class ListenerSecurity(NamedTuple):
     """The effective settings of one listener; `BrokerConfig` describes them."""
 
+    name: str
     protocol: str
     ssl_keystore_location: str
     ssl_key_location: str
     ssl_key_password_file: str
     ssl_truststore_location: str
     ssl_client_auth: str
+    ssl_enabled_protocols: str
+    ssl_principal_mapping_rules: str
+    ssl_endpoint_identification_algorithm: str
     sasl_enabled_mechanisms: str
+    sasl_oauthbearer_jwks_endpoint_url: str
+    sasl_oauthbearer_expected_audience: str
+    sasl_oauthbearer_expected_issuer: str
+    sasl_oauthbearer_sub_claim_name: str
 
     @property
     def has_tls(self) -> bool:
@@ -56,14 +85,14 @@ def listener_security(config: BrokerConfig) -> dict[str, ListenerSecurity]:
         rule = f"must be NAME:PROTOCOL, with one of {', '.join(PROTOCOLS)}"
         require(protocol in PROTOCOLS, "listener_security_protocol_map", part, rule)
         protocols[name] = protocol
-    fields = ListenerSecurity._fields[1:]
+    fields = ListenerSecurity._fields[2:]
     found: dict[str, ListenerSecurity] = {}
     for name in config.opened_listeners():
         given = config.listener_security_protocol_map
         rule = f"has no protocol for the listener {name}: add {name}:PROTOCOL"
         require(name in protocols or not given, "listener_security_protocol_map", given, rule)
         each = ListenerSecurity(
-            protocols.get(name, "PLAINTEXT"), *[getattr(config, field) for field in fields]
+            name, protocols.get(name, "PLAINTEXT"), *[getattr(config, field) for field in fields]
         )
         # KIP-684: a SASL listener requests certificates only by a setting of its own.
         found[name] = each if each.protocol == "SSL" else each._replace(ssl_client_auth="none")
@@ -95,11 +124,13 @@ def address_limits(config: BrokerConfig) -> dict[str, int]:
 
 def check_security(config: BrokerConfig) -> None:
     """Raise ConfigError unless the security settings are complete and fit together."""
-    listeners = listener_security(config)
+    listeners, problems = listener_security(config), Problems()
+    require = problems.require
     for name, host, _ in config.opened_listeners().values():
-        _check_listener(config, name, listeners[name])
-        if not is_loopback(host) and not config.insecure:
-            _check_exposure("listeners" if config.listeners else "host", host, listeners[name])
+        with problems:
+            _check_listener(config, name, listeners[name])
+            if not is_loopback(host) and not config.insecure:
+                _check_exposure("listeners" if config.listeners else "host", host, listeners[name])
     if config.metrics_port >= 0 and not config.metrics_host and not config.insecure:
         rule = "is not a loopback address, and metrics need no login: set --metrics-host"
         require(is_loopback(config.host), "host", config.host, rule)
@@ -129,22 +160,27 @@ def check_security(config: BrokerConfig) -> None:
     ):
         value = getattr(config, field)
         require(value >= minimum, field, value, f"must be at least {minimum}")
-    address_limits(config)
+    with problems:
+        address_limits(config)
+    problems.check()
 
 
 def _check_listener(config: BrokerConfig, name: str, listener: ListenerSecurity) -> None:
     needed = f"is required by the listener {name}"
     if listener.has_tls:
-        require(bool(listener.ssl_keystore_location), "ssl_keystore_location", "", needed)
+        from .security_files import tls_files
+
+        files = tls_files(config, listener)
+        require(files.has_identity, "ssl_keystore_location", "", needed)
         mode, rule = listener.ssl_client_auth, "must be one of none, requested, required"
         require(mode in ("none", "requested", "required"), "ssl_client_auth", mode, rule)
         if mode != "none":
-            require(bool(listener.ssl_truststore_location), "ssl_truststore_location", "", needed)
+            require(files.has_authorities, "ssl_truststore_location", "", needed)
     if listener.protocol.startswith("SASL"):
         rule = f"must be some of {', '.join(MECHANISMS)}; Kerberos is not supported"
         for each in listener.mechanisms or ("",):
             require(each in MECHANISMS, "sasl_enabled_mechanisms", each, rule)
-    if "OAUTHBEARER" in listener.mechanisms and not config.sasl_oauthbearer_jwks_endpoint_url:
+    if "OAUTHBEARER" in listener.mechanisms and not listener.sasl_oauthbearer_jwks_endpoint_url:
         rule = f"{needed}, because tokens must be signed"
         raise ConfigError("sasl_oauthbearer_jwks_endpoint_url", "", rule)
 

@@ -78,3 +78,11 @@ certificate server-of-peers "/C=XX/O=duolog/CN=for servers only" peer-ca server
 printf 'open sesame\n' > server-encrypted.password
 openssl pkcs8 -topk8 -v2 aes-256-cbc -in server.key -passout file:server-encrypted.password \
     -out server-encrypted.key
+
+# The key of `server` and the authority in Java's formats. Needs keytool.
+rm -f server.jks server-legacy.p12
+openssl pkcs12 -export -legacy -in server.pem -inkey server.key -name server -certfile ca.pem -caname caroot \
+    -passout pass:secret -out server-legacy.p12
+keytool -importkeystore -srckeystore server-legacy.p12 -srcstorepass secret -srcalias server -destkeystore server.jks \
+    -deststoretype JKS -deststorepass secret -destkeypass of-the-key
+keytool -importcert -noprompt -alias caroot -file ca.pem -keystore server.jks -storepass secret

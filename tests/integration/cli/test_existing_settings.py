@@ -11,12 +11,12 @@ import pytest
 from duolog_cluster.launch import image_settings
 from duolog_cluster.launch.node import Node
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.users_file import read_users
 from kbroker import __main__ as kbroker_command
 from kbroker.config import BrokerConfig, field_of
 from kbroker.server.control.broker_settings import BrokerSettings
 from kbroker.server.control.zk_access import ZkAccess
-from kbroker.settings.kafka_config import KafkaSettings, separate
+from kbroker.settings.jaas_users import PLAIN_MODULE
+from kbroker.settings.kafka_config import KafkaSettings, separate, unread_variables
 from kbroker.settings.kafka_settings import markdown, row_of
 from kbroker.settings.security_config import listener_security
 from zkserver.zoo_config import ZooSettings
@@ -71,13 +71,13 @@ def test_a_file_is_converted_and_other_sources_override_it(tmp_path, encoding):
 @pytest.mark.parametrize(
     ("text", "cause"),
     [
-        ("listener.name.a.scram-sha-256.sasl.jaas.config=hunter2", "sasl.users.file"),
-        ("listener.name.a.plain.sasl.jaas.config=hunter2", "no listener has SASL"),
-        ("ssl.key.password=hunter2", "ssl.key.password.file"),
+        ("listener.name.a.scram-sha-256.sasl.jaas.config=hunter2", "not valid JAAS"),
+        ("sasl.jaas.config=hunter2", "listener.name.NAME.MECHANISM"),
+        ("listener.name.a.ssl.key.password=hunter2", "must name a listener"),
         ("listener.name.a.connections.max.reauth.ms=1", "may protect"),
-        ("listener.name.a.sasl.oauthbearer.expected.audience=x", "may protect"),
+        ("listener.name.a.sasl.oauthbearer.expected.audience=x", "must be LISTENER.SETTING"),
         ("authorizer.clas.name=hunter2", "may protect"),
-        ("ssl.enabled.protocols=TLSv1.3", "TLS 1.2"),
+        ("listeners=SSL://localhost:1 ssl.enabled.protocols=TLSv1", "must contain TLSv1.2"),
         ("create.topic.policy.class.name=x", "Java classes"),
         ("listeners=SECURE://localhost:1", "no protocol for the listener"),
         ("listeners=SASL_PLAINTEXT://localhost:1", "Kerberos"),
@@ -132,35 +132,81 @@ SASL = pairs(
     "listener.security.protocol.map=A:SASL_PLAINTEXT,B:SASL_PLAINTEXT "
     "sasl.mechanism.inter.broker.protocol=PLAIN"
 )
-PLAIN = 'x.PlainLoginModule required username="k" password="1" user_k="1" user_a.b="hunter2//}";'
+PLAIN = f'{PLAIN_MODULE} required username="k" password="1" user_k="1" user_a.b="hunter2//}}";'
 
 
 def jaas_settings(tmp_path, more):
     file = tmp_path / "jaas.conf"
-    file.write_text(f'Client {{ user_z="1"; }};\nKafkaServer {{\n// user_old="1"\n{PLAIN}\n}};')
-    given = {"log.dirs": str(tmp_path / "logs"), "java.security.auth.login.config": str(file)}
-    return KafkaSettings(SASL | given | more).load([], {})
+    file.write_text(f'Client {{ A required; }};\nKafkaServer {{\n// user_old="1"\n{PLAIN}\n}};')
+    environ = {"KAFKA_OPTS": f"-Xmx1g -Djava.security.auth.login.config={file}"}
+    return KafkaSettings(SASL | {"log.dirs": "/d"} | more).load([], environ)
 
 
-def test_the_plain_users_of_jaas_become_the_users_file(tmp_path):
-    config = jaas_settings(tmp_path, {"listener.name.b.plain.sasl.jaas.config": PLAIN})
-    assert read_users(config.sasl_users_file) == {"k": "1", "a.b": "hunter2//}"}
-    assert config.sasl_inter_broker_user == "k"
+def test_each_listener_has_its_own_users_of_jaas(tmp_path):
+    inline = f'{PLAIN_MODULE} required /* user_old="1" */ user_c="2";'
+    config = jaas_settings(tmp_path, {"listener.name.b.plain.sasl.jaas.config": inline})
+    assert config.kafka_secrets.passwords == {
+        ("A", "PLAIN"): {"k": "1", "a.b": "hunter2//}"},
+        ("B", "PLAIN"): {"c": "2"},
+    }
+    assert config.kafka_secrets.login == ("k", "1")
+    settings = BrokerSettings(config)
+    assert "hunter2" not in repr([config, *map(settings.value, settings.names)])
 
 
 @pytest.mark.parametrize(
-    ("name", "value", "cause"),
+    ("listener", "value", "cause"),
     [
-        ("listener.name.b.plain.sasl.jaas.config", PLAIN.replace("a.b", "c"), "same users"),
-        ("listener.name.b.plain.sasl.jaas.config", PLAIN.replace("Plain", "Ldap"), "only if"),
-        ("authorizer.class.name", "StandardAuthorizer", "must contain User:k"),
-        ("sasl.users.file", "users", "cannot be combined"),
+        ("b", PLAIN.replace("Plain", "Ldap"), "has the module"),
+        ("b", f"{PLAIN_MODULE} required;", "lets nobody log in"),
+        ("b", PLAIN * 2, "exactly one"),
+        ("c", PLAIN, "no listener C has SASL"),
     ],
 )
-def test_jaas_gives_no_more_access_than_in_kafka(tmp_path, name, value, cause):
+def test_jaas_that_cannot_be_honoured_stops_the_start(tmp_path, listener, value, cause):
     with pytest.raises(ConfigError, match=cause) as refused:
-        jaas_settings(tmp_path, {name: value})
+        jaas_settings(tmp_path, {f"listener.name.{listener}.plain.sasl.jaas.config": value})
     assert "hunter2" not in str(refused.value)
+
+
+def test_one_start_reports_all_problems_under_the_names_that_the_user_wrote():
+    environ = pairs(
+        "KAFKA_SSL_CIPHER_SUITES=a KAFKA_NUM_PARTITIONS=b KAFKA_SSL_KEY_CREDENTIALS=missing "
+        "KAFKA_OPTS=-Djava.security.manager"
+    )
+    with pytest.raises(ConfigError, match="4 problems") as refused:
+        KafkaSettings(image_settings.kafka_settings(environ, {})).load([], environ)
+    assert [name for name in environ if name not in str(refused.value)] == []
+
+
+def test_security_in_the_variables_of_an_image_is_not_ignored_outside_it():
+    given = unread_variables(pairs("KAFKA_SSL_CLIENT_AUTH=required KAFKA_SASL_USERNAME=a"))
+    with pytest.raises(ConfigError, match=r"^setting KAFKA_SSL_CLIENT_AUTH.*--image"):
+        KafkaSettings(given).load(["--data", "/d"], {})
+
+
+def test_the_users_of_bitnami():
+    environ = pairs(
+        "KAFKA_CFG_LISTENERS=SASL_PLAINTEXT://localhost:1 KAFKA_CLIENT_USERS=a,b@c "
+        'KAFKA_CLIENT_PASSWORDS=1,2"'
+    )
+    config = KafkaSettings(image_settings.kafka_settings(environ, {})).load([], environ)
+    assert list(config.kafka_secrets.passwords.values()) == [{"a": "1", "b@c": '2"'}] * 3
+
+
+def test_zookeepers_jvm_flags_require_sasl(tmp_path):
+    flags = "-Dzookeeper.sessionRequireClientSASLAuth=true"
+    with pytest.raises(ConfigError, match="sessionRequireClientSASLAuth in SERVER_JVMFLAGS"):
+        ZooSettings({}, environ={"SERVER_JVMFLAGS": flags})
+    (tmp_path / "jaas").write_text('Server { Digest required user_a="1"; };')
+    flags += f" -Djava.security.auth.login.config={tmp_path}/jaas"
+    zoo = ZooSettings({}, environ={"SERVER_JVMFLAGS": flags})
+    assert (zoo.users, zoo.fields["enforce_auth_schemes"]) == ({"a": "1"}, "sasl")
+
+
+def test_a_file_can_have_lines_in_latin_1(tmp_path):
+    (tmp_path / "file").write_bytes(b"# caf\xe9\nrack=\xe9\nb\\\n c=\xc3\xa9\n<stray>\n")
+    assert separate([str(tmp_path / "file")], {})[0] == {"rack": "é", "bc": "é", "(line 5)": ""}
 
 
 def test_lines_that_unset_a_setting_have_no_effect(tmp_path):
@@ -204,8 +250,6 @@ def test_the_variables_of_kafkas_images():
         "advertised.listeners=A://localhost:1,B://[::1]:2 listeners=A://:1,B://:2 "
         "num.partitions=3 a_b-c=1 log.dir=/d"
     )
-    with pytest.raises(ConfigError, match="may protect"):
-        image_settings.kafka_settings({"KAFKA_OPTS": "-Djava.security.manager=f"}, {})
 
 
 @pytest.mark.parametrize(

@@ -33,9 +33,9 @@ def test_both_formats_give_the_same_arguments(tmp_path, text, encoding, end):
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ('\n"hunter2"', "line 2"),
-        ("security.protocol=SSL\nssl.truststore.location=store", "keytool -importkeystore"),
-        ("security.protocol=SSL\nssl.keystore.key=hunter2", "PEM file"),
+        ('\n"password hunter2"', "line 2"),
+        ("security.protocol=SSL\nssl.truststore.location=store", "is damaged"),
+        ("security.protocol=SSL\nssl.keystore.key=hunter2", "PEM format"),
         ("security.protocol=SASL_PLAINTEXT\nsasl.mechanism=GSSAPI", "SCRAM-SHA-512"),
         ("security.protocol=SASL_PLAINTEXT\nsasl.password=hunter2", "sasl_plain_username"),
     ],

@@ -42,7 +42,7 @@ from ..tree.datatree import (
     next_version,
     wrap_int32,
 )
-from ..tree.quota import Usage, is_usage_path
+from ..tree.quota import Usage, is_usage_path, subject_of
 from ..tree.session_tracker import Session
 from ..tree.state import ReplicatedState
 from .config import MAX_ACL_BYTES, CoreConfig
@@ -279,6 +279,7 @@ class Preparer:
             text = f"{path} lists the members of the ensemble; use reconfig to change them"
             raise RequestError(ZkErrorCode.BAD_ARGUMENTS, text)
         _require_perm(entry, WRITE, path, connection)
+        _require_quota_rights(view, path, connection)
         if self._limited and self._config.enforce_quota:
             size = len(data) if data is not None else 0
             _require_quota(view, path, Usage(0, size - entry.data_bytes))
@@ -314,6 +315,7 @@ class Preparer:
         if sequential:
             path = f"{path}{parent.creates:010d}"
         _require_legal(path)
+        _require_quota_rights(view, path, connection)
         if len(path) > self._plain_path_chars:
             self._require_path_length(path)
         if view.find(path) is not None:
@@ -359,6 +361,7 @@ class Preparer:
         parent = _require(view, parent_path)
         _require_perm(parent, DELETE, parent_path, connection)
         entry = _require(view, path)
+        _require_quota_rights(view, path, connection)
         _require_version(entry, version, path)
         if entry.child_count:
             raise RequestError(ZkErrorCode.NOT_EMPTY, f"{path} has {entry.child_count} children")
@@ -445,6 +448,14 @@ def _require_legal(path: str) -> None:
 def _require_perm(entry: OutstandingNode, perm: int, path: str, connection: Connection) -> None:
     if not entry.perms & perm and not acl_allows(entry.acl, perm, connection.identities):
         raise RequestError(ZkErrorCode.NO_AUTH, f"the ACL of {path} does not allow this operation")
+
+
+def _require_quota_rights(view: Outstanding, path: str, connection: Connection) -> None:
+    """A quota can stop all writes, so it needs ADMIN on its znode or the nearest existing one."""
+    if (subject := subject_of(path)) is not None:
+        while (entry := view.find(subject)) is None:
+            subject = parent_of(subject)
+        _require_perm(entry, ADMIN, subject, connection)
 
 
 def _require_quota(view: Outstanding, path: str, more: Usage) -> None:

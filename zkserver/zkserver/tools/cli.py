@@ -19,7 +19,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final, TextIO
 
-from duolog_protocol.errors import DataDirectoryError, StorageError
+from duolog_protocol.errors import ConfigError, DataDirectoryError, StorageError
 from duolog_runtime.text_files import encoding_of
 
 if TYPE_CHECKING:
@@ -317,6 +317,19 @@ def _import(options: argparse.Namespace, output: _Output) -> int:
     return 0
 
 
+def _folders_of(path: str) -> tuple[str, str]:
+    """Return the directories of snapshots and of logs that a `zoo.cfg` names."""
+    from duolog_runtime.properties import read_java_properties
+
+    try:
+        settings = read_java_properties("--from", path)
+    except ConfigError as error:
+        raise DataDirectoryError(f"{path} {error.rule}") from error
+    if not (data := settings.get("datadir")):
+        raise DataDirectoryError(f"{path} does not set dataDir: name the directory itself")
+    return data, settings.get("datalogdir") or data
+
+
 def _read_zookeeper(options: argparse.Namespace, output: _Output) -> Imported:
     from .importing import read_zookeeper
     from .read_only import ReadOnlyFiles
@@ -324,15 +337,12 @@ def _read_zookeeper(options: argparse.Namespace, output: _Output) -> Imported:
     files = ReadOnlyFiles()
     source, logs = options.source, options.logs
     if os.path.isfile(source):
-        from .zoo_cfg import MAX_CONFIG_BYTES, parse_zoo_cfg
-
-        with open(source, "rb") as file:
-            folders = parse_zoo_cfg(file.read(MAX_CONFIG_BYTES), source)
+        folders = _folders_of(source)
         for each in folders:
             if not files.exists(each):
                 text = f"{source} names {each}, which does not exist here: name the directories "
                 raise DataDirectoryError(f"{text}with --from and --from-logs")
-        source, logs = folders.data, logs or folders.logs
+        source, logs = folders[0], logs or folders[1]
     for each in filter(None, (source, logs)):
         if not files.exists(each):
             raise DataDirectoryError(f"{each} does not exist")

@@ -162,6 +162,11 @@ def is_usage_path(path: str) -> bool:
     return _subject(path, _STATS) is not None
 
 
+def subject_of(path: str) -> str | None:
+    """Return the path whose limits or usage the znode `path` has, or None for any other znode."""
+    return _subject(path, _LIMITS) or _subject(path, _STATS)
+
+
 def _subject(path: str, suffix: str) -> str | None:
     """Return the path whose quota znode `path` is, or None for any other znode."""
     if path.startswith(QUOTA_ROOT + "/") and path.endswith(suffix):

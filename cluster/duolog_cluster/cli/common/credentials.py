@@ -113,6 +113,7 @@ def zk_arguments(options: argparse.Namespace) -> dict[str, Any]:
     for store, name in (("truststore", "ca"), ("keystore", "certificate")):
         if path := file.get(f"zookeeper.ssl.{store}.location"):
             tls.setdefault(f"ssl.{name}.location", path)
+        tls[f"ssl.{store}.password"] = file.get(f"zookeeper.ssl.{store}.password", "")
     return {"auth_data": auth, "ssl_context": tls_context_of(tls)}
 
 

@@ -73,12 +73,12 @@ def run(words: Sequence[str]) -> int:
     from zkserver.zoo_config import ZooSettings
 
     given = image_settings.zookeeper_settings(environ)
-    return run_server(words, environ, ZooSettings(given, "0.0.0.0"))
+    return run_server(words, environ, ZooSettings(given, "0.0.0.0", environ))
 
 
 def _run_node(words: Sequence[str], environ: Mapping[str, str], *, is_image: bool) -> int:
     from kbroker.__main__ import serve
-    from kbroker.settings.kafka_config import KafkaSettings, separate, take_option
+    from kbroker.settings.kafka_config import KafkaSettings, separate, take_option, unread_variables
     from kbroker.settings.security_config import listener_security
 
     from ...launch.node import Node, local_host
@@ -97,6 +97,8 @@ def _run_node(words: Sequence[str], environ: Mapping[str, str], *, is_image: boo
     if is_image:
         given = image_settings.kafka_settings(environ, given)
         texts += image_settings.topics(environ)
+    else:
+        given |= unread_variables(environ)
     topics = [topic_of(each) for each in texts]
     settings = KafkaSettings(given)
     settings.fields.setdefault("ipv6_loopback", "true")
@@ -152,9 +154,16 @@ async def _serve_zookeeper(
     from zkserver.core.config import CoreConfig
     from zkserver.zoo_config import ZooSettings
 
-    zoo = ZooSettings(image_settings.zookeeper_settings(environ), host)
+    zoo = ZooSettings(image_settings.zookeeper_settings(environ), host, environ)
     zoo.report(logs.logger())
-    settings = load_config((ServerConfig, CoreConfig), (), {}, "ZKSERVER_", inherited=zoo.fields)
+    settings = load_config(
+        (ServerConfig, CoreConfig),
+        (),
+        {},
+        "ZKSERVER_",
+        inherited=zoo.fields,
+        internal={"jaas_users": tuple(zoo.users.items())},
+    )
     own_stop = asyncio.Event()  # a failed server sets it
     stopping = asyncio.ensure_future(stop.wait())
     stopping.add_done_callback(lambda _: own_stop.set())

@@ -191,7 +191,7 @@ def _texts(config: BrokerConfig) -> dict[str, str]:
     topics = config.topic_defaults().as_texts()
     found = {broker: topics[topic] for broker, topic in _TOPIC_SETTINGS.items()}
     for field in fields(config):
-        if field.name not in _LISTENERS:
+        if field.name not in _LISTENERS and field.repr:
             name = _RENAMED.get(field.name, field.name.replace("_", "."))
             found[name] = text_of(getattr(config, field.name))
     found["listeners"] = ",".join(map(str, config.opened_listeners().values()))

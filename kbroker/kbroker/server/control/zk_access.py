@@ -9,6 +9,7 @@ Source: KIP-38 and KIP-515. `close_znodes` does the work of Kafka's `ZkSecurityM
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any, Final
 
 from duolog.acls import CREATOR_ALL_ACL, READ_ACL_UNSAFE, make_digest_acl
@@ -35,6 +36,7 @@ ROOTS: Final = frozenset(
 )
 """The children of the root that belong to the cluster, besides those of ACLs."""
 ACL_ROOTS: Final = "kafka-acl"
+SYSTEM_PATHS: Final = ("/zookeeper", "/zookeeper/quota")
 CONCURRENT_ZNODES: Final = 64
 RETRY_SECONDS: Final = 1.0
 
@@ -54,7 +56,10 @@ class ZkAccess:
         if config.zookeeper_ssl_client_enable:
             from duolog_runtime.tls_context import TlsFiles
 
-            files = TlsFiles(keystore, ca_file=truststore, prefix="zookeeper_ssl_")
+            from ...settings.security_files import store_secrets
+
+            secrets = store_secrets(config, prefix="zookeeper.ssl.")
+            files = TlsFiles(keystore, ca_file=truststore, prefix="zookeeper_ssl_", secrets=secrets)
             checks_host = bool(config.zookeeper_ssl_endpoint_identification_algorithm)
             self._tls = followed_tls(files, checks_host, clock, log)
             self.client_arguments["connect"] = self._connect
@@ -98,6 +103,20 @@ class ZkAccess:
                 self._log.info("znodes_closed", count=count)
                 return
 
+    async def _close_parents(self, chroot: str, acl: tuple[Acl, ...]) -> None:
+        """Take ADMIN on the parents of the chroot from everybody, because it allows a quota."""
+        hosts, path = self._config.zookeeper.partition("/")[0], chroot
+        async with ZkClient(hosts, **self.client_arguments) as zk:
+            while path := path.rpartition("/")[0]:
+                with suppress(NoAuthError):  # then it is not open to everybody
+                    found, stat = await zk.get_acls(path)
+                    if any(e.scheme == "world" and e.perms & Perms.ADMIN for e in found):
+                        kept = [
+                            e._replace(perms=e.perms & ~Perms.ADMIN) if e.scheme == "world" else e
+                            for e in found
+                        ]
+                        await zk.set_acls(path, [*kept, *acl], stat.aversion)
+
     async def _close_all(self, zk: ZkClient) -> int:
         """Close parents before their children, so that no stranger adds a child unnoticed."""
         acl, count = self._acl, 0
@@ -125,6 +144,11 @@ class ZkAccess:
         await zk.sync("/")
         # The ACL of the root decides about creating and deleting /controller.
         top = await close("/", (*acl, *READ_ACL_UNSAFE))
+        for path in () if zk.chroot else SYSTEM_PATHS:
+            with suppress(ConfigError):  # an administrator has closed it already
+                await close(path, (*acl, *READ_ACL_UNSAFE))
+        if zk.chroot.count("/") > 1:
+            await self._close_parents(zk.chroot, acl)
         waiting = [f"/{each}" for each in top if each in ROOTS or each.startswith(ACL_ROOTS)]
         while waiting:
             paths = waiting[-CONCURRENT_ZNODES:]

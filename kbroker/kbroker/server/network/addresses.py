@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 
 from ...controller.listeners import ALL_INTERFACES, Listener
 from ...controller.metadata_image import BrokerInfo
@@ -33,6 +34,8 @@ class Addresses:
         self.listeners[opened.port] = opened
         if opened.host in ALL_INTERFACES:
             self.listeners[opened.port] = opened._replace(host=os.uname().nodename)
+        if not re.fullmatch(r"[\d.]+|.*:.*", opened.host):  # a certificate may have only the name
+            advertised = advertised or opened
         if advertised is not None:
             self.listeners[opened.port] = advertised._replace(port=advertised.port or opened.port)
             self._advertised.add(opened.port)

@@ -232,7 +232,7 @@ class Connections:
     def apply_rules(self) -> None:
         """Apply new ACLs and quotas to the open connections."""
         assert self.gate is not None
-        self.gate.is_loaded = True
+        self.gate.on_loaded()
         for link, client in self._links.items():
             if client.guard is None:
                 self._add_guard(link, client)

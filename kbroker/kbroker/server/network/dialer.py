@@ -102,8 +102,8 @@ def dialer_of(config: BrokerConfig, clock: Clock, log: Logger) -> Dialer:
     if listener.has_tls:
         from ...settings.security_files import tls_files
 
-        checks_host = bool(config.ssl_endpoint_identification_algorithm)
-        tls = followed_tls(tls_files(listener), checks_host, clock, log)
+        checks_host = bool(listener.ssl_endpoint_identification_algorithm)
+        tls = followed_tls(tls_files(config, listener), checks_host, clock, log)
     return Dialer(name, tls, _login_of(config) if listener.mechanisms else None)
 
 
@@ -123,6 +123,8 @@ def _login_of(config: BrokerConfig) -> Callable[[], Mechanism]:
 
     user, mechanism_of = config.sasl_inter_broker_user, lru_cache(1)(password_mechanism)
     password = ""
+    if config.kafka_secrets and (jaas := config.kafka_secrets.login):
+        return partial(mechanism_of, config.sasl_mechanism_inter_broker_protocol, *jaas)
 
     def login() -> Mechanism:
         nonlocal password

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import Counter, defaultdict
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from duolog_protocol.errors import ConfigError, RemoteProtocolError
@@ -54,12 +55,14 @@ class Gate:
         self.tls: dict[ListenerSecurity, TlsListener] = {}
         for listener in self.listeners.values():
             if listener.has_tls:
+                from ...settings.security_files import tls_files
                 from .tls_listener import TlsListener
 
-                mapping = config.ssl_principal_mapping_rules
-                self.tls[listener] = TlsListener(listener, mapping, clock, log)
-        enabled = {name for each in self.listeners.values() for name in each.mechanisms}
-        self.mechanisms = self._new_mechanisms(enabled, log) if enabled else None
+                self.tls[listener] = TlsListener(listener, tls_files(config, listener), clock, log)
+        self.mechanisms = self._new_mechanisms(log)
+        """By the name of the listener."""
+        self._log = log
+        self._brokers_listener = self.listeners[config.inter_broker_listener()]
         self.slow_steps: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         """Limits the logins of each mechanism to one thread."""
         self.counts: Counter[str] = Counter()
@@ -68,20 +71,69 @@ class Gate:
         self._unfinished: dict[str, dict[ServerLink, asyncio.TimerHandle]] = {}
         """Connections that are not logged in, by address, oldest first, with their timeouts."""
 
-    def _new_mechanisms(self, enabled: set[str], log: Logger) -> Mechanisms:
+    def _new_mechanisms(self, log: Logger) -> dict[str, Mechanisms]:
+        listeners = [each for each in self.listeners.values() if each.mechanisms]
+        if not listeners:
+            return {}
         from ...access.sasl import Mechanisms
         from ...settings.security_files import UsersFile
 
-        verify = None
-        if "OAUTHBEARER" in enabled:
-            try:
-                from ...oauth import TokenVerifier
-            except ImportError:
-                rule = 'needs a library: pip install "duolog[oauth]"'
-                raise ConfigError("sasl_enabled_mechanisms", "OAUTHBEARER", rule) from None
-            verify = TokenVerifier(self.config, self.clock).verify
-        file = UsersFile(self.config.sasl_users_file, self.rules.users, log)
-        return Mechanisms(file.current, os.urandom, verify)
+        found, file = {}, UsersFile(self.config.sasl_users_file, self.rules.users, log)
+        for listener in listeners:
+            verify = None
+            if "OAUTHBEARER" in listener.mechanisms:
+                try:
+                    from ...oauth import TokenVerifier
+                except ImportError:
+                    rule = 'needs a library: pip install "duolog[oauth]"'
+                    raise ConfigError("sasl_enabled_mechanisms", "OAUTHBEARER", rule) from None
+                own = {key: text for key, text in listener._asdict().items() if "oauth" in key}
+                verify = TokenVerifier(replace(self.config, **own), self.clock).verify
+            passwords = self._jaas_passwords(listener)
+            found[listener.name] = Mechanisms(file.current, os.urandom, verify, passwords)
+        return found
+
+    def _jaas_passwords(self, listener: ListenerSecurity) -> dict[str, dict[str, str]]:
+        secrets = self.config.kafka_secrets
+        pairs = secrets.passwords.items() if secrets else ()
+        return {mechanism: users for (name, mechanism), users in pairs if name == listener.name}
+
+    def lets_all_replicate(self, listener: ListenerSecurity) -> bool:
+        """Return whether each client of a listener can act as a broker, if there are no ACLs.
+
+        That is so unless the brokers have an identity there that is known to be theirs.
+        """
+        is_known = listener.mechanisms and self.config.sasl_inter_broker_user
+        return not listener.authenticates or (listener == self._brokers_listener and not is_known)
+
+    def on_loaded(self) -> None:
+        """Note that the rules are read. The first call warns of states that lock everybody out."""
+        if self.is_loaded:
+            return
+        self.is_loaded = True
+        config, users, secrets = self.config, self.rules.users, self.config.kafka_secrets
+        for each in self.listeners.values():
+            passwords = self._jaas_passwords(each)
+            has_users = users.passwords or users.stored or any(map(passwords.get, each.mechanisms))
+            if each.mechanisms and not has_users and "OAUTHBEARER" not in each.mechanisms:
+                advice = "set sasl.users.file, or run `duolog user set` at another listener"
+                self._log.warning("listener_without_users", listener=each.name, advice=advice)
+        listener, login = self._brokers_listener, secrets.login if secrets else None
+        if config.sasl_inter_broker_user and listener.mechanisms:
+            return
+        advice, principal = "", f"User:{login[0] if login else 'ANONYMOUS'}"
+        has_certificate = not listener.mechanisms and listener.ssl_client_auth != "none"
+        if listener.mechanisms and not login:
+            advice = "set username and password in JAAS, or sasl.inter.broker.user"
+        elif self.rules.acls is not None and not config.allow_everyone_if_no_acl_found:
+            if has_certificate and not self.rules.super_users:
+                advice = "add the principals of the brokers' certificates to super.users"
+            elif not has_certificate and principal not in self.rules.super_users:
+                advice = f"add {principal} to super.users, unless an ACL gives it ClusterAction"
+        if advice:
+            self._log.warning(
+                "brokers_may_refuse_each_other", listener=listener.name, advice=advice
+            )
 
     def guards(self, listener: ListenerSecurity) -> bool:
         """Return whether the connections of a listener need a guard."""

@@ -52,7 +52,7 @@ class Guard:
         self._resume = resume
         self.rights: Rights | None = None
         """None until the client has logged in."""
-        self._login = Login(gate, link, listener.mechanisms) if listener.mechanisms else None
+        self._login = Login(gate, link, listener) if listener.mechanisms else None
         self._is_logging_in = False
         self._early_count = 0
         self._unmute: asyncio.TimerHandle | None = None
@@ -121,8 +121,7 @@ class Guard:
         gate.end_login(self._address, self._link)
         on_denied = partial(_log_denial, gate, self._link.peer)
         self.rights = Rights(gate.rules, user, self._address, on_denied)
-        # Brokers have no identity on such a listener, for example while a cluster is being secured.
-        self.rights.may_replicate |= not self._listener.authenticates
+        self.rights.may_replicate |= gate.lets_all_replicate(self._listener)
         self._link.endpoint.raise_limit(gate.config.socket_request_max_bytes)
 
     def mute(self, delay_ms: int) -> None:

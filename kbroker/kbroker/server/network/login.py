@@ -22,6 +22,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.connection import ServerLink
 
 from ...access.sasl import Exchange, LoggedIn, LoginError
+from ...settings.security_config import ListenerSecurity
 from .client_requests import Request
 from .gate import Gate
 from .limited_log import one_line
@@ -30,10 +31,11 @@ from .limited_log import one_line
 class Login:
     """Answers SaslHandshake and SaslAuthenticate, one request at a time."""
 
-    def __init__(self, gate: Gate, link: ServerLink, mechanisms: tuple[str, ...]) -> None:
+    def __init__(self, gate: Gate, link: ServerLink, listener: ListenerSecurity) -> None:
         self._gate = gate
         self._link = link
-        self._enabled = mechanisms
+        self._enabled = listener.mechanisms
+        self._exchanges = gate.mechanisms[listener.name]
         self._mechanism = ""
         self._is_exchanging = False
         self._exchange: Exchange | None = None
@@ -84,8 +86,7 @@ class Login:
             raise LoginError("the message is larger than sasl_server_max_receive_size")
         try:
             if self._exchange is None:
-                assert self._gate.mechanisms is not None
-                self._exchange = self._gate.mechanisms.begin(self._mechanism, token)
+                self._exchange = self._exchanges.begin(self._mechanism, token)
                 step = next(self._exchange)
             else:
                 step = self._exchange.send(token)

@@ -18,20 +18,22 @@ from duolog_runtime.clocks import Clock
 from duolog_runtime.connection import ServerLink
 from duolog_runtime.logs import Logger
 from duolog_runtime.tls import HANDSHAKE_SLICE_BYTES, TlsLayer, TlsState
-from duolog_runtime.tls_context import ServerTls
+from duolog_runtime.tls_context import ServerTls, TlsFiles
 
 from ...access.principal_mapping import PrincipalMapping
 from ...access.rules import ANONYMOUS
 from ...settings.security_config import ListenerSecurity
-from ...settings.security_files import tls_files
 
 
 class TlsListener:
     """Creates the TLS layers of new connections."""
 
-    def __init__(self, listener: ListenerSecurity, mapping: str, clock: Clock, log: Logger) -> None:
+    def __init__(
+        self, listener: ListenerSecurity, files: TlsFiles, clock: Clock, log: Logger
+    ) -> None:
         """Raises ConfigError."""
-        self._files = ServerTls(tls_files(listener), clock, log)
+        self._files = ServerTls(files, clock, log)
+        mapping = listener.ssl_principal_mapping_rules
         self._mapping = None if listener.mechanisms else PrincipalMapping(mapping)
         self._clock = clock
         self._loop = asyncio.get_running_loop()

@@ -10,7 +10,6 @@ from duolog_protocol.broker.acl_types import AclOperation as Op
 from duolog_protocol.broker.security_messages import AclEntry
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.config import load_config
-from duolog_runtime.tls_context import server_tls_context
 from kbroker.access.acls import Acls
 from kbroker.access.check import merged
 from kbroker.access.principal_mapping import PrincipalMapping
@@ -19,7 +18,6 @@ from kbroker.access.sasl import LoginError, Mechanisms, derive
 from kbroker.access.users import Users
 from kbroker.config import BrokerConfig
 from kbroker.settings.security_config import listener_security
-from kbroker.settings.security_files import tls_files
 
 NAMES = ["a", "ab", "abc", "b", "*"]
 HOSTS = {"*": True, "::1": True, "0:0:0:0:0:0:0:1": True, "::/64": True, "10.0.0.1": False}
@@ -150,14 +148,3 @@ def test_a_listener_on_the_network_needs_complete_security_settings(flags, probl
     else:
         with pytest.raises(ConfigError, match=problem):
             config_of(flags)
-
-
-@pytest.mark.parametrize(
-    ("start", "command"),
-    [("feedfeed0000", "keytool -import"), ("30820a4e020103", "openssl pkcs12")],
-)
-def test_a_java_keystore_gets_the_command_that_converts_it(tmp_path, start, command):
-    (tmp_path / "store").write_bytes(bytes.fromhex(start))
-    config = config_of(f"SASL_SSL://:1 --ssl-keystore-location {tmp_path}/store")
-    with pytest.raises(ConfigError, match=f"convert it to PEM: {command}"):
-        server_tls_context(tls_files(listener_security(config)["SASL_SSL"]))

@@ -1,0 +1,77 @@
+"""Java's stores and JAAS texts: what they contain, and damaged ones."""
+
+import contextlib
+import hashlib
+import random
+import ssl
+from pathlib import Path
+
+import pytest
+
+from duolog_protocol.errors import ConfigError
+from duolog_runtime import jaas, keystores
+from duolog_runtime.tls_context import StoreSecrets, TlsFiles, server_tls_context
+
+TLS = Path(__file__).resolve().parents[2] / "data/tls"
+SERVER, AUTHORITY = (
+    keystores.certificates_of_pem((TLS / name).read_text())[0] for name in ("server.pem", "ca.pem")
+)
+
+
+def context_of(store, **secrets):
+    path = str(TLS / store)
+    files = TlsFiles(path, ca_file=path, client_auth="need", secrets=StoreSecrets(**secrets))
+    return server_tls_context(files)
+
+
+@pytest.mark.parametrize(
+    ("store", "key_password"), [("server.jks", "of-the-key"), ("server-legacy.p12", "")]
+)
+def test_a_store_gives_its_key_and_its_trusted_entries(store, key_password):
+    secrets = {"keystore_password": "secret", "truststore_password": "secret"}
+    context = context_of(store, key_password=key_password, **secrets)
+    assert context.get_ca_certs(binary_form=True) == [AUTHORITY]
+    assert context.verify_flags & ssl.VERIFY_X509_PARTIAL_CHAIN
+    identity = keystores.identity_of_store((TLS / store).read_bytes(), "secret", key_password)
+    assert keystores.certificates_of_pem(identity.pem.decode())[0] == SERVER
+    assert b"BEGIN ENCRYPTED PRIVATE KEY" in identity.pem
+    with pytest.raises(ConfigError, match="password is wrong") as refused:
+        context_of(store, keystore_password="hunter2")
+    assert "hunter2" not in str(refused.value)
+
+
+def test_pem_text_can_have_spaces_for_line_breaks():
+    chain, key, password = (
+        (TLS / name).read_text().replace("\n", " ").strip()
+        for name in ("server.pem", "server-encrypted.key", "server-encrypted.password")
+    )
+    secrets = StoreSecrets("", password, "", key, chain)
+    context = server_tls_context(TlsFiles("", secrets=secrets, versions=("TLSv1.3",)))
+    assert context.minimum_version == ssl.TLSVersion.TLSv1_3
+
+
+def test_a_damaged_jks_store_is_read_or_refused():
+    rng, content, refused_count = random.Random(1), (TLS / "server.jks").read_bytes(), 0
+    for _ in range(500):
+        body = bytearray(content[:-20])
+        body[rng.randrange(4, len(body))] = rng.randrange(256)
+        body = bytes(body[: rng.choice([len(body), rng.randrange(4, len(body))])])
+        checksum = hashlib.sha1("secret".encode("utf-16-be") + b"Mighty Aphrodite" + body).digest()
+        try:
+            keystores.identity_of_store(body + checksum, "secret", "of-the-key")
+        except ValueError:
+            refused_count += 1
+    assert 250 < refused_count < 500
+
+
+def test_no_change_of_a_jaas_text_around_a_comment_admits_its_user():
+    rng, read_count = random.Random(1), 0
+    start = 'S { A required user_a="\\101\\"//" '
+    assert jaas.users_of(jaas.parse_sections("s", "p", start + ";};")["S"]) == {"a": 'A"//'}
+    for _ in range(2000):
+        noise = "".join(rng.choices(" \n;={}-1a\\'", k=rng.randrange(3)))
+        with contextlib.suppress(ConfigError):
+            text = f'{start}{noise} /* user_b="1" */ // user_c="1"\n;}};'
+            assert [*jaas.users_of(jaas.parse_sections("s", "p", text)["S"])] == ["a"]
+            read_count += 1
+    assert read_count > 500
