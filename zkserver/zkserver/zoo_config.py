@@ -99,6 +99,9 @@ class ZooSettings:
                 max(count * _number("tickTime", fields.get("tick_ms", "2000")), 500)
             )
         if data := fields.get("data"):
+            rule = "has quotes or a comment, which would be part of the path: remove them"
+            is_plain = not re.search(r"""^["']|\s#""", data)
+            require(is_plain or os.path.isdir(data), "dataDir", data, rule)
             rule = "contains Apache ZooKeeper's data: convert it with `zkserver import`"
             require(not any(Path(data).glob("version-2/*")), "dataDir", data, rule)
         if members:

@@ -280,6 +280,9 @@ def test_zoo_cfg_with_myid(tmp_path):
     for line in ("sslquorum=true", "secureclientport=1", "enable_auth=yes", "group.1=1:2"):
         with pytest.raises(ConfigError, match=line.partition("=")[0]):
             ZooSettings(pairs(line))
+    for value in ('"/data"', "/data # old"):
+        with pytest.raises(ConfigError, match="quotes or a comment"):
+            ZooSettings({"datadir": value})
     (tmp_path / "version-2/log.1").mkdir(parents=True)
     with pytest.raises(ConfigError, match="zkserver import"):
         ZooSettings(pairs(text))
