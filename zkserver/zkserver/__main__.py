@@ -156,7 +156,7 @@ def _settings(
             environ,
             "ZKSERVER_",
             inherited=zoo.fields if zoo else {},
-            internal={"jaas_users": tuple(zoo.users.items())} if zoo else {},
+            internal=zoo.secrets if zoo else {},
         )
     except HelpRequested as request:
         raise HelpRequested(f"{request}\n{_TOOLS_HELP}") from None

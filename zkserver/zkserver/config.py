@@ -169,6 +169,8 @@ class ServerConfig:
         default=(), repr=False, metadata={"internal": 1}
     )
     """Users and passwords from ZooKeeper's JAAS file. This field is no setting."""
+    store_passwords: tuple[str, str] = field(default=("", ""), repr=False, metadata={"internal": 1})
+    """Passwords of the keystore and the truststore in `zoo.cfg`. This field is no setting."""
 
     def __post_init__(self) -> None:
         require(self.data_directory != "", "data", self.data_directory, "must not be empty")
@@ -241,7 +243,7 @@ class ServerConfig:
     def visible_settings(self) -> dict[str, object]:
         """Return all settings. Secrets are masked."""
         values = {each.name: getattr(self, each.name) for each in fields(self)}
-        del values["jaas_users"]
+        del values["jaas_users"], values["store_passwords"]
         secrets = {each.name for each in fields(self) if not each.repr}
         return {k: MASKED if v and k in secrets else v for k, v in values.items()}
 

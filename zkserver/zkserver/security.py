@@ -9,7 +9,7 @@ from random import Random
 
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
-from duolog_runtime.tls_context import PeerTls, ServerTls, TlsFiles
+from duolog_runtime.tls_context import PeerTls, ServerTls, StoreSecrets, TlsFiles
 from duolog_runtime.users_file import read_users
 
 from .access.auth import AuthProviders, AuthSettings
@@ -43,6 +43,8 @@ def load_tls(config: ServerConfig, clock: Clock, log: Logger) -> ServerTls | Non
         config.tls_key_password_file,
         config.tls_ca_file,
         config.tls_client_auth,
+        secrets=StoreSecrets(config.store_passwords[0], "", config.store_passwords[1]),
+        checks_mode=not config.store_passwords[0],
     )
     return ServerTls(files, clock, log)
 

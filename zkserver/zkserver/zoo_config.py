@@ -46,7 +46,10 @@ _REQUIRES_SASL: Final = {
     ("sessionrequireclientsaslauth", "true"),
     ("requireclientauthscheme", "sasl"),
 }
-_SASL_PROVIDER: Final = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider"
+_PROVIDERS: Final = [
+    f"org.apache.zookeeper.server.auth.{e}AuthenticationProvider" for e in ("SASL", "X509")
+]
+_TLS: Final = r"secureclientport|sslclientauth|ssl(key|trust)store(location|password|type)"
 _ANY: Final = "0.0.0.0"
 
 
@@ -67,6 +70,7 @@ class ZooSettings:
         self.without_effect: list[str] = []
         self.users: dict[str, str] = {}
         """Passwords of the section `Server` of the JAAS file."""
+        self._tls: dict[str, str] = {}
         members, ticks, requiring = {}, {}, ""
         for name, value in given.items():
             bare = re.sub(r"^zookeeper\.|[._-]", "", name)
@@ -80,8 +84,10 @@ class ZooSettings:
             elif (bare, value.lower()) in _REQUIRES_SASL:
                 fields["enforce_auth_schemes"] = "sasl"
                 requiring = written_name(name, value)
-            elif bare.startswith("authprovider") and value == _SASL_PROVIDER:
-                self.without_effect.append(name)  # the users of the JAAS file enable SASL
+            elif bare.startswith("authprovider") and value in _PROVIDERS:
+                self.without_effect.append(name)  # users and certificates enable their schemes
+            elif re.fullmatch(_TLS, bare):
+                self._tls[bare] = value
             elif bare in _TICKS:
                 ticks[_TICKS[bare]] = _number(name, value)
             elif bare == "autopurgesnapretaincount":
@@ -106,8 +112,27 @@ class ZooSettings:
             require(not any(Path(data).glob("version-2/*")), "dataDir", data, rule)
         if members:
             self._convert_members(members)
+        if self._tls:
+            self._convert_tls()
         if not is_loopback(fields.setdefault("host", host)):
             fields["insecure"] = "true"
+
+    @property
+    def secrets(self) -> dict[str, object]:
+        """The fields of `ServerConfig` that are no settings."""
+        passwords = (self._tls.get(f"ssl{each}storepassword", "") for each in ("key", "trust"))
+        return {"jaas_users": tuple(self.users.items()), "store_passwords": tuple(passwords)}
+
+    def _convert_tls(self) -> None:
+        """Without a plain port, the only port requires TLS."""
+        tls, fields = self._tls, self.fields
+        port, keystore = tls.get("secureclientport", ""), tls.get("sslkeystorelocation", "")
+        rule = "must be set together with ssl.keyStore.location, to use TLS"
+        require(bool(port and keystore), "secureClientPort", port, rule)
+        fields |= {"tls_port": port} if "port" in fields else {"port": port, "tls_required": "true"}
+        fields["tls_certificate_file"] = keystore
+        fields["tls_ca_file"] = tls.get("ssltruststorelocation", "")
+        fields["tls_client_auth"] = tls.get("sslclientauth", "need").lower()
 
     def _convert_members(self, members: dict[str, str]) -> None:
         fields = self.fields

@@ -12,7 +12,8 @@ from typing import Final
 
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.config import is_injected, require
-from duolog_runtime.jvm_options import VARIABLES
+from duolog_runtime.jaas import FILE_SETTING
+from duolog_runtime.jvm_options import VARIABLES, jvm_properties
 from duolog_runtime.properties import HIDDEN, Written, read_java_properties, unescaped
 from duolog_runtime.text_files import read_secret
 
@@ -67,6 +68,13 @@ def kafka_settings(environ: Mapping[str, str], given: Mapping[str, str]) -> dict
         found[f"kafka.{name}" if name in _NOT_SETTINGS else name] = value
     _add_confluent_stores(found)
     _add_bitnami_files(found)
+    path = jvm_properties(environ).get(FILE_SETTING, "")
+    if (
+        "KAFKA_CLIENT_USERS" in environ
+        and path.startswith(BITNAMI_CONFIG)
+        and not os.path.exists(path)
+    ):
+        found.setdefault(FILE_SETTING, "")  # Bitnami's image would write the users into this file
     for name in ("HOSTNAME_COMMAND", "PORT_COMMAND", "BROKER_ID_COMMAND", "RACK_COMMAND"):
         require(not environ.get(name), name, HIDDEN, "is not run: set the value itself")
     protocol = found.pop("zookeeper.protocol", "PLAINTEXT")
@@ -165,7 +173,7 @@ def _add_bitnami_files(found: dict[str, str]) -> None:
         **dict.fromkeys(
             ("ssl.key.password", "ssl.keystore.password", "ssl.truststore.password"), password
         ),
-        "java.security.auth.login.config": mounted("kafka_jaas.conf"),
+        FILE_SETTING: mounted("kafka_jaas.conf"),
     }.items():
         if value:
             found.setdefault(name, value)
@@ -198,7 +206,7 @@ def _add_bitnami_users(found: dict[str, str], users: dict[str, str]) -> None:
     listeners = found.get("listeners", "")
     for name in re.findall(r"([\w-]+)://", listeners):
         has_sasl = re.search(rf"(^|,)\s*{name}:SASL", protocols or f"{name}:{name}")
-        if not has_sasl or "java.security.auth.login.config" in found:
+        if not has_sasl or FILE_SETTING in found:
             continue
         options = {f"user_{each}": text for each, text in users.items()}
         if password and name == found.get("inter.broker.listener.name", "INTERNAL"):

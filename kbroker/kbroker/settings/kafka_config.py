@@ -180,7 +180,7 @@ class KafkaSettings:
         """Return the configuration. Raises as `load_config` does, with all problems at once."""
         problems, jaas_file = self._problems, self.given.get(FILE_SETTING, "")
         for name, value in jvm_properties(environ).items() if self.given else ():
-            if name == FILE_SETTING and not jaas_file:
+            if name == FILE_SETTING and name not in self.given:
                 jaas_file, self._written[field_of(name)] = value, written_name(name, value)
             elif name != FILE_SETTING and (name, value.upper()) not in _UNSET:
                 rule = "is an option of the JVM that may protect the broker: use kbroker's settings"

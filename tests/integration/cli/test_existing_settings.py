@@ -204,6 +204,15 @@ def test_zookeepers_jvm_flags_require_sasl(tmp_path):
     assert (zoo.users, zoo.fields["enforce_auth_schemes"]) == ({"a": "1"}, "sasl")
 
 
+def test_a_zoo_cfg_with_only_a_secure_port_requires_certificates():
+    text = "secureclientport=1 ssl.keystore.location=k ssl.keystore.password=p"
+    zoo = ZooSettings(pairs(text))
+    assert zoo.fields.items() >= pairs("port=1 tls_required=true tls_client_auth=need").items()
+    assert zoo.secrets["store_passwords"] == ("p", "")
+    with pytest.raises(ConfigError, match="secureClientPort"):
+        ZooSettings(pairs("secureclientport=1"))
+
+
 def test_a_file_can_have_lines_in_latin_1(tmp_path):
     (tmp_path / "file").write_bytes(b"# caf\xe9\nrack=\xe9\nb\\\n c=\xc3\xa9\n<stray>\n")
     assert separate([str(tmp_path / "file")], {})[0] == {"rack": "é", "bc": "é", "(line 5)": ""}
@@ -277,7 +286,7 @@ def test_zoo_cfg_with_myid(tmp_path):
     text = f"datadir={tmp_path} ticktime=300 synclimit=5 server.1=[::1]:1:2 server.2=[::1]:3:4;5"
     fields = ZooSettings(pairs(text)).fields
     assert fields.items() >= pairs("server_id=2 port=5 sync_limit_ms=1500 host=127.0.0.1").items()
-    for line in ("sslquorum=true", "secureclientport=1", "enable_auth=yes", "group.1=1:2"):
+    for line in ("sslquorum=true", "enable_auth=yes", "group.1=1:2"):
         with pytest.raises(ConfigError, match=line.partition("=")[0]):
             ZooSettings(pairs(line))
     for value in ('"/data"', "/data # old"):

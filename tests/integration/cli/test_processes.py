@@ -80,7 +80,11 @@ def test_help_lists_every_setting(module: str) -> None:
     assert ended.returncode == 0
     settings = [BrokerConfig] if module == "kbroker" else [ServerConfig, CoreConfig]
     for config in settings:
-        for name in config.__dataclass_fields__.keys() - {"kafka_secrets", "jaas_users"}:
+        for name in config.__dataclass_fields__.keys() - {
+            "kafka_secrets",
+            "jaas_users",
+            "store_passwords",
+        }:
             flag = {"data_directory": "data"}.get(name, name).replace("_", "-")
             assert f"--{flag}" in ended.stdout, name
 

@@ -162,7 +162,7 @@ async def _serve_zookeeper(
         {},
         "ZKSERVER_",
         inherited=zoo.fields,
-        internal={"jaas_users": tuple(zoo.users.items())},
+        internal=zoo.secrets,
     )
     own_stop = asyncio.Event()  # a failed server sets it
     stopping = asyncio.ensure_future(stop.wait())

@@ -59,7 +59,13 @@ class ZkAccess:
             from ...settings.security_files import store_secrets
 
             secrets = store_secrets(config, prefix="zookeeper.ssl.")
-            files = TlsFiles(keystore, ca_file=truststore, prefix="zookeeper_ssl_", secrets=secrets)
+            files = TlsFiles(
+                keystore,
+                ca_file=truststore,
+                prefix="zookeeper_ssl_",
+                secrets=secrets,
+                checks_mode=not secrets.keystore_password,
+            )
             checks_host = bool(config.zookeeper_ssl_endpoint_identification_algorithm)
             self._tls = followed_tls(files, checks_host, clock, log)
             self.client_arguments["connect"] = self._connect
