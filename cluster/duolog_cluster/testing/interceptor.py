@@ -242,7 +242,7 @@ class Interceptor:
         elif fault.action == "drop connection":
             exchange.drop()
             return False
-        elif fault.topic is not None and refuse_topic(check, fault.topic, fault.error):
+        elif fault.topic is not None and refuse_topic(check, fault.topic, int(fault.error)):
             exchange.is_dropped |= not exchange.has_response
             exchange.seen = seen._replace(topics=tuple({*seen.topics} - {fault.topic}))
         else:

@@ -57,7 +57,7 @@ class RequestFault:
         self.client_id: str | None = None
         self.broker: Member | None = None
         self.probability = 1.0
-        self.error = 0
+        self.error: int = 0
         """Kafka's error code, or the status of HTTP."""
         self.seconds = 0.0
         self._text = text
@@ -72,6 +72,11 @@ class RequestFault:
 
     def __exit__(self, *_exc: object) -> None:
         self.remove()
+
+    @property
+    def key(self) -> int | None:
+        """Key of the API; None means all."""
+        return None if self.keys is None else min(self.keys)
 
     @property
     def is_active(self) -> bool:
@@ -124,7 +129,7 @@ class RequestFaults:
         code = _error_code(error)
         text = f"refuse {api} with {code.name}"
         fault = self.new("fail", text, api, topic, client_id, broker, count, probability)
-        fault.error = int(code)
+        fault.error = code
         return self.add(fault)
 
     def delay_responses(
