@@ -45,6 +45,8 @@ _TICKS: Final = {"initlimit": "init_limit_ms", "synclimit": "sync_limit_ms"}
 _REQUIRES_SASL: Final = {
     ("sessionrequireclientsaslauth", "true"),
     ("requireclientauthscheme", "sasl"),
+    ("enableauth", "yes"),
+    ("enableauth", "true"),
 }
 _PROVIDERS: Final = [
     f"org.apache.zookeeper.server.auth.{e}AuthenticationProvider" for e in ("SASL", "X509")
@@ -80,12 +82,20 @@ class ZooSettings:
                 fields[_NAMES[bare]] = "0" if (bare[-7:], value) == ("timeout", "-1") else value
             elif name == FILE_SETTING:
                 with problems:
-                    self.users = _users_of(written_name(name, value), value)
+                    self.users |= _users_of(written_name(name, value), value)
             elif (bare, value.lower()) in _REQUIRES_SASL:
                 fields["enforce_auth_schemes"] = "sasl"
                 requiring = written_name(name, value)
             elif bare.startswith("authprovider") and value in _PROVIDERS:
                 self.without_effect.append(name)  # users and certificates enable their schemes
+            elif bare in ("serverusers", "serverpasswords"):  # Bitnami's variables
+                names, texts = (
+                    re.findall(r"[^,;\s]+", given.get(f"server_{e}", ""))
+                    for e in ("users", "passwords")
+                )
+                rule = "needs one password in ZOO_SERVER_PASSWORDS for each of ZOO_SERVER_USERS"
+                problems.require(len(names) == len(texts), written_name(name, value), HIDDEN, rule)
+                self.users |= dict(zip(names, texts, strict=False))
             elif re.fullmatch(_TLS, bare):
                 self._tls[bare] = value
             elif bare in _TICKS:

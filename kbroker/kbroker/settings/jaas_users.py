@@ -5,6 +5,7 @@ Errors never show a password. Source: Kafka's `JaasContext`.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
@@ -29,11 +30,20 @@ Inline = Mapping[tuple[str, str], tuple[str, LoginModule]]
 """Listener and mechanism -> name of the setting and its module."""
 
 
-def add_users(config: BrokerConfig, inline: Inline, path: str, secrets: KafkaSecrets) -> None:
-    """Add the users and the broker's login to `secrets`. Raises ConfigError."""
+def add_users(
+    config: BrokerConfig, inline: Inline, path: str, secrets: KafkaSecrets, *, uses_client: bool
+) -> None:
+    """Add the users and the broker's logins to `secrets`. Raises ConfigError.
+
+    `uses_client`: whether the section `Client` has the login for zkserver.
+    """
     problems, listeners = Problems(), listener_security(config)
     has_sasl = any(each.mechanisms for each in listeners.values())
-    sections = read_sections(FILE_SETTING, path) if path and has_sasl else {}
+    is_used = path and (has_sasl or os.path.exists(path))
+    sections = read_sections(FILE_SETTING, path) if is_used else {}
+    for module in sections.get("Client", ()) if uses_client else ():
+        if "username" in module.options and not secrets.zookeeper_login:
+            secrets.zookeeper_login = module.options["username"], module.options.get("password", "")
     for name, listener in listeners.items():
         section = sections.get(f"{name.lower()}.KafkaServer") or sections.get("KafkaServer", [])
         for mechanism in listener.mechanisms:

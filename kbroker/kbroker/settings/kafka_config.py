@@ -179,7 +179,9 @@ class KafkaSettings:
     def load(self, flags: Sequence[str], environ: Mapping[str, str]) -> BrokerConfig:
         """Return the configuration. Raises as `load_config` does, with all problems at once."""
         problems, jaas_file = self._problems, self.given.get(FILE_SETTING, "")
-        for name, value in jvm_properties(environ).items() if self.given else ():
+        jvm = jvm_properties(environ) if self.given else {}
+        self.has_jaas |= FILE_SETTING in jvm
+        for name, value in jvm.items():
             if name == FILE_SETTING and name not in self.given:
                 jaas_file, self._written[field_of(name)] = value, written_name(name, value)
             elif name != FILE_SETTING and (name, value.upper()) not in _UNSET:
@@ -191,12 +193,12 @@ class KafkaSettings:
         with problems:
             config = self._loaded(flags, environ)
             with problems:
-                self._add_users(config, jaas_file)
+                self._add_users(config, jaas_file, jvm)
             self._check_stores(config)
         problems.check(lambda field: self._written.get(field_of(field), field))
         return config
 
-    def _add_users(self, config: BrokerConfig, jaas_file: str) -> None:
+    def _add_users(self, config: BrokerConfig, jaas_file: str, jvm: Mapping[str, str]) -> None:
         listeners = listener_security(config)
         for (listener, _), (name, _) in self._inline.items():
             rule = f"protects nothing, because no listener {listener} has SASL: correct it"
@@ -209,7 +211,10 @@ class KafkaSettings:
             for mechanism in MECHANISMS[1:3] if name.startswith(SCRAM_USER) else ():
                 user = name.removeprefix(SCRAM_USER)
                 self._secrets.add_scram_user(listeners, mechanism, user, password)
-        jaas_users.add_users(config, self._inline, jaas_file, self._secrets)
+        uses_client = "zookeeper.connect" in self.given and "zookeeper.sasl.client" not in jvm
+        jaas_users.add_users(
+            config, self._inline, jaas_file, self._secrets, uses_client=uses_client
+        )
 
     def _check_stores(self, config: BrokerConfig) -> None:
         """Report unusable stores together with other problems; else the broker reports them."""

@@ -27,6 +27,8 @@ class KafkaSecrets:
         """Passwords of users, by listener and mechanism."""
         self.login: tuple[str, str] | None = None
         """User and password with which this broker logs in to the others."""
+        self.zookeeper_login: tuple[str, str] | None = None
+        """The same for zkserver."""
 
     def add_scram_user(
         self, listeners: Mapping[str, object], mechanism: str, user: str, password: str

@@ -490,6 +490,12 @@ REMOVE_WATCHES: Final = Api(1018, "RemoveWatches", Schema(WatchesRequest, PATH, 
 AUTH: Final = Api(
     1100, "Auth", Schema(AuthRequest, string(64), binary(MAX_CREDENTIAL_BYTES)), EMPTY
 )
+SASL: Final = Api(
+    1102,
+    "Sasl",
+    Schema(SaslToken, binary(MAX_CREDENTIAL_BYTES)),
+    Schema(SaslToken, binary(MAX_CREDENTIAL_BYTES, nullable=True)),
+)
 GET_EPHEMERALS: Final = Api(
     1103,
     "GetEphemerals",
@@ -542,6 +548,7 @@ ZK_APIS: Final[dict[int, AnyApi]] = {
         CHECK_WATCHES,
         REMOVE_WATCHES,
         AUTH,
+        SASL,
         GET_EPHEMERALS,
         GET_ALL_CHILDREN_NUMBER,
         WHO_AM_I,
@@ -556,5 +563,5 @@ CREATE2_KEY: Final = 1015
 Stat. Replies to native clients always have it, so this key is not in `ZK_APIS`."""
 GET_CHILDREN2_KEY: Final = 1012
 """API key of a jute client's getChildren2: a GET_CHILDREN whose reply has the Stat."""
-SASL_KEY: Final = 1102
-"""Api key of a jute client's SASL token (`SaslToken`)."""
+SASL_KEY: Final = SASL.key
+"""Api key of a SASL token (`SaslToken`) in both protocols."""

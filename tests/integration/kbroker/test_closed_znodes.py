@@ -1,14 +1,19 @@
-"""A zkserver client without rights cannot limit the znodes of a cluster with a quota."""
+"""The identity of brokers in zkserver, and what a client without rights can do there."""
 
+import asyncio
 from unittest.mock import Mock
 
 import pytest
 
 from duolog import ZkClient
 from duolog_cluster.testing.cluster import Cluster
-from duolog_protocol.errors import NoAuthError
+from duolog_protocol.errors import AuthFailedError, NoAuthError
 from kbroker.config import BrokerConfig
 from kbroker.server.control.zk_access import ZkAccess
+from kbroker.settings.kafka_config import KafkaSettings
+from zkserver.__main__ import serve
+from zkserver.config import ServerConfig
+from zkserver.core.config import CoreConfig
 
 
 async def test_a_stranger_sets_no_quota_on_the_chroot_or_its_parent(tmp_path):
@@ -34,3 +39,32 @@ async def test_a_stranger_sets_no_quota_on_the_chroot_or_its_parent(tmp_path):
                 await limit(path)
         await limit("/prod/other")
         await stranger.create("/prod/new")
+
+
+async def test_a_broker_logs_in_as_the_client_of_jaas(tmp_path):
+    stop, ports = asyncio.Event(), asyncio.Queue()
+    config = ServerConfig(
+        str(tmp_path / "zk"), port=0, enforce_auth_schemes=("sasl",), jaas_users=(("k", "right"),)
+    )
+    server = asyncio.create_task(
+        serve(config, CoreConfig(), Mock(), stop, lambda **at: ports.put_nowait(at["port"]))
+    )
+    hosts = f"127.0.0.1:{await ports.get()}"
+
+    async def identities(password, hosts=hosts):
+        file = tmp_path / "jaas"
+        file.write_text(f'Client {{ A required username="k" password="{password}"; }};')
+        given = {"zookeeper.connect": hosts, "java.security.auth.login.config": str(file)}
+        access = ZkAccess(KafkaSettings(given).load(["--data", "/unused"], {}), Mock(), Mock())
+        async with ZkClient(hosts, **access.client_arguments) as zk:
+            return await zk.whoami()
+
+    try:
+        assert ("sasl", "k") in await identities("right")
+        with pytest.raises(AuthFailedError, match="login of k"):
+            await identities("wrong")
+        async with Cluster() as without_sasl:
+            assert ("sasl", "k") not in await identities("right", without_sasl.zookeeper)
+    finally:
+        stop.set()
+        await server

@@ -90,6 +90,7 @@ ZK_REQUESTS: dict[int, list[Any]] = {
         )
     ],
     1100: [zk.AuthRequest("digest", b"bob:secret")],
+    1102: [zk.SaslToken(b"token")],
     1103: [zk.PathRequest("/")],
     1104: [zk.PathRequest("/a")],
     1105: [zk.SetWatchesRequest(1 << 32, ["/a"], ["/b"], ["/", "/c"], [], ["/d"], True)],
@@ -133,6 +134,7 @@ ZK_RESPONSES: dict[int, list[Any]] = {
         )
     ],
     1100: [zk.Empty()],
+    1102: [zk.SaslToken(b"challenge"), zk.SaslToken(None)],
     1103: [zk.GetEphemeralsResponse(["/a/e"])],
     1104: [zk.GetAllChildrenNumberResponse(12)],
     1105: [zk.Empty()],

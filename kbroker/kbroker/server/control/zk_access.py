@@ -1,7 +1,7 @@
 """The identity of a broker in zkserver, and the ACLs that close the cluster's znodes to others.
 
 All brokers of a cluster need the same identity: the user of `zookeeper_digest_file` if there is
-one, otherwise the subject of their certificates.
+one, otherwise the subject of their certificates or the user in the section `Client` of JAAS.
 
 Source: KIP-38 and KIP-515. `close_znodes` does the work of Kafka's `ZkSecurityMigrator`.
 """
@@ -9,7 +9,9 @@ Source: KIP-38 and KIP-515. `close_znodes` does the work of Kafka's `ZkSecurityM
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
+from ssl import SSLContext
 from typing import Any, Final
 
 from duolog.acls import CREATOR_ALL_ACL, READ_ACL_UNSAFE, make_digest_acl
@@ -51,6 +53,10 @@ class ZkAccess:
         self._acl: tuple[Acl, ...] = CREATOR_ALL_ACL
         self.client_arguments: dict[str, Any] = {}
         """Arguments of each `ZkClient` of this broker."""
+        self._tls: Callable[[], SSLContext] | None = None
+        self._login = config.kafka_secrets.zookeeper_login if config.kafka_secrets else None
+        if self._login:
+            self.client_arguments["connect"] = self._connect
         keystore, digest_file = config.zookeeper_ssl_keystore_location, config.zookeeper_digest_file
         truststore = config.zookeeper_ssl_truststore_location
         if config.zookeeper_ssl_client_enable:
@@ -80,7 +86,7 @@ class ZkAccess:
             self._acl = (make_digest_acl(user, password, all=True),)
         if config.zookeeper_set_acl:
             rule = "needs an identity: set zookeeper_ssl_keystore_location or zookeeper_digest_file"
-            require(bool(keystore or digest_file), "zookeeper_set_acl", True, rule)
+            require(bool(keystore or digest_file or self._login), "zookeeper_set_acl", True, rule)
             self.client_arguments["default_acl"] = self._acl
         elif (config.authorizer_class_name or not config.insecure) and not all(
             is_loopback(each.host) for each in config.opened_listeners().values()
@@ -89,7 +95,18 @@ class ZkAccess:
             log.warning("znodes_left_open", reason=reason)
 
     async def _connect(self, host: str, port: int, **arguments: Any) -> ClientLink:
-        return await connect(host, port, **arguments, ssl_context=self._tls())
+        link = await connect(
+            host, port, **arguments, ssl_context=self._tls() if self._tls else None
+        )
+        if self._login:
+            from .zk_login import log_in
+
+            try:
+                await log_in(link, *self._login)
+            except BaseException:
+                link.abort()
+                raise
+        return link
 
     async def close_znodes(self, zk: ZkClient) -> None:
         """With `zookeeper_set_acl`, give all znodes of the cluster the brokers' ACL.
@@ -127,8 +144,10 @@ class ZkAccess:
         """Close parents before their children, so that no stranger adds a child unnoticed."""
         acl, count = self._acl, 0
         if acl is CREATOR_ALL_ACL:
-            acl = tuple(Acl(Perms.ALL, *each) for each in await zk.whoami() if each[0] == "x509")
-            rule = "needs a zkserver that requests certificates: set its tls_client_auth"
+            acl = tuple(
+                Acl(Perms.ALL, *each) for each in await zk.whoami() if each[0] in ("x509", "sasl")
+            )
+            rule = "needs a zkserver that authenticates it: set its tls_client_auth or SASL users"
             require(bool(acl), "zookeeper_set_acl", True, rule)
 
         async def close(path: str, wanted: tuple[Acl, ...] = acl) -> list[str]:

@@ -1,0 +1,58 @@
+"""Logs a new connection in to zkserver with SASL DIGEST-MD5, as ZooKeeper's Java client does.
+
+Source: RFC 2831.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import os
+import re
+from typing import Final
+
+from duolog_protocol.apis import API_VERSIONS
+from duolog_protocol.errors import AuthFailedError, ZkError, zk_error
+from duolog_protocol.zk.zk_messages import SASL, SaslToken
+from duolog_runtime.connection import ClientLink
+
+from ..network.dialer import HELLO
+
+_REALM: Final = "zk-sasl-md5"
+_URI: Final = f"zookeeper/{_REALM}"
+
+
+async def log_in(link: ClientLink, user: str, password: str) -> None:
+    """Prove the password, unless the server has no SASL. Raises AuthFailedError, TransportError."""
+
+    async def exchange(token: bytes) -> bytes:
+        return bytes((await link.call(SASL, SaslToken(token), zk_error, 0)).message.token or b"")
+
+    offered = (await link.call(API_VERSIONS, HELLO, zk_error, 0)).message.apis
+    challenge = await exchange(b"") if any(each[0] == SASL.key for each in offered) else b""
+    if not (found := re.search(rb'nonce="([\w+/=]+)"', challenge)):
+        return
+    nonce, cnonce = found[1].decode(), os.urandom(16).hex()
+    secret = hashlib.md5(f"{user}:{_REALM}:{password}".encode(), usedforsecurity=False).digest()
+    session = _hex(secret + f":{nonce}:{cnonce}".encode())
+
+    def proof(method: str) -> str:
+        target = _hex(f"{method}:{_URI}".encode())
+        return _hex(f"{session}:{nonce}:00000001:{cnonce}:auth:{target}".encode())
+
+    name = re.sub(r'(["\\])', r"\\\1", user)
+    response = (
+        f'charset=utf-8,username="{name}",realm="{_REALM}",nonce="{nonce}",nc=00000001,'
+        f'cnonce="{cnonce}",digest-uri="{_URI}",response={proof("AUTHENTICATE")},qop=auth'
+    )
+    refusal = AuthFailedError(f"the login of {user} at {link.peer} has failed: check JAAS's Client")
+    try:
+        answer = await exchange(response.encode())
+    except ZkError as error:
+        raise refusal from error
+    if not hmac.compare_digest(answer, f"rspauth={proof('')}".encode()):
+        raise refusal
+
+
+def _hex(data: bytes) -> str:
+    return hashlib.md5(data, usedforsecurity=False).hexdigest()
