@@ -163,6 +163,10 @@ class Chaos:
         fault, number = self._select(exchange.key, subject)
         if fault is None:
             return
+        if fault is Fault.RESTART and len(self._cluster.brokers) == 1:
+            # That would be an outage, which a healthy cluster does not have.
+            is_share = exchange.key in (share.SHARE_FETCH.key, share.SHARE_ACKNOWLEDGE.key)
+            fault = Fault.LOST if is_share else Fault.MOVE
         is_healthy = all(each.is_serving for each in self._cluster.brokers) or self._actions
         is_done = False
         if fault is Fault.MOVE and is_healthy:

@@ -18,9 +18,11 @@ from duolog_protocol.broker.group_messages import (
 from duolog_protocol.errors import ConfigError, Error, broker_error
 from kbroker.groups.classic.membership import GroupState
 from kbroker.groups.consumers.group import ConsumerGroup
+from kbroker.groups.consumers.records import Key, encode_epoch
 from kbroker.groups.coordinator import PartitionCoordinator
 from kbroker.groups.group import Group
 from kbroker.groups.shares.group import ShareGroup
+from kbroker.server.coordinators.share_partitions import MOVED
 
 from .member import POLL_SECONDS, SERVE_SECONDS, Member, call_on, serving
 
@@ -79,6 +81,8 @@ class GroupFaults:
             }
             if not await self._rewind(group, offsets):
                 await admin.alter_share_group_offsets(group, offsets)
+                for broker in serving(self._brokers).values():
+                    await call_on(broker, _reload_share_partitions, broker.server, group)
 
     async def _rewind(self, group: str, offsets: dict[TopicPartition, int]) -> bool:
         """Evict and commit in one step, so that no member comes between. False: a share group."""
@@ -131,6 +135,12 @@ class GroupFaults:
         raise Error(f"group {group_id!r} has no coordinator after {SERVE_SECONDS:g} s")
 
 
+def _reload_share_partitions(server: Any, group: str) -> None:
+    """Let a leader read the new offsets: an evicted member keeps its share session."""
+    for each in list(server.shares.partitions.by_group.get(group, {}).values()):
+        each.close(MOVED)
+
+
 def members_of(group: Group) -> dict[str, str]:
     """Return the client id of each member, by member id."""
     kind = group.kind
@@ -173,6 +183,8 @@ def _revoke_all(group: Group, kind: ConsumerGroup, end: float) -> None:
         loop.call_later(5 * POLL_SECONDS, _revoke_all, group, kind, end)
         return
     kind.raise_epoch(_REASON)
+    # Without the hash of the topics in the log, a new coordinator assigns the partitions again.
+    kind._write(Key.GROUP_EPOCH, None, encode_epoch(kind.epoch, 0))
     for each in kind.members.values():
         kind.set_target(each, frozenset())
     kind.set_assignment_epoch(kind.epoch)

@@ -330,3 +330,43 @@ def test_kept_data_gives_new_topics_new_ids(tmp_path):
         with BlockingCluster(data=str(tmp_path), topics=["a", name][name == "a" :]) as cluster:
             topics = cluster.brokers[0].server.control.image.topics
     assert len({each.topic_id for each in topics.values()}) == 3
+
+
+@pytest.mark.parametrize(
+    ("brokers", "fault"),
+    [(1, "moved the leader"), pytest.param(3, "restarted the broker", marks=pytest.mark.long)],
+)
+def test_chaos_restarts_a_broker_only_beside_others(brokers, fault):
+    with BlockingCluster(brokers=brokers, topics=["t"], chaos=4) as cluster:
+        assert send(cluster, "t", **{"enable.idempotence": True}) == [None]
+        assert cluster.chaos_faults() == [f"Produce 1 for 't' from 'rdkafka': {fault}"]
+        assert values(cluster) == [b"x"]
+
+
+@pytest.mark.long
+@pytest.mark.one_loop
+async def test_a_share_group_gets_accepted_records_again():
+    async with (
+        Cluster(topics=["t"]) as cluster,
+        ShareConsumer("t", **cluster.client_settings(), group_id="s") as consumer,
+    ):
+        while not await consumer.poll(50):
+            last = await cluster.produce("t", "job")
+        consumed = asyncio.create_task(cluster.wait_consumed("s"))
+        while not consumed.done():
+            await consumer.poll(10)
+        await consumed
+        await cluster.redeliver("s", 1)
+        assert [each.offset for each in await consumer.poll(20_000)] == [last.offset]
+
+
+@pytest.mark.long
+def test_a_rebalance_ends_under_a_new_coordinator():
+    with BlockingCluster(topics=["t"]) as cluster, worker(cluster, "consumer") as events:
+        cluster.produce("t", "a")
+        cluster.wait_consumed("g")
+        cluster.rebalance("g")
+        cluster.restart("broker-1")
+        cluster.produce("t", "b")
+        cluster.wait_consumed("g")
+        assert cluster.wait_members("g", 1)[0].assignment and b"b" in events
