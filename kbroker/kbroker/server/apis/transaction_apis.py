@@ -347,7 +347,7 @@ class TransactionApis:
         code = int(self.coordinator.listing_problem)
         found = txn.ListTransactionsResponse(code, tuple(sorted(states - _STATES)), tuple(listed))
         if request.id_pattern:
-            return _answer_matching(context, found, Pattern(request.id_pattern))
+            return _answer_matching(context, found, Pattern(request.id_pattern, for_topics=False))
         context.answer(found)
         return None
 

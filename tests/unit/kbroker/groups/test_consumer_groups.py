@@ -9,6 +9,7 @@ from duolog_protocol.errors import BrokerError, ConfigError
 from duolog_protocol.types import TopicPartition
 from kbroker.controller.features import SUPPORTED
 from kbroker.controller.metadata_image import EMPTY_IMAGE, PartitionImage, TopicImage
+from kbroker.coordinator_common import patterns
 from kbroker.coordinator_common.patterns import Pattern
 from kbroker.groups.classic.members import Client
 from kbroker.groups.consumers import records
@@ -168,12 +169,36 @@ def test_a_pattern_matches_whole_names_and_does_not_backtrack():
 
 
 @pytest.mark.parametrize(
-    "text", ["(", r"(a)\1", "(?=a)", "a" * 4097, r"\pL{1000}", r"\p{Thai}" * 51]
+    "text", ["(", r"(a)\1", "(?=a)", "a" * 4097, r"\pL{1000}" * 50, r"\p{Thai}" * 51]
 )
 def test_an_invalid_or_large_pattern_is_refused(text):
     with pytest.raises(BrokerError, match="not a valid regular expression") as refused:
         Pattern(text)
     assert refused.value.code == Code.INVALID_REGULAR_EXPRESSION
+
+
+def test_a_unicode_class_may_have_a_count():
+    pattern = Pattern(r"\p{L}{1,200}-events")
+    assert pattern.matches("Shop-events") and not pattern.matches("sh0p-events")
+    assert Pattern("é?a").matches("a")
+    assert Pattern(r"\pL.", for_topics=False).matches("éя")
+
+
+def test_simple_patterns_work_without_re2(monkeypatch):
+    texts = ["(^orders.*)|(^pay[a-z]+$)", r"(?:eu|us)\.orders(-v\d{1,3})?", ".*-v.*", "[^o].*"]
+    names = ["orders", "payments", "eu.orders", "us.orders-v12", "euxorders"]
+
+    def matches():
+        return [[*filter(Pattern(text).matches, names)] for text in texts]
+
+    expected = matches()
+    monkeypatch.setattr(patterns, "HAS_RE2", False)
+    assert matches() == expected and all(expected)
+    for text in ["(a+)+b", ".*" * 3, "(a|a)" * 30, "a?" * 30, r"\pL", "[[:alpha:]]", r"(a)\1"]:
+        with pytest.raises(BrokerError, match=r"pip install .duolog\[native\]"):
+            Pattern(text)
+    with pytest.raises(BrokerError, match="not a valid"):
+        Pattern("(a")
 
 
 def test_assignors_may_have_the_names_of_kafkas_classes():
