@@ -8,6 +8,9 @@ imagePullSecrets: []
 # With false, each client that reaches a broker may do everything.
 secure: true
 
+# User and group of the servers and their volumes. With null the platform assigns them, as OpenShift does.
+userId: 10001
+
 # DNS domain of the Kubernetes cluster.
 clusterDomain: cluster.local
 
