@@ -10,7 +10,7 @@ COPY . .
 # The constraints are the tested versions, without the hashes, which pip cannot mix with a directory.
 RUN sed -n 's/^\([a-z].*\) \\$/\1/p' requirements.lock > /tmp/constraints \
     && python3 -m venv /opt/duolog \
-    && DUOLOG_COMPILE=always /opt/duolog/bin/pip install --no-cache-dir --constraint /tmp/constraints '.[console,oauth]' \
+    && DUOLOG_COMPILE=always /opt/duolog/bin/pip install --no-cache-dir --constraint /tmp/constraints '.[console,native,oauth]' \
     && /opt/duolog/bin/pip uninstall --yes pip setuptools \
     && install deploy/duolog-ready deploy/kafka-start deploy/kafka-tool /opt/duolog/bin/
 

@@ -25,6 +25,8 @@
 # make history       record concurrent clients and check the history (ARGS='--server apache')
 # make bench         run the benchmarks (bench/README.md)
 # make install       install zkserver, kbroker and duolog into ~/.local/bin (PREFIX=~/.local)
+# make lowest        install the lowest allowed version of each dependency, and run the demo
+# make wheels        check that the dependencies have wheels for macOS 13, glibc and musl
 # make lock          update requirements.lock
 # make clean         delete the environments and caches
 
@@ -59,7 +61,7 @@ $(VENV)/ready: pyproject.toml requirements.lock protocol/duolog_protocol/batches
 # An environment of its own, because many systems do not let pip change the one of the system.
 install:
 	$(PYTHON) -m venv --clear $(PREFIX)/share/duolog
-	$(PREFIX)/share/duolog/bin/python -m pip install --quiet --disable-pip-version-check '.[console]'
+	$(PREFIX)/share/duolog/bin/python -m pip install --quiet --disable-pip-version-check '.[console,native]'
 	@mkdir -p $(PREFIX)/bin
 	@for name in zkserver kbroker duolog; do ln -sf $(PREFIX)/share/duolog/bin/$$name $(PREFIX)/bin/$$name; done
 	@echo "installed zkserver, kbroker and duolog in $(PREFIX)/bin"
@@ -151,6 +153,10 @@ history: $(VENV)/ready
 
 bench: $(VENV)/ready
 	$(PY) -m bench $(ARGS)
+
+.PHONY: lowest wheels
+lowest wheels: $(VENV)/ready
+	$(PY) -m tests.deploy.check_dependencies $@
 
 # Pin all dependencies with hashes, for all supported platforms and versions of Python.
 lock:

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from enum import IntEnum
 from functools import cache
 from importlib import import_module
+from importlib.util import find_spec
 from typing import Any, Final
 
 from ..checksums import Buffer
@@ -34,6 +35,11 @@ _GZIP_WINDOW: Final = 16 + zlib.MAX_WBITS
 _ZSTD: Final = "compression.zstd" if sys.version_info >= (3, 14) else "backports.zstd"
 
 _library: Final = cache(import_module)
+
+
+@cache
+def _has_lz4() -> bool:
+    return find_spec("lz4") is not None
 
 
 class Codec(IntEnum):
@@ -63,6 +69,11 @@ class Compressor:
                 self._stream = zlib.compressobj(6, zlib.DEFLATED, _GZIP_WINDOW)
             case Codec.SNAPPY:
                 self._pieces.append(_SNAPPY_JAVA_HEADER)
+            case Codec.LZ4 if not _has_lz4():
+                from .lz4_blocks import HEADER, BlockCompressor
+
+                self._stream = BlockCompressor()
+                self._pieces.append(HEADER)
             case Codec.LZ4:
                 self._stream = _library("lz4.frame").LZ4FrameCompressor(block_linked=False)
                 self._pieces.append(self._stream.begin())
@@ -119,6 +130,8 @@ def decompress_in_chunks(
         return _split(view)
     if codec == Codec.SNAPPY:
         return _decompress_snappy(view, max_block_bytes)
+    if codec == Codec.LZ4 and not _has_lz4():
+        return _decompress_lz4_blocks(view)
     return _decompress_frames(codec, view)
 
 
@@ -218,6 +231,16 @@ def _decompress_frames(codec: Codec, view: memoryview) -> Iterator[bytes]:
             if codec != Codec.ZSTD:
                 raise DecompressionError(f"{codec.name.lower()} data has bytes after its end")
             frame, chunk = new_frame(), b""
+
+
+def _decompress_lz4_blocks(view: memoryview) -> Iterator[bytes]:
+    from .lz4_blocks import read_blocks
+
+    try:
+        for block in read_blocks(view, repair_lz4_header):
+            yield from _split(memoryview(block))
+    except ValueError as error:
+        raise DecompressionError(f"lz4 data {error}") from error
 
 
 def _decompress_snappy(view: memoryview, max_block_bytes: int) -> Iterator[bytes]:

@@ -13,6 +13,7 @@ import cramjam
 import lz4.frame
 import pytest
 
+from duolog_protocol.batches import compression
 from duolog_protocol.batches.compression import (
     Codec,
     DecompressionError,
@@ -216,3 +217,25 @@ def test_frames_with_large_blocks_checksums_and_several_parts_are_streamed() -> 
         chunks = list(decompress_in_chunks(codec, packed))
         assert b"".join(chunks) == data
         assert max(map(len, chunks)) == 64 * 1024
+
+
+def test_lz4_works_without_its_package(monkeypatch):
+    monkeypatch.setattr(compression, "_has_lz4", lambda: False)
+    test_sizes_around_the_block_sizes_round_trip(Codec.LZ4)
+    test_the_limit_is_exact(Codec.LZ4)
+    test_data_truncated_at_every_length_is_refused_or_shorter(Codec.LZ4)
+    test_lz4_blocks_are_independent_as_java_requires()
+    data = TEXT * 60 + random.Random(3).randbytes(140_000)
+    assert lz4.frame.decompress(compress(Codec.LZ4, data)) == data
+    assert decompress(Codec.LZ4, compress(Codec.LZ4, b"")) == b""
+    checksums = {"block_checksum": True, "content_checksum": True}
+    frame = lz4.frame.compress(data, block_linked=False, **checksums)
+    assert decompress(Codec.LZ4, frame) == data
+    for bad, reason in [
+        (frame + b"rest", "bytes after its end"),
+        (frame[:6] + b"\xff" + frame[7:], "header"),
+        (frame[:40] + bytes((frame[40] ^ 1,)) + frame[41:], "damaged"),
+        (lz4.frame.compress(data, block_linked=True), "pip install"),
+    ]:
+        with pytest.raises(DecompressionError, match=reason):
+            decompress(Codec.LZ4, bad)
