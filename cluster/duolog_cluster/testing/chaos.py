@@ -42,6 +42,7 @@ class Fault(Enum):
     LOST = "lost the response"
     MOVE = "moved the leader"
     RESTART = "restarted the broker"
+    CLOSED = "closed the connection"
     REBALANCE = "began a rebalance"
     MISSED = "completed a rebalance without the member"
 
@@ -164,15 +165,23 @@ class Chaos:
         if fault is None:
             return
         if fault is Fault.RESTART and len(self._cluster.brokers) == 1:
-            # That would be an outage, which a healthy cluster does not have.
-            is_share = exchange.key in (share.SHARE_FETCH.key, share.SHARE_ACKNOWLEDGE.key)
-            fault = Fault.LOST if is_share else Fault.MOVE
+            fault = Fault.CLOSED  # a restart would be an outage, which a healthy cluster has not
+        is_transactional = exchange.seen.fields.get("transactional_id") or (
+            exchange.key == txn.ADD_PARTITIONS_TO_TXN.key
+        )
+        if is_transactional and len(self._cluster.brokers) == 1 and fault is not Fault.MISSED:
+            # When its only broker disconnects, librdkafka bootstraps again, and its next
+            # `send_offsets_to_transaction` never ends.
+            fault = Fault.MOVE
         is_healthy = all(each.is_serving for each in self._cluster.brokers) or self._actions
         is_done = False
         if fault is Fault.MOVE and is_healthy:
             is_done = self._move(exchange, partition)
         elif fault is Fault.RESTART and is_healthy:
             is_done = self._restart(exchange)
+        elif fault is Fault.CLOSED:
+            _close(exchange)
+            is_done = True
         elif fault is Fault.REBALANCE:
             is_done = self._rebalance(exchange)
         elif fault is Fault.MISSED:
@@ -181,7 +190,7 @@ class Chaos:
             if not exchange.has_response:
                 return
             fault, exchange.is_dropped = Fault.LOST, True
-        if fault in (Fault.LOST, Fault.MOVE, Fault.RESTART) and _subject(exchange):
+        if fault not in (Fault.REBALANCE, Fault.MISSED) and _subject(exchange):
             self._findings.excuse_members()
         seen = exchange.seen
         text = f"{seen.api} {number} for {subject!r} from {seen.client_id!r}: {fault.value}"
@@ -217,10 +226,7 @@ class Chaos:
                 for topic in cluster.images()[0].topics:
                     await cluster.wait_isr(topic, timeout=_ACTION_SECONDS)
 
-        if exchange.key in (FETCH.key, share.SHARE_FETCH.key):
-            exchange.is_dropped = True
-        else:
-            exchange.connection.link.close()  # a broker that stops reads no further requests
+        _close(exchange)
         self._act(restart)
         return True
 
@@ -257,6 +263,14 @@ class Chaos:
         self._actions.add(future)
         future.add_done_callback(self._actions.discard)
         return future
+
+
+def _close(exchange: Exchange) -> None:
+    """End a request as a broker that stops does. A fetch meets its fault only at its response."""
+    if exchange.key in (FETCH.key, share.SHARE_FETCH.key):
+        exchange.is_dropped = True
+    else:
+        exchange.connection.link.close()
 
 
 def _subject(exchange: Exchange) -> str:

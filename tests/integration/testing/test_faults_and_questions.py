@@ -334,7 +334,7 @@ def test_kept_data_gives_new_topics_new_ids(tmp_path):
 
 @pytest.mark.parametrize(
     ("brokers", "fault"),
-    [(1, "moved the leader"), pytest.param(3, "restarted the broker", marks=pytest.mark.long)],
+    [(1, "closed the connection"), pytest.param(3, "restarted the broker", marks=pytest.mark.long)],
 )
 def test_chaos_restarts_a_broker_only_beside_others(brokers, fault):
     with BlockingCluster(brokers=brokers, topics=["t"], chaos=4) as cluster:
