@@ -412,6 +412,12 @@ class BrokerConfig:
     log_journal_bytes: int = 64 * 1024 * 1024
     """Size of the journal, which makes small appends to many partitions durable with one write, in
     bytes; 0 means that each partition syncs its own files."""
+    log_reserve_bytes: int = 8 * 1024 * 1024
+    """Disk space that the broker keeps for commits, recovery and deletions on a full disk, in
+    bytes. It takes at most a twentieth of the disk."""
+    accept_older_metadata: bool = False
+    """Start although zkserver was restored from a backup that is older than the data directory.
+    Partitions with several replicas then wait for an unclean election."""
     log_max_open_files: int = 0
     """Maximum number of file descriptors for logs; 0 means an eighth of the process's limit."""
     max_request_elements: int = 200_000

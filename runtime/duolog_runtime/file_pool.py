@@ -23,6 +23,7 @@ from .files import Buffer, File, Files
 
 T = TypeVar("T")
 NO_DESCRIPTOR: Final = (errno.EMFILE, errno.ENFILE)
+NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
 FREED_BYTES: Final = 8 * 1024 * 1024
 """Space of a removed file that one call frees."""
 
@@ -53,6 +54,8 @@ class FilePool:
         assert size > 0, size
         self.has_failed_sync = False
         """Whether a sync of a file or directory has reported an I/O error."""
+        self.make_room: Callable[[str], bool] = lambda _path: False
+        """Called in any thread with the path of a write that lacks space; true repeats it."""
         self._files = files
         self._size = size
         self._lock = threading.RLock()
@@ -61,7 +64,12 @@ class FilePool:
         """Files with a descriptor, in the order in which they got it."""
 
     def open(self, path: str, *, create: bool = False, exclusive: bool = False) -> PooledFile:
-        opened = self._with_room(lambda: self._files.open(path, create=create, exclusive=exclusive))
+        def call() -> File:
+            return self._with_room(
+                lambda: self._files.open(path, create=create, exclusive=exclusive)
+            )
+
+        opened = self.with_space(path, call)
         file = PooledFile(self, path)
         with self._lock:
             self._by_path.setdefault(path, set()).add(file)
@@ -78,7 +86,7 @@ class FilePool:
         return self._files.modified_ms(path)
 
     def mkdir(self, path: str) -> None:
-        self._files.mkdir(path)
+        self.with_space(path, lambda: self._files.mkdir(path))
 
     def rmdir(self, path: str) -> None:
         self._files.rmdir(path)
@@ -86,7 +94,8 @@ class FilePool:
     def rename(self, source: str, target: str) -> None:
         self._detach(target)
         if source not in self._by_path:
-            self._files.rename(source, target)  # without the lock, because it can be slow
+            # Without the lock, because it can be slow.
+            self.with_space(target, lambda: self._files.rename(source, target))
             return
         with self._lock:
             self._files.rename(source, target)
@@ -172,6 +181,15 @@ class FilePool:
             del self._open[oldest]
             oldest._held = None
 
+    def with_space(self, path: str, write: Callable[[], T]) -> T:
+        """Make a call that needs disk space, and repeat it if `make_room` has found some."""
+        try:
+            return write()
+        except OSError as error:
+            if error.errno not in NO_SPACE or not self.make_room(path):
+                raise
+        return write()
+
     def _with_room(self, call: Callable[[], T]) -> T:
         """Make a call that needs a descriptor. If the process has none left, free some."""
         while True:
@@ -215,11 +233,16 @@ class PooledFile:
 
     def pwrite(self, data: Buffer, position: int) -> None:
         held = self._held or self._hold()
-        held.file.pwrite(data, position)
+        try:  # `with_space` without its two calls: each append passes here
+            held.file.pwrite(data, position)
+        except OSError as error:
+            if error.errno not in NO_SPACE or not self._pool.make_room(self.path):
+                raise
+            held.file.pwrite(data, position)
 
     def pwritev(self, buffers: Sequence[Buffer], position: int) -> None:
         held = self._hold()
-        held.file.pwritev(buffers, position)
+        self._pool.with_space(self.path, lambda: held.file.pwritev(buffers, position))
 
     def pwritev_durably(self, buffers: Sequence[Buffer], position: int) -> None:
         held = self._hold()

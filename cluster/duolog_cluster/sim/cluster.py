@@ -193,6 +193,7 @@ class SimCluster:
             "zookeeper_session_timeout_ms": 4_000,
             "log_journal_bytes": 4_096,
             "log_max_open_files": 8,
+            "log_reserve_bytes": 4_096,
             **settings,
         }
         dependencies = _dependencies(member)

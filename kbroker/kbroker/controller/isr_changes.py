@@ -66,6 +66,7 @@ def isr_change(
         tuple([epochs.get(each, -1) for each in isr]),
         eligible_after(partition, isr, min_isr),
         partition.assignment if partition.was_reassigned else None,
+        partition.unclean_epoch,
     )
 
 

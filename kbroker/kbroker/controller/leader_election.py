@@ -4,15 +4,18 @@ A member of the ISR is *steady* if it has been registered without interruption s
 ISR. A member that has registered again was possibly restarted: the leader may not know yet that it
 has to fetch the last records again. Replicas are tried in the order of the assignment.
 
+A member that was killed since it joined is *unproven*: its directory can be a copy from the time
+when it ran. It leads only after a comparison with the log of a second member, if there is one.
+
 Source: Kafka `PartitionLeaderElectionAlgorithms`; KIP-903, KIP-966.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from .metadata_image import NO_LEADER, BrokerInfo, PartitionImage
+from .metadata_image import NO_LEADER, BrokerInfo, LogEnd, PartitionImage
 
 
 class Election(NamedTuple):
@@ -56,54 +59,107 @@ def next_election(
     *,
     unclean: bool = False,
     loses_unsynced: bool = False,
+    min_isr: int = 1,
 ) -> Election:
     """Return the leader and the ISR that an existing partition should have.
 
     The leader stays if it is steady. Otherwise the leader is, in this order: a steady member of the
     ISR; a member that has registered again with a complete log; an eligible leader replica with a
-    complete log; if `unclean`, any live replica, preferably one that was in sync and still has its
-    data directory. A stopping broker leads only if no other can. Without a candidate the partition
-    has no leader, and the ISR stays unchanged, because its members have all acknowledged records.
+    complete log; the unproven one with the longest log; if `unclean`, the result of
+    `unclean_election`. A broker that stops or has a full disk leads only if no other can. Without a
+    candidate the partition has no leader, and the ISR stays unchanged, because its members have
+    all acknowledged records.
 
     `loses_unsynced`: the topic acknowledges records before they are synced, so a member has no
     complete log after a failure of its machine.
     """
-
-    def unless_stopping(candidates: Sequence[int]) -> Sequence[int]:
-        return [each for each in candidates if not brokers[each].is_stopping] or candidates
-
-    steady = steady_members(partition, brokers)
-    isr = unless_stopping(steady)
-    if partition.leader_id in isr:
-        return Election(partition.leader_id, tuple(isr))
+    min_isr = min(min_isr, len(partition.replicas) - len(partition.adding_replicas))
+    isr = _available(steady_members(partition, brokers), brokers, min_isr)
+    if isr:
+        return _with_leader((partition.leader_id, *partition.replicas), isr, brokers)
     joined = _joined_epochs(partition)
-
-    def with_log(members: Iterable[int], *, loses_unsynced: bool) -> Sequence[int]:
-        return unless_stopping(
-            [
-                each
-                for each in members
-                if each in brokers
-                and (
-                    len(partition.replicas) == 1
-                    or brokers[each].has_log_since(joined[each], loses_unsynced=loses_unsynced)
-                )
-            ]
-        )
-
+    is_alone = len(partition.replicas) == 1
+    complete = [
+        each
+        for each, epoch in joined.items()
+        if each in brokers
+        and (is_alone or brokers[each].has_log_since(epoch, loses_unsynced=loses_unsynced))
+    ]
+    proven = [each for each in complete if joined[each] >= brokers[each].kill_epoch]
     isr = (
-        isr
-        or with_log(partition.isr, loses_unsynced=loses_unsynced)
-        or with_log(joined, loses_unsynced=loses_unsynced)[:1]
+        _available([each for each in proven if each in partition.isr], brokers, min_isr)
+        or _available(proven, brokers, 1)[:1]
+        or _longest(complete, brokers, has_absent=not joined.keys() <= brokers.keys())
     )
-    for replica in partition.replicas:
-        if replica in isr:
-            return Election(replica, tuple(isr))
-    if unclean:
-        live = unless_stopping([each for each in partition.replicas if each in brokers])
-        for replica in with_log(joined, loses_unsynced=False) or live:
-            return Election(replica, (replica,), is_unclean=True)
+    if isr:
+        return _with_leader(partition.replicas, isr, brokers)
+    if unclean and len(complete) < 2:  # two members are about to report their logs
+        return unclean_election(partition, brokers)
     return Election(NO_LEADER, partition.isr)
+
+
+def unclean_election(partition: PartitionImage, brokers: Mapping[int, BrokerInfo]) -> Election:
+    """Elect the live replica with the longest log, which may lack acknowledged records.
+
+    While a log is not reported, a replica that was in sync and has its data directory goes first.
+    """
+    joined = _joined_epochs(partition)
+    live = _available([each for each in partition.replicas if each in brokers], brokers, None)
+    ends = _log_ends(live, brokers)
+    kept = [
+        each
+        for each, epoch in joined.items()
+        if each in live and brokers[each].has_log_since(epoch, loses_unsynced=False)
+    ]
+    if kept and len(ends) < len(live):
+        return Election(kept[0], (kept[0],), is_unclean=True)
+    if not live:
+        return Election(NO_LEADER, partition.isr)
+    leader_id = max([*kept, *live], key=lambda each: ends.get(each, LogEnd(-1, -1)))
+    return Election(leader_id, (leader_id,), is_unclean=True)
+
+
+def _available(
+    members: Sequence[int], brokers: Mapping[int, BrokerInfo], min_isr: int | None
+) -> Sequence[int]:
+    """Omit stopping brokers unless all stop, and those with full disks if `min_isr` remain.
+
+    In a smaller ISR, the groups could not use the reserves of the full disks for their commits.
+    """
+    running = [each for each in members if not brokers[each].is_stopping] or members
+    with_room = [each for each in running if not brokers[each].is_full]
+    return with_room if min_isr is not None and len(with_room) >= min_isr else running
+
+
+def _with_leader(
+    order: Sequence[int], isr: Sequence[int], brokers: Mapping[int, BrokerInfo]
+) -> Election:
+    candidates = [each for each in isr if not brokers[each].is_full] or isr
+    return Election(next((each for each in order if each in candidates), candidates[0]), tuple(isr))
+
+
+def _longest(
+    unproven: Sequence[int], brokers: Mapping[int, BrokerInfo], *, has_absent: bool
+) -> Sequence[int]:
+    """Return the members with the longest log; none before two logs can be compared.
+
+    `has_absent`: another replica with all acknowledged records can return.
+    """
+    if len(unproven) == 1 and not has_absent:
+        return unproven
+    ends = _log_ends(unproven, brokers)
+    if len(ends) < 2:
+        return ()
+    return [each for each, end in ends.items() if end == max(ends.values())]
+
+
+def _log_ends(members: Sequence[int], brokers: Mapping[int, BrokerInfo]) -> dict[int, LogEnd]:
+    return {each: end for each in members if (end := brokers[each].log_end) is not None}
+
+
+def awaited_replicas(partition: PartitionImage, live: Collection[int]) -> list[int]:
+    """Return the brokers that are down and have all acknowledged records of a partition."""
+    return [each for each in _joined_epochs(partition) if each not in live]
 
 
 def eligible_after(

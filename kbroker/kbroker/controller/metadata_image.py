@@ -19,6 +19,18 @@ THIS_EPOCH: Final = 0
 """In a registration, stands for its own broker epoch, which is unknown before it is written."""
 
 
+class LogEnd(NamedTuple):
+    """The end of a replica's log. The larger one of two logs has all committed records of both."""
+
+    last_epoch: int
+    """Leader epoch of the last record; -1 if there is none."""
+    end_offset: int
+
+
+LogEnds = Mapping[tuple[str, int], tuple[int, LogEnd]]
+"""By topic id and partition: a leader epoch in which a log does not change, and the log's end."""
+
+
 class BrokerInfo(NamedTuple):
     """A registered broker."""
 
@@ -46,6 +58,17 @@ class BrokerInfo(NamedTuple):
     """Highest levels that the release of the broker supports."""
     holds_features: bool = False
     """The broker forbids the controller to raise the levels without a request."""
+    kill_epoch: int = -1
+    """First broker epoch after the last start without a clean stop before it; -1 if there was none.
+
+    The directory can then be a copy that was made while the broker ran.
+    """
+    is_full: bool = False
+    """The disk of the broker is full, so it leaves the ISRs that do not need it."""
+    log_ends: LogEnds = MappingProxyType({})
+    """The ends of the logs that wait for an election."""
+    log_end: LogEnd | None = None
+    """Set by `MetadataImage.brokers_for`: the current entry of `log_ends` for one partition."""
 
     def has_log_since(self, epoch: int, *, loses_unsynced: bool) -> bool:
         """Return whether the broker still has the records it stored in this broker epoch.
@@ -110,6 +133,8 @@ class PartitionImage(NamedTuple):
     They have left an ISR that is smaller than `min.insync.replicas` since then. The high watermark
     stands still meanwhile, so they have all records below it.
     """
+    unclean_epoch: int = -1
+    """Leader epoch of the last unclean election; -1 if there was none."""
 
     @property
     def assignment(self) -> Assignment:
@@ -179,11 +204,17 @@ class MetadataImage(NamedTuple):
         )
 
     def brokers_for(self, topic: str, partition: int) -> Mapping[int, BrokerInfo]:
-        """Return the brokers with the `directory_epoch` that applies to one partition."""
+        """Return the brokers with the `directory_epoch` and the `log_end` of one partition."""
         brokers = self.brokers
-        for each in self.brokers.values():
+        for key, each in self.brokers.items():
             if each.lost_logs and (epoch := each.lost_logs.get((topic, partition))):
-                brokers = {**brokers, each.broker_id: each._replace(directory_epoch=epoch)}
+                epoch = max(epoch, each.directory_epoch)
+                brokers = {**brokers, key: brokers[key]._replace(directory_epoch=epoch)}
+            if each.log_ends:
+                known = self.topics[topic]
+                found = each.log_ends.get((known.topic_id, partition))
+                if found and found[0] == known.partitions[partition].leader_epoch:
+                    brokers = {**brokers, key: brokers[key]._replace(log_end=found[1])}
         return brokers
 
 

@@ -11,7 +11,7 @@ from enum import IntEnum
 from duolog_protocol.broker.admin_messages import NewPartitions
 from duolog_protocol.error_codes import KafkaErrorCode
 
-from .leader_election import Election, next_election, steady_members
+from .leader_election import Election, next_election, steady_members, unclean_election
 from .metadata_image import NO_LEADER, MetadataImage, PartitionImage, TopicImage
 from .planning import (
     DEFAULT_RULES,
@@ -118,18 +118,19 @@ def requested_election(
         preferred = partition.replicas[0]
         is_needed = partition.leader_id != preferred
         steady = steady_members(partition, image.brokers)
-        can_lead = preferred in steady and not image.brokers[preferred].is_stopping
+        broker = image.brokers[preferred] if preferred in steady else None
+        can_lead = broker is not None and not (broker.is_stopping or broker.is_full)
         election = Election(preferred if can_lead else NO_LEADER, steady)
         code = KafkaErrorCode.PREFERRED_LEADER_NOT_AVAILABLE
         text = f"the preferred leader, broker {preferred}, is not available or not in sync"
     else:
         is_needed = partition.leader_id not in image.brokers
+        brokers = image.brokers_for(topic, number)
         election = next_election(
-            partition,
-            image.brokers_for(topic, number),
-            unclean=True,
-            loses_unsynced=rules.loses_unsynced,
+            partition, brokers, loses_unsynced=rules.loses_unsynced, min_isr=rules.min_isr
         )
+        if election.leader_id == NO_LEADER:
+            election = unclean_election(partition, brokers)
         code = KafkaErrorCode.ELIGIBLE_LEADERS_NOT_AVAILABLE
         text = "no replica of the partition is available"
     if not is_needed:

@@ -22,7 +22,14 @@ from duolog_protocol.errors import ConfigError
 from ..partitions.topic_config import TopicConfig
 from . import znodes
 from .leader_election import Election, eligible_after, first_leader, next_election, steady_members
-from .metadata_image import NO_LEADER, Assignment, MetadataImage, PartitionImage, TopicImage
+from .metadata_image import (
+    NO_LEADER,
+    Assignment,
+    BrokerInfo,
+    MetadataImage,
+    PartitionImage,
+    TopicImage,
+)
 from .replica_placement import place_replicas
 from .topic_names import MAX_NEW_PARTITIONS, colliding_name, name_problem
 
@@ -105,6 +112,7 @@ class StateChange(NamedTuple):
     eligible: tuple[tuple[int, int], ...] = ()
     assignment: Assignment | None = None
     """None if the partition was never reassigned."""
+    unclean_epoch: int = -1
 
     @property
     def path(self) -> str:
@@ -122,6 +130,7 @@ class StateChange(NamedTuple):
             self.isr_epochs,
             self.eligible,
             self.assignment,
+            self.unclean_epoch,
         )
 
     def applied_to(self, before: PartitionImage, version: int, zxid: int) -> PartitionImage:
@@ -138,6 +147,7 @@ class StateChange(NamedTuple):
             state_zxid=zxid,
             isr_epochs=self.isr_epochs,
             eligible=self.eligible,
+            unclean_epoch=self.unclean_epoch,
         )
 
 
@@ -290,30 +300,44 @@ def elections(
     leader stays, brokers that are not in sync any more leave the ISR in the same leader epoch.
     """
     changes: list[StateChange] = []
+    with_room = {key for key, each in image.brokers.items() if not each.is_full}
     for topic in image.topics.values():
         rules = defaults.of(topic)
         for number, partition in topic.partitions.items():
             if partition.partition_epoch == NO_STATE:
-                first = first_leader(partition.replicas, image.brokers)
+                first = first_leader(partition.replicas, with_room)
+                first = first or first_leader(partition.replicas, image.brokers)
                 if first is not None:
                     changes.append(
                         state_change(topic.name, number, partition, first, image, controller_epoch)
                     )
                 continue
+            brokers = image.brokers_for(topic.name, number)
             election = next_election(
                 partition,
-                image.brokers_for(topic.name, number),
+                brokers,
                 unclean=rules.is_unclean_allowed,
                 loses_unsynced=rules.loses_unsynced,
+                min_isr=rules.min_isr,
             )
             has_lower_min_isr = partition.eligible and len(partition.isr) >= rules.min_isr
-            if has_lower_min_isr or is_change(partition, election, image):
+            is_behind = (
+                brokers is not image.brokers
+                and _newest_epoch(partition, brokers) > partition.leader_epoch
+            )
+            if has_lower_min_isr or is_behind or is_change(partition, election, image):
                 changes.append(
                     state_change(
                         topic.name, number, partition, election, image, controller_epoch, rules
                     )
                 )
     return changes
+
+
+def _newest_epoch(partition: PartitionImage, brokers: Mapping[int, BrokerInfo]) -> int:
+    """Return the highest leader epoch in use. Logs have higher ones if zkserver was restored."""
+    logged = [each.log_end.last_epoch for each in brokers.values() if each.log_end]
+    return max([partition.leader_epoch, *logged])
 
 
 def is_change(partition: PartitionImage, election: Election, image: MetadataImage) -> bool:
@@ -341,6 +365,9 @@ def state_change(
     stays = leader_id == partition.leader_id and leader_id in steady_members(
         partition, image.brokers
     )
+    leader_epoch = _newest_epoch(partition, image.brokers_for(topic, number))
+    if not stays or leader_epoch > partition.leader_epoch:
+        leader_epoch += 1
     if leader_id == NO_LEADER:
         isr_epochs = partition.isr_epochs
     else:
@@ -349,13 +376,14 @@ def state_change(
         topic,
         number,
         leader_id,
-        partition.leader_epoch if stays else partition.leader_epoch + 1,
+        leader_epoch,
         isr,
         partition.partition_epoch,
         controller_epoch,
         isr_epochs,
         () if is_unclean else eligible_after(partition, isr, rules.min_isr),
         partition.assignment if partition.was_reassigned else None,
+        leader_epoch if is_unclean else partition.unclean_epoch,
     )
 
 

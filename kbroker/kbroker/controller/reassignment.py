@@ -125,7 +125,7 @@ def _step(
         return None
     rules = defaults.of(image.topics[topic])
     change = state_change(topic, number, partition, election, image, controller_epoch, rules)
-    return change._replace(leader_epoch=partition.leader_epoch + 1)
+    return change._replace(leader_epoch=max(change.leader_epoch, partition.leader_epoch + 1))
 
 
 def changed_topics(image: MetadataImage, changes: Iterable[StateChange]) -> dict[str, bytes]:

@@ -20,11 +20,20 @@ from duolog_protocol.types import Stat
 
 from .features import NO_FEATURES, Features
 from .listeners import PLAINTEXT, Listener, parse_listener
-from .metadata_image import NO_LEADER, THIS_EPOCH, Assignment, BrokerInfo, PartitionImage
+from .metadata_image import (
+    NO_LEADER,
+    THIS_EPOCH,
+    Assignment,
+    BrokerInfo,
+    LogEnd,
+    LogEnds,
+    PartitionImage,
+)
 
 CONTROLLER: Final = "/controller"
 CONTROLLER_EPOCH: Final = "/controller_epoch"
 BROKER_IDS: Final = "/brokers/ids"
+BROKER_RUNS: Final = "/brokers/runs"
 BROKER_SEQID: Final = "/brokers/seqid"
 TOPICS: Final = "/brokers/topics"
 TOPIC_CONFIGS: Final = "/config/topics"
@@ -51,6 +60,7 @@ PERSISTENT_PARENTS: Final = (
     TOPICS,
     CONFIG_CHANGES,
     DELETE_TOPICS,
+    BROKER_RUNS,
     BROKER_SEQID,
     "/isr_change_notification",
     "/log_dir_event_notification",
@@ -72,6 +82,11 @@ class CorruptZnodeError(CorruptRecordError):
 def broker_path(broker_id: int) -> str:
     """Path of a broker's registration, an ephemeral znode."""
     return f"{BROKER_IDS}/{broker_id}"
+
+
+def run_path(broker_id: int) -> str:
+    """Path of the last mark that a broker has written to its directory."""
+    return f"{BROKER_RUNS}/{broker_id}"
 
 
 def topic_path(topic: str) -> str:
@@ -128,11 +143,14 @@ def encode_broker(
     protocols: Mapping[str, str] | None = None,
     features: Features = NO_FEATURES,
     holds_features: bool = False,
+    kill_epoch: int = -1,
+    is_full: bool = False,
+    log_ends: LogEnds | None = None,
 ) -> bytes:
     """Encode a broker's registration, version 5.
 
     `log_epochs` has the directory epoch and the crash epoch. Kafka has no fields for them, for
-    `lost_logs`, `is_stopping` and `holds_features`.
+    `lost_logs`, `is_stopping` and the arguments from `holds_features` on.
     """
     listeners = listeners or (Listener(PLAINTEXT, host, port),)
     value: dict[str, Any] = {
@@ -159,6 +177,13 @@ def encode_broker(
         value["lost_logs"] = [(*key, epoch) for key, epoch in lost_logs.items()]
     if is_stopping:
         value["stopping"] = True
+    if kill_epoch != -1:
+        value["kill_epoch"] = kill_epoch
+    if is_full:
+        value["disk_full"] = True
+    for (topic_id, number), (leader_epoch, end) in (log_ends or {}).items():
+        rows = value.setdefault("log_ends", {}).setdefault(topic_id, [])
+        rows.append((number, leader_epoch, *end))
     return _encode(value)
 
 
@@ -199,7 +224,32 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
         },
         Features.of(levels),
         value.get("holds_features") is True,
+        log_epoch("kill_epoch"),
+        value.get("disk_full") is True,
+        _log_ends(path, _field(path, value, "log_ends", dict)) if "log_ends" in value else {},
     )
+
+
+def _log_ends(path: str, topics: Mapping[str, Any]) -> LogEnds:
+    found: dict[tuple[str, int], tuple[int, LogEnd]] = {}
+    for topic_id in topics:
+        for row in _field(path, topics, topic_id, list):
+            if type(row) is not list or [*map(type, row)] != [int] * 4 or row[2] >= _EPOCH_MAX:
+                raise CorruptZnodeError(path, 0, "its log_ends has a row without four numbers")
+            found[topic_id, row[0]] = row[1], LogEnd(row[2], row[3])
+    return found
+
+
+def encode_mark(mark: tuple[int, int]) -> bytes:
+    """Encode the mark of a broker's directory, version 1: a broker epoch and a counter."""
+    return _encode({"version": 1, "broker_epoch": mark[0], "count": mark[1]})
+
+
+def decode_mark(broker_id: int, data: bytes | None) -> tuple[int, int]:
+    """Decode the mark of a broker's directory."""
+    path = run_path(broker_id)
+    value = _decode(path, data)
+    return _field(path, value, "broker_epoch", int), _field(path, value, "count", int)
 
 
 def encode_features(features: Features) -> bytes:
@@ -304,10 +354,11 @@ def encode_state(
     isr_epochs: tuple[int, ...] = (),
     eligible: tuple[tuple[int, int], ...] = (),
     assignment: Assignment | None = None,
+    unclean_epoch: int = -1,
 ) -> bytes:
     """Encode a partition's state, version 1.
 
-    Kafka does not have the last three fields and ignores them. Empty ones are left out.
+    Kafka does not have the last four fields and ignores them. Empty ones are left out.
     """
     value: dict[str, Any] = {
         "controller_epoch": controller_epoch,
@@ -322,6 +373,8 @@ def encode_state(
         value["eligible"] = eligible
     if assignment is not None:
         value["assignment"] = assignment._asdict()
+    if unclean_epoch >= 0:
+        value["unclean_epoch"] = unclean_epoch
     return _encode(value)
 
 
@@ -355,6 +408,8 @@ def decode_state(
         if not all(type(each) is list and [*map(type, each)] == [int, int] for each in pairs):
             raise CorruptZnodeError(path, 0, "its eligible is not a list of ids with epochs")
         state = state._replace(eligible=tuple(map(tuple, pairs)))
+    if "unclean_epoch" in value:
+        state = state._replace(unclean_epoch=_number(path, value, "unclean_epoch", 0, _EPOCH_MAX))
     if "assignment" in value:
         found = _field(path, value, "assignment", dict)
         assignment = Assignment(

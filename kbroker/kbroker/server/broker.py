@@ -59,6 +59,8 @@ from .apis.transaction_apis import TransactionApis
 from .control.access_store import AccessStore
 from .control.broker_settings import BrokerSettings
 from .control.cluster_control import ClusterControl
+from .control.directory_marks import DirectoryMarks
+from .control.disk_reports import DiskReports
 from .control.registrar import Registrar
 from .control.registration import Registration
 from .control.session_file import SESSION_FILE as SESSION_FILE  # noqa: PLC0414 - a public name
@@ -70,6 +72,7 @@ from .coordinators.internal_topic import InternalTopic
 from .logs.failures import LOCK_FILE
 from .logs.log_cleaner import LogCleaner
 from .logs.log_manager import LogManager
+from .logs.space import CHECK_MS
 from .metrics.problems import SAMPLE_MS, Problems
 from .metrics.values import metrics_endpoint
 from .network.addresses import Addresses
@@ -86,6 +89,7 @@ from .timers import DeadlineTimer, Periodic, run_periodically
 STOP_SECONDS: Final = 5.0
 SYNC_RETRY_SECONDS: Final = 0.1
 HAND_OVER_SECONDS: Final = 5.0
+FREE_SPACE_MS: Final = 2_000
 PRODUCER_CHECK_SECONDS: Final = 600.0
 
 
@@ -121,6 +125,7 @@ class Broker:
         self._servers: list[asyncio.Server] = []
         self._boot_id = boot_id or machine_boot_id()
         self._continuity: Continuity | None = None
+        self._marks: DirectoryMarks
         self._disk = disk
         self._clock = clock
         self._rng = rng
@@ -148,6 +153,7 @@ class Broker:
             retry_later=lambda call: self._loop.call_later(SYNC_RETRY_SECONDS, call),
             journal_bytes=config.log_journal_bytes,
             max_open_files=config.log_max_open_files,
+            reserve_bytes=config.log_reserve_bytes,
         )
         self._dialer = dialer_of(config, clock, log)
         self._zk_access = ZkAccess(config, clock, log)
@@ -179,6 +185,7 @@ class Broker:
             replication=self._replication,
             is_rack_aware=bool(config.replica_selector_class),
         )
+        self.replicas.roles.accepts_older_metadata = config.accept_older_metadata
         self.cleaner = LogCleaner(
             self.logs,
             compaction or disk,
@@ -250,6 +257,7 @@ class Broker:
             await self._finish_requests()
             await connections.end_pending()
             connections.close()
+            await self._mark_stop(zk)
             if await zk.close():
                 self._session.remove()  # if it is not closed, the next process closes it
             await self._close_logs()
@@ -317,6 +325,7 @@ class Broker:
             tasks.create_task(self._access.run(), name="access"),
             tasks.create_task(self._zk_access.close_znodes(zk), name="znodes"),
             tasks.create_task(self._run_control(), name="control"),
+            tasks.create_task(self.control.link.write_marks(), name="marks"),
             tasks.create_task(self._admit_kafka_clients(), name="admission"),
             tasks.create_task(run_periodically(jobs, self._clock), name="upkeep"),
             tasks.create_task(self._groups.run(), name="groups"),
@@ -357,6 +366,20 @@ class Broker:
                 await self.control.hand_over()
         except (Error, TimeoutError) as error:
             self._log.warning("leaderships_not_handed_over", error=str(error) or "timeout")
+
+    async def _mark_stop(self, zk: ZkClient) -> None:
+        """Record that no record follows, so that the next start needs no comparison of logs."""
+        assert self.control is not None
+        registrar = self.control.link.registrar
+        if zk.state is not SessionState.CONNECTED or registrar.epoch == -1 or self._halted.done():
+            return
+        try:
+            async with asyncio.timeout(STOP_SECONDS):
+                await self._marks.write(registrar.broker_id, registrar.epoch, has_stopped=True)
+        except StorageError:
+            raise
+        except (Error, TimeoutError) as error:
+            self._log.warning("stop_not_marked", error=str(error) or "timeout")
 
     async def _admit_kafka_clients(self) -> None:
         assert self.control is not None and self.connections is not None
@@ -456,6 +479,15 @@ class Broker:
         settings = BrokerSettings(
             replace(config, port=self.port), throttles, ignores_case=ignores_case
         )
+        assert self._continuity is not None
+        self._marks = DirectoryMarks(
+            zk,
+            self.logs,
+            self._continuity,
+            accepts_older_metadata=config.accept_older_metadata,
+            clock=self._clock,
+            log=self._log,
+        )
         registrar = Registrar(
             zk,
             self._registration(broker_id),
@@ -465,6 +497,7 @@ class Broker:
             log=self._log,
             on_identity=self._on_identity,
             close_session=self._close_session,
+            marks=self._marks,
         )
         self.control = control = ClusterControl(
             zk,
@@ -476,6 +509,9 @@ class Broker:
             log=self._log,
             dialer=self._dialer,
         )
+        DiskReports(control, self._marks, self.replicas.faults, self.logs.space)
+        control.link.add_report(control.producer_ids.prepare)
+        control.producer_ids.last_logged_id = self.replicas.last_producer_id
         topic_creation = TopicCreation(control, config, self._dialer)
         config_apis = ConfigApis(control, control, settings, self._addresses)
         topic_apis = TopicApis(
@@ -596,6 +632,9 @@ class Broker:
             ),
             Periodic(logs.unlink_deleted, checkpoint_ms),
             Periodic(lambda: logs.checkpoint(replicas.all_high_watermarks()), checkpoint_ms),
+            Periodic(self._marks.write_if_grown, checkpoint_ms),
+            Periodic(logs.space.check, CHECK_MS, first_ms=1),
+            Periodic(lambda: logs.free_space(replicas.all_high_watermarks), FREE_SPACE_MS),
             Periodic(self.problems.sample, SAMPLE_MS),
             Periodic(self.cleaner.start, config.log_cleaner_backoff_ms),
             Periodic(

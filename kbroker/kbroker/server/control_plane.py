@@ -6,7 +6,8 @@ control plane (all modules that use zkserver) calls `DataPlane`. Neither imports
 
 from __future__ import annotations
 
-from typing import Protocol
+from collections.abc import Callable
+from typing import Final, Protocol
 
 from duolog_protocol.broker.admin_messages import (
     AlterConfigsResult,
@@ -25,7 +26,13 @@ from duolog_protocol.broker.broker_messages import (
 from duolog_protocol.broker.cluster_messages import UpdateFeaturesRequest, UpdateFeaturesResponse
 from duolog_protocol.types import TopicPartition
 
-from ..controller.metadata_image import MetadataImage
+from ..controller.metadata_image import LogEnds, MetadataImage
+
+OLDER_METADATA_ADVICE: Final = (
+    "the data of zkserver is older than this directory. Start zkserver with its current data. If "
+    "that is lost, start all brokers once with the setting accept_older_metadata=true, and follow "
+    "docs/operate/backup.md"
+)
 
 
 class ControlPlane(Protocol):
@@ -143,6 +150,13 @@ class DataPlane(Protocol):
         """
         ...
 
+    def detach(self) -> None:
+        """Continue in the present roles without zkserver, until `fence`.
+
+        No ISR changes, and each record waits for all replicas in sync.
+        """
+        ...
+
     def fence(self, reason: str) -> None:
         """Refuse produce requests with a retriable error until `unfence`.
 
@@ -153,4 +167,22 @@ class DataPlane(Protocol):
 
     def unfence(self, broker_epoch: int) -> None:
         """Accept produce requests again: the broker is registered with this broker epoch."""
+        ...
+
+
+class FaultyReplicas(Protocol):
+    """The facts about this broker's logs that elections need."""
+
+    on_changed: Callable[[], object]
+
+    def new_losses(self) -> list[TopicPartition]:
+        """Return the logs that should count as lost from now on."""
+        ...
+
+    def on_lost(self, keys: list[TopicPartition], broker_epoch: int) -> None:
+        """Record that the next registration after `broker_epoch` names these logs."""
+        ...
+
+    def log_ends(self) -> LogEnds:
+        """Return the ends of the logs that wait for an election."""
         ...

@@ -128,6 +128,11 @@ def write_table(files: Files, path: str, rows: Sequence[Sequence[object]]) -> No
 def read_table(files: Files, path: str, *, columns: int) -> list[list[str]]:
     """Return the rows of a checkpoint file. Raises FileNotFoundError, CheckpointFormatError."""
     lines = read_text(files, path).split("\n")
+    if path.endswith(RECOVERY_POINT_FILE) and len(lines) > 2:
+        # An operator may delete a line, which is safe: recovery then checks that whole log.
+        lines = [*filter(None, map(str.strip, lines)), ""]
+        if len(lines) > 2 and lines[1].isascii() and lines[1].isdecimal():
+            lines[1] = str(min(int(lines[1]), len(lines) - 3))
     if lines[0] != _TABLE_VERSION:
         raise CheckpointFormatError(path, 1, f"version {lines[0][:20]!r} is not {_TABLE_VERSION!r}")
     if len(lines) < 3 or not lines[1].isascii() or not lines[1].isdecimal():
@@ -285,11 +290,16 @@ class PartitionCheckpoints:
     def stage_cleaned_offset(self, offset: int) -> None:
         self._all.cleaned_offsets.stage(self._key, offset)
 
+    def lower_high_watermark(self, offset: int) -> None:
+        """Reduce the high watermark to `offset`, durably: other records will follow there."""
+        self._all.high_watermarks.lower(self._key, offset)
+
     def lower_recovery_point(self, offset: int) -> None:
-        """Reduce the recovery point and the compacted offset to `offset`, durably.
+        """Reduce the recovery point, the high watermark and the compacted offset, durably.
 
         Must be complete before a truncation changes the log.
         """
+        self.lower_high_watermark(offset)
         self._all.recovery_points.lower(self._key, offset)
         self._all.cleaned_offsets.lower(self._key, offset)
 

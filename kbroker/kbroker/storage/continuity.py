@@ -4,7 +4,8 @@ The registration of the broker has these epochs, so that the controller does not
 that has lost acknowledged records. A new directory has lost all records. A directory has lost its
 unsynced records if the machine has booted since a broker ended without a clean shutdown. A killed
 process alone loses nothing, because the page cache survives it. A single log is lost if it has a
-checkpoint but no directory.
+checkpoint but no directory, or if it is damaged. A directory that is an older copy counts as new;
+`last_run` tells that.
 
 Source: KIP-966, which counts every unclean shutdown as a loss.
 """
@@ -14,9 +15,11 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from duolog_protocol.checksums import crc32c
 from duolog_runtime.files import Files
 
 from .checkpoints import CheckpointFormatError, read_table, write_table
+from .last_run import LastRun, Mark
 
 CONTINUITY_FILE: Final = "log-continuity"
 THIS_EPOCH: Final = 0
@@ -44,6 +47,13 @@ class Continuity:
         self.directory_epoch = THIS_EPOCH
         self.crash_epoch = -1
         self.log_epochs: dict[tuple[str, int], int] = {}
+        self.last_run = LastRun(files, directory)
+        run = self.last_run.run
+        has_stopped = run.has_stopped if self.last_run.exists else was_clean
+        self.kill_epoch = run.kill_epoch if has_stopped else THIS_EPOCH
+        self._boot = crc32c(boot_id.encode())
+        self.has_whole_writes = run.recovered_boot == self._boot
+        """No power failure can have torn a write, so an invalid batch before others is damage."""
         if not files.exists(self._path):
             return
         try:
@@ -54,11 +64,30 @@ class Continuity:
             raise CheckpointFormatError(self._path, 3, "a row or a number is missing") from error
         if last_boot_id != boot_id and not was_clean:
             self.crash_epoch = THIS_EPOCH
-        self.log_epochs |= dict.fromkeys(lost, THIS_EPOCH)
-        if len(self.log_epochs) > _MAX_LOST_LOGS:
-            self.directory_epoch, self.log_epochs = THIS_EPOCH, {}
         if last_boot_id != boot_id or lost:
-            self._write()
+            self.lose_logs(lost)
+
+    @property
+    def is_new(self) -> bool:
+        """Whether the next registration says that the directory has none of its earlier records."""
+        return self.directory_epoch == THIS_EPOCH
+
+    @property
+    def has_new_loss(self) -> bool:
+        """Whether the controller learns of a loss only from the next registration."""
+        return THIS_EPOCH in (self.directory_epoch, self.crash_epoch, *self.log_epochs.values())
+
+    def lose_logs(self, lost: Collection[tuple[str, int]]) -> None:
+        """Record that these logs lack records which they had."""
+        logs = self.log_epochs | dict.fromkeys(lost, THIS_EPOCH)
+        if len(logs) > _MAX_LOST_LOGS:
+            self.lose_directory()
+        else:
+            self._replace(self.directory_epoch, self.crash_epoch, logs)
+
+    def lose_directory(self) -> None:
+        """Record that any log may lack records which it had."""
+        self._replace(THIS_EPOCH, -1, {})
 
     def on_registered(self, broker_epoch: int) -> None:
         """Record the first broker epoch after a loss, before the logs get any new record."""
@@ -66,13 +95,39 @@ class Continuity:
         def known(epoch: int) -> int:
             return broker_epoch if epoch == THIS_EPOCH else epoch
 
-        if THIS_EPOCH in (self.directory_epoch, self.crash_epoch, *self.log_epochs.values()):
-            self.directory_epoch = known(self.directory_epoch)
-            self.crash_epoch = known(self.crash_epoch)
-            self.log_epochs = {key: known(epoch) for key, epoch in self.log_epochs.items()}
-            self._write()
+        if self.has_new_loss:
+            logs = {key: known(epoch) for key, epoch in self.log_epochs.items()}
+            self._replace(known(self.directory_epoch), known(self.crash_epoch), logs)
+        self.kill_epoch = known(self.kill_epoch)
 
-    def _write(self) -> None:
-        logs = [(*key, epoch) for key, epoch in self.log_epochs.items()]
-        first = self._boot_id, self.directory_epoch, self.crash_epoch
-        write_table(self._files, self._path, [first, *logs])
+    def write_mark(self, broker_epoch: int, *, is_recovered: bool, has_stopped: bool) -> Mark:
+        """Write and return the next mark. `is_recovered`: this process has opened all logs."""
+        run = self.last_run.run
+        mark = max((broker_epoch, 0), (run.mark[0], run.mark[1] + 1))
+        boot = self._boot if is_recovered or self.has_whole_writes else 0
+        self.last_run.write(
+            run._replace(
+                mark=mark, kill_epoch=self.kill_epoch, recovered_boot=boot, has_stopped=has_stopped
+            )
+        )
+        return mark
+
+    def confirm_mark(self, mark: Mark) -> None:
+        """Record that zkserver has stored a mark."""
+        self.last_run.write(self.last_run.run._replace(confirmed=mark))
+
+    def return_to(self, mark: Mark) -> None:
+        """Continue from the mark of a restored zkserver, which no longer knows the right ISRs."""
+        self.lose_directory()
+        self.kill_epoch = THIS_EPOCH
+        self.last_run.write(
+            self.last_run.run._replace(mark=mark, confirmed=mark, has_stopped=False)
+        )
+
+    def _replace(
+        self, directory_epoch: int, crash_epoch: int, log_epochs: dict[tuple[str, int], int]
+    ) -> None:
+        logs = [(*key, epoch) for key, epoch in log_epochs.items()]
+        write_table(self._files, self._path, [(self._boot_id, directory_epoch, crash_epoch), *logs])
+        self.directory_epoch, self.crash_epoch = directory_epoch, crash_epoch
+        self.log_epochs = log_epochs

@@ -20,6 +20,7 @@ from kbroker.storage.checkpoints import CheckpointFormatError, StateFile, encode
 FILE_NAME = "leader-epoch-checkpoint"
 UNDEFINED_EPOCH = -1
 UNDEFINED_OFFSET = -1
+_MAX_EPOCH = 2**31 - 1
 
 Entry = tuple[int, int]
 
@@ -99,6 +100,11 @@ class EpochCache:
         """Return the epoch in which the record at `offset` was written, -1 if unknown."""
         at = bisect_right(self._starts, offset) - 1
         return self._epochs[at] if at >= 0 else UNDEFINED_EPOCH
+
+    def epochs_of(self, start_offset: int, end_offset: int) -> tuple[int, int]:
+        """Return the lowest and the highest epoch that a batch in this range can have."""
+        last = self.epoch_for_offset(end_offset - 1)
+        return self.epoch_for_offset(start_offset), last if last >= 0 else _MAX_EPOCH
 
     def truncate_from_end(self, offset: int) -> None:
         """Remove the epochs that start at `offset` or later, durably."""

@@ -66,6 +66,10 @@ class OffsetIndex:
         at = bisect_right(self.relative_offsets, offset - self.base_offset) - 1
         return self.positions[at] if at >= 0 else 0
 
+    def offset_at(self, position: int) -> int:
+        """Return the last offset of the batch at an indexed position."""
+        return self.base_offset + self.relative_offsets[bisect_right(self.positions, position) - 1]
+
     def indexed_position_up_to(self, position: int) -> int:
         """Return the last indexed batch position up to `position`; 0 if there is none."""
         at = bisect_right(self.positions, position) - 1

@@ -42,6 +42,7 @@ from kbroker.storage.aborted_index import AbortedIndex
 from kbroker.storage.checkpoints import PartitionCheckpoints
 from kbroker.storage.compaction import Compaction, Slice
 from kbroker.storage.compaction_plan import CompactionPlan
+from kbroker.storage.damage import Damage, Expected
 from kbroker.storage.epoch_cache import EpochCache
 from kbroker.storage.flush import FlushTarget, Unsynced
 from kbroker.storage.log_compactor import LogCompactor
@@ -107,6 +108,7 @@ class Log:
         self.is_truncating = False
         self.is_busy = False
         """Set by the owner while steps of `truncation` or `expiry` run: no compaction starts."""
+        self.damage = Damage()
         self.checkpoints = checkpoints
         self.producers = producers
         self.aborted = aborted
@@ -152,6 +154,12 @@ class Log:
     def active_base_offset(self) -> int:
         """The base offset of the active segment. All records below it are in sealed segments."""
         return self.segments.active.base_offset
+
+    @property
+    def saved_start_offset(self) -> int:
+        """The log start offset that a restart would find."""
+        saved = self.checkpoints.log_start_offset or 0
+        return min(max(saved, self.segments.base_offsets[0]), self.log_start_offset)
 
     @property
     def has_files(self) -> bool:
@@ -285,12 +293,21 @@ class Log:
             return LogSlice(start_offset, start_offset, 0, (), ())
         if self.tail.holds(start_offset):
             return self.tail.read(start_offset, max_bytes, end_offset, min_one_batch=min_one_batch)
-        found = self.segments.reader.read(
-            self.segments.items, start_offset, max_bytes, end_offset, min_one_batch=min_one_batch
+        damage, segments = self.damage, self.segments
+        if damage.places:
+            end_offset = damage.sound_end(start_offset, end_offset)
+        try:
+            found = segments.reader.read(
+                segments.items, start_offset, max_bytes, end_offset, min_one_batch=min_one_batch
+            )
+        except CorruptRecordError as error:
+            damage.add(start_offset, error)
+            raise
+        epochs = self.epochs.epochs_of(start_offset, found.end_offset)
+        is_compacted = (
+            self.config.compaction is not None or start_offset < self.checkpoints.cleaned_offset
         )
-        if self.config.compaction is not None or start_offset < self.checkpoints.cleaned_offset:
-            return found._replace(is_compacted=True)
-        return found
+        return LogSlice(*found[:5], is_compacted, Expected(*epochs, damage, damage.generation))
 
     def list_offset(self, timestamp_ms: int, end_offset: int) -> Steps[TimestampAndOffset | None]:
         """Return the result of ListOffsets for a timestamp or a special value from -1 to -6.
@@ -316,7 +333,12 @@ class Log:
             return not (self.offline or self.is_truncating or self.unsynced.generation > generation)
 
         steps = search(self.segments, timestamp_ms, self.log_start_offset)
-        found = yield from guarded(steps, is_valid)
+        try:
+            found = yield from guarded(steps, is_valid)
+        except CorruptRecordError as error:
+            if is_valid():
+                self.damage.report(error)
+            raise
         if found is None or found.offset >= end_offset:
             return None
         return found._replace(leader_epoch=self.epochs.epoch_for_offset(found.offset))
@@ -494,6 +516,7 @@ class Log:
         self.unsynced.close()
         self.tail.clear()
         self.segments.release()
+        self.damage.on_found = None  # ends a reference cycle
         self.offline = self.offline or LogOfflineError(f"{self.directory} is closed")
 
     def check_online(self) -> None:

@@ -12,6 +12,7 @@ from duolog_protocol.batches.records import BatchHeader
 from duolog_protocol.errors import StorageError
 from duolog_runtime.files import Buffer, File
 from kbroker.storage.compaction_plan import CompactionConfig
+from kbroker.storage.damage import DamagedReadError, Expected, sound_prefix
 from kbroker.storage.producer_snapshot import ProducerEntry
 from kbroker.storage.retention import UNLIMITED, StartOffsetReason
 from kbroker.storage.segment import Segment, SegmentLimits
@@ -114,6 +115,8 @@ class LogSlice(NamedTuple):
     regions: Sequence[Region]
     is_compacted: bool = False
     """Whether the regions can have control batches without a record, which a read replaces."""
+    expected: Expected | None = None
+    """Set if there are regions."""
 
     @property
     def has_next_segment(self) -> bool:
@@ -121,7 +124,10 @@ class LogSlice(NamedTuple):
         return len(self.regions) == MAX_REGIONS
 
     def read_cached(self) -> Sequence[Buffer] | None:
-        """Return the batches if they are in memory or in the page cache, else None."""
+        """Return the batches if they are in memory or in the page cache, else None.
+
+        Also returns None if a batch is damaged, which `read` then reports.
+        """
         if not self.regions:
             return self.buffers
         pieces: list[Buffer] = []
@@ -130,10 +136,13 @@ class LogSlice(NamedTuple):
             if data is None:
                 return None
             pieces.append(data)
-        return self._whole(pieces)
+        try:
+            return self._whole(pieces)
+        except DamagedReadError:
+            return None
 
     def read(self) -> Sequence[Buffer]:
-        """Return the batches. May wait for the disk."""
+        """Return the batches. May wait for the disk. Raises DamagedReadError, OSError."""
         if not self.regions:
             return self.buffers
         return self._whole(
@@ -141,9 +150,17 @@ class LogSlice(NamedTuple):
         )
 
     def _whole(self, pieces: list[Buffer]) -> Sequence[Buffer]:
+        expected, offset = self.expected, self.start_offset
+        if expected is not None:
+            if expected.generation != expected.damage.generation:
+                return ()
+            for (file, position, size_bytes), piece in zip(self.regions, pieces, strict=True):
+                sound_bytes, offset = sound_prefix(piece, offset, self.end_offset, expected)
+                if sound_bytes < size_bytes:
+                    raise DamagedReadError(file.path, position + sound_bytes, offset, expected)
         if self.is_compacted:
             pieces = [without_empty_markers(piece) for piece in pieces]
-        return tuple(pieces) if sum(map(len, pieces)) == self.size_bytes else ()
+        return tuple(pieces)
 
 
 class DeletedSegment(NamedTuple):

@@ -10,6 +10,8 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from operator import attrgetter
 
+from duolog_protocol.batches.records import BatchHeader
+from duolog_protocol.errors import CorruptRecordError
 from kbroker.storage.log_types import MAX_REGIONS, LogSlice, Region
 from kbroker.storage.scan import scan_headers
 from kbroker.storage.segment import Segment
@@ -45,7 +47,7 @@ class SegmentReader:
         end_position, next_offset = segment.extent(position, max_bytes, end_offset)
         size_bytes = end_position - position
         if not size_bytes and min_one_batch and position < segment.size_bytes:
-            _, header = next(scan_headers(segment.file, position, segment.size_bytes))
+            header = _header_at(segment, position, start_offset)
             if header.next_offset <= end_offset:
                 size_bytes, next_offset = header.size_bytes, header.next_offset
         if not size_bytes:
@@ -76,7 +78,10 @@ class SegmentReader:
             if following.base_offset >= end_offset:
                 break
             self.note_index_use(following)
-            size_bytes, reached = following.extent(0, max_bytes, end_offset)
+            try:
+                size_bytes, reached = following.extent(0, max_bytes, end_offset)
+            except CorruptRecordError:
+                break  # the next read begins there and reports it
             if size_bytes:
                 regions.append(Region(following.file, 0, size_bytes))
                 next_offset = reached
@@ -126,3 +131,19 @@ class SegmentReader:
         if len(hints) >= _POSITION_HINTS and offset not in hints:
             del hints[next(iter(hints))]
         hints[offset] = (segment, position)
+
+
+def _header_at(segment: Segment, position: int, offset: int) -> BatchHeader:
+    """Return the header of the batch for `offset`. Raises CorruptRecordError.
+
+    A batch that begins later follows a gap of compaction, or its offset is damaged. In that case it
+    overlaps the next batch.
+    """
+    headers = scan_headers(segment.file, position, segment.size_bytes)
+    first = next(headers, None)
+    if first is not None:
+        header = first[1]
+        following = next(headers, None) if header.base_offset > offset else None
+        if following is None or header.next_offset <= following[1].base_offset:
+            return header
+    raise CorruptRecordError(segment.path, position, f"no valid batch for offset {offset}")

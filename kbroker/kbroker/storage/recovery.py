@@ -4,7 +4,8 @@ The recovery point is the offset up to which the log was synced. It is written a
 lowered before a truncation. Therefore:
 
 - Damage at or above the recovery point comes from the crash. The log is truncated there.
-- Damage below it is a loss of synced data: the log is refused with `CorruptRecordError`.
+- Damage below it is a loss of synced data. A batch that still joins its neighbours stays in the
+  log, and reads refuse it. Otherwise the log is refused with `CorruptRecordError`.
 - The result is a prefix of the log. A segment that does not join the one before it is deleted.
 - Indexes, leader epochs and producer state are rebuilt for the part that is checked.
 
@@ -13,10 +14,11 @@ Recovering a log twice gives the same result. Source: Kafka `LogLoader`, KAFKA-3
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from duolog_protocol.batches.records import BatchHeader
 from duolog_protocol.errors import CorruptRecordError
 from duolog_runtime.files import Files
 from duolog_runtime.steps import run_now
@@ -57,6 +59,8 @@ class RecoveryReport:
     scanned_bytes: int = 0
     cut_bytes: int = 0
     deleted_segments: int = 0
+    damage: dict[int, CorruptRecordError] = field(default_factory=dict)
+    """The damaged batches that stay in the log, by their offsets."""
 
 
 def create_log(
@@ -113,14 +117,17 @@ def open_log(
     wall_ms: int,
     tail_budget: TailBudget | None = None,
     report: RecoveryReport | None = None,
+    has_whole_writes: bool = False,
 ) -> Log:
     """Open the log in `directory`. `clean`: the broker found a clean-shutdown file.
 
+    `has_whole_writes`: no power failure has occurred, so only the last batch can be incomplete.
     Raises CorruptRecordError if synced data is damaged or missing, OSError.
     """
     recovery = _Recovery(
         files, directory, config, checkpoints, wall_ms=wall_ms, report=report or RecoveryReport()
     )
+    recovery.has_whole_writes = has_whole_writes
     epochs = recovery.run(clean, producers)
     log = Log(
         files,
@@ -134,6 +141,8 @@ def open_log(
         log_start_offset=recovery.log_start_offset,
         tail_budget=tail_budget,
     )
+    for offset, error in recovery.report.damage.items():
+        log.damage.add(offset, error)
     if not recovery.report.clean and producers.snapshot():
         # Retention may delete the batches that this state was read from.
         try:
@@ -173,6 +182,7 @@ class _Recovery:
         """Changes of the leader epoch in the checked part: epoch, base offset, end offset of the
         batch before."""
         self.report = report
+        self.has_whole_writes = False
 
     def run(self, clean: bool, producers: ProducerStates) -> EpochCache:
         bases = self._segment_files()
@@ -361,7 +371,7 @@ class _Recovery:
     def _scan_segment(self, segment: Segment, latest_epoch: int) -> tuple[int, int]:
         """Check the batches of a segment; return the size of the file and the last leader epoch."""
         size_bytes = segment.start_recovery()
-        for _, _, header in read_batches(segment.file, 0, size_bytes):
+        for header in self._batches_of(segment, size_bytes):
             if header.base_offset < segment.end_offset:
                 break
             if header.last_offset - segment.base_offset > MAX_RELATIVE_OFFSET:
@@ -374,6 +384,30 @@ class _Recovery:
             segment.note_batch(header)
         self.report.scanned_bytes += size_bytes
         return size_bytes, latest_epoch
+
+    def _batches_of(self, segment: Segment, size_bytes: int) -> Iterator[BatchHeader]:
+        """Yield the headers up to the first invalid batch that a crash can explain."""
+        while True:
+            for _, _, header in read_batches(segment.file, segment.size_bytes, size_bytes):
+                yield header
+            position, offset = segment.size_bytes, segment.end_offset
+            headers = scan_headers(segment.file, position, size_bytes)
+            damaged, following = next(headers, None), next(headers, None)
+            if damaged is None or damaged[1].base_offset != offset:
+                return
+            header = damaged[1]
+            if following is None:
+                joins = header.next_offset == self.recovery_point or any(
+                    each.base_offset == header.next_offset for each in self.segments
+                )
+                joins = joins and position + header.size_bytes == size_bytes
+            else:
+                joins = following[1].base_offset == header.next_offset
+            if not (joins and (offset < self.recovery_point or self.has_whole_writes)):
+                return
+            problem = f"the batch with offset {offset} is invalid"
+            self.report.damage[offset] = CorruptRecordError(segment.path, position, problem)
+            yield header
 
     def _refuse_if_synced(self, path: str, position: int, offset: int) -> None:
         if self._holds_synced_data and offset < self.recovery_point:

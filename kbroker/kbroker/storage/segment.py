@@ -65,6 +65,7 @@ class Segment:
 
     __slots__ = (
         "_bytes_since_index_entry",
+        "_damage",
         "_directory",
         "_file",
         "_files",
@@ -130,6 +131,8 @@ class Segment:
         self._bytes_since_index_entry = 0
         self._offset_index: OffsetIndex | None = None
         self._time_index: TimeIndex | None = None
+        self._damage: tuple[int, str] | None = None
+        """Position and problem with which a rebuild of the indexes has failed."""
 
     @classmethod
     def create(
@@ -309,7 +312,7 @@ class Segment:
 
         Raises OSError, CorruptRecordError.
         """
-        self.sealed = False
+        self.sealed, self._damage = False, None
         self._load_or_rebuild(with_times=self._time_index is None)
         located = self.locate(offset)
         if located is not None:
@@ -331,17 +334,21 @@ class Segment:
         """
         for last_try in (False, True):
             start = reached = self.offset_index.position_at_or_before(offset)
+            next_offset = self.base_offset
             for position, header in scan_headers(self.file, start, self.size_bytes):
-                if position == start and start and header.base_offset > offset:
+                if position == start and start:
+                    if header.last_offset != self.offset_index.offset_at(start):
+                        break
+                elif header.base_offset < next_offset:
                     break
                 if header.next_offset > offset:
                     return position, header
-                reached = position + header.size_bytes
+                reached, next_offset = position + header.size_bytes, header.next_offset
             if reached == self.size_bytes:
                 return None
             if last_try:
                 break
-            self.rebuild_indexes(self.size_bytes)
+            self._renew_indexes()
         raise CorruptRecordError(
             self.path, reached, f"no complete batch in the search for offset {offset}"
         )
@@ -366,15 +373,25 @@ class Segment:
         if end_offset < self.end_offset:
             hint = min(hint, self.offset_index.position_at_or_before(end_offset - 1))
         for scan_from in (max(hint, start), start):
-            end_position, next_offset = scan_from, -1
+            before = end_position, next_offset = scan_from, -1
             for position, header in scan_headers(self.file, scan_from, self.size_bytes):
                 if position == scan_from:
-                    if position > start and header.base_offset > end_offset:
-                        break  # the index entry is wrong: scan from `start`
+                    if position > start and (
+                        header.base_offset > end_offset
+                        or header.last_offset != self.offset_index.offset_at(position)
+                    ):
+                        break  # the index entry or the batch is wrong: scan from `start`
                     next_offset = header.base_offset
+                if header.base_offset < next_offset or header.next_offset > self.end_offset:
+                    if position == start:
+                        raise CorruptRecordError(self.path, start, "the batch has a wrong offset")
+                    if header.base_offset < next_offset:
+                        return before  # the previous batch can be the one with the wrong offset
+                    break
                 end = position + header.size_bytes
                 if end - start > max_bytes or header.next_offset > end_offset:
                     break
+                before = end_position, next_offset
                 end_position, next_offset = end, header.next_offset
             if next_offset >= 0:
                 return end_position, next_offset
@@ -390,7 +407,7 @@ class Segment:
             position, header = located
             if entry_timestamp < 0 or header.max_timestamp == entry_timestamp:
                 break
-            self.rebuild_indexes(self.size_bytes)
+            self._renew_indexes()
         return position
 
     # ---- files ---------------------------------------------------------------------------------
@@ -486,7 +503,10 @@ class Segment:
         """Return whether `segment.ms` has passed, by record timestamps or else by the clock."""
         first_timestamp = self._first_timestamp
         if first_timestamp is None:
-            first_timestamp = self.first_timestamp
+            try:
+                first_timestamp = self.first_timestamp
+            except CorruptRecordError:
+                return True  # appends continue in a sound segment
         if NO_TIMESTAMP not in (first_timestamp, max_timestamp):
             age_ms = max_timestamp - first_timestamp
         else:
@@ -509,7 +529,23 @@ class Segment:
             if with_times:
                 self._time_index = self._read_time_index()
         except (CorruptIndexError, FileNotFoundError):
-            self.rebuild_indexes(self.size_bytes)
+            self._renew_indexes()
+
+    def _renew_indexes(self) -> None:
+        """Rebuild the indexes of a segment in use. A CorruptRecordError changes nothing."""
+        if self._damage is None:
+            before = [getattr(self, each) for each in self.__slots__]
+            try:
+                self.rebuild_indexes(self.size_bytes)
+                return
+            except (CorruptRecordError, OSError) as error:
+                for name, value in zip(self.__slots__, before, strict=True):
+                    if name != "_file":
+                        setattr(self, name, value)
+                if isinstance(error, OSError):
+                    raise
+                self._damage = error.position, error.problem  # each read would scan the file again
+        raise CorruptRecordError(self.path, *self._damage)
 
     def _read_offset_index(self, size_bytes: int) -> OffsetIndex:
         data = _read_all(self._files, self.index_paths()[0])

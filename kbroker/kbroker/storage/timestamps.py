@@ -12,9 +12,10 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from duolog_protocol.batches.batch_walks import find_time
-from duolog_protocol.batches.records import BatchHeader, CorruptBatchError, read_header
+from duolog_protocol.batches.records import CRC_START, BatchHeader, CorruptBatchError, read_header
 from duolog_protocol.broker.broker_messages import MAX_TIMESTAMP
-from duolog_protocol.checksums import Buffer
+from duolog_protocol.checksums import Buffer, crc32c
+from duolog_protocol.errors import CorruptRecordError
 from duolog_runtime.files import File
 from duolog_runtime.steps import Steps, blocking
 from kbroker.storage.scan import WALK_CHUNK_BYTES, scan_headers
@@ -84,8 +85,10 @@ def _scan(
         decoded += 1
         if decoded > MAX_BATCHES_DECODED:
             return at_header(header, start_offset)
+        batch = file.pread(header.size_bytes, position)
+        if crc32c(memoryview(batch)[CRC_START:]) != header.crc:
+            raise CorruptRecordError(file.path, position, "the batch has a wrong checksum")
         try:
-            batch = file.pread(header.size_bytes, position)
             record = find_in_batch(batch, timestamp_ms, start_offset)
         except CorruptBatchError:  # a producer sent invalid records with a valid checksum
             return at_header(header, start_offset)

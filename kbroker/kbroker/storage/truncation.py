@@ -55,7 +55,7 @@ def delete_batches(log: Log, offset: int) -> Steps[list[DeletedSegment]]:
     keep = max(1, bisect_right(segments.base_offsets, offset - 1))
     kept, dropped = segments.items[:keep], segments.items[keep:]
     last = kept[-1]
-    _forget_positions(log)
+    _forget_positions(log, offset)
     end_offset, has_producers = yield from blocking(lambda: _examine(last, offset))
     if end_offset < log.log_start_offset:
         return (yield from _restart_at(log, log.log_start_offset))
@@ -93,7 +93,7 @@ def _examine(segment: Segment, offset: int) -> tuple[int, bool]:
 
 def _restart_at(log: Log, offset: int) -> Steps[list[DeletedSegment]]:
     files, directory, old = log.files, log.directory, log.segments.items
-    _forget_positions(log)
+    _forget_positions(log, 0)
 
     def change_files() -> tuple[list[DeletedSegment], Segment]:
         log.unsynced.leave_journal()
@@ -116,7 +116,8 @@ def _restart_at(log: Log, offset: int) -> Steps[list[DeletedSegment]]:
     return deleted
 
 
-def _forget_positions(log: Log) -> None:
+def _forget_positions(log: Log, offset: int) -> None:
+    log.damage.on_truncated(offset)
     log.unsynced.generation += 1
     log.is_unsynced = log.unsynced.is_new
     log.segments.reader.forget_positions()

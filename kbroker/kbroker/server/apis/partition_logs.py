@@ -27,6 +27,7 @@ from duolog_protocol.types import TopicPartition
 from ...controller.metadata_image import MetadataImage
 from ...controller.topic_names import INTERNAL_TOPICS
 from ...storage.log import Log
+from ...storage.reserve import disk_bytes
 from ..control.broker_settings import BrokerSettings
 from ..logs.log_manager import LogManager
 from ..replication.replica_manager import ReplicaManager
@@ -68,9 +69,8 @@ class PartitionLogs:
                 end_offset = high_watermark if offset == VISIBLE_RECORDS else offset
                 code = _delete_below(log, end_offset, high_watermark)
                 low_watermark = _UNKNOWN if code else log.log_start_offset
+                self._logs.save_log_start(log)
             results.append(DeletedRecords(topic, number, low_watermark, int(code or 0)))
-        # Without a checkpoint, the records would be visible again after a crash.
-        self._logs.checkpoint(high_watermarks)
         return tuple(results)
 
     async def until_replicated(
@@ -89,7 +89,8 @@ class PartitionLogs:
         replica = self._replicas.get((deleted.topic, deleted.partition))
         if deleted.error_code or replica is None or not replica.state.is_leader:
             return deleted.error_code or int(KafkaErrorCode.NOT_LEADER_OR_FOLLOWER)
-        return 0 if replica.state.has_deleted_below(deleted.low_watermark) else _LATE
+        is_saved = replica.log.saved_start_offset >= deleted.low_watermark
+        return 0 if is_saved and replica.state.has_deleted_below(deleted.low_watermark) else _LATE
 
     def _deletion_problem(
         self, topic: str, number: int, high_watermark: int | None
@@ -138,11 +139,7 @@ class PartitionLogs:
         """See `admin_apis.Logs`."""
         wanted = None if partitions is None else {(each[0], each[1]) for each in partitions}
         path = os.path.abspath(self._logs.directory)
-        try:
-            disk = os.statvfs(path)
-            space = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
-        except OSError:
-            space = _UNKNOWN, _UNKNOWN  # a simulated file system has no path on this machine
+        space = disk_bytes(path) or (_UNKNOWN, _UNKNOWN)
         return LogDir(
             0,
             path,

@@ -18,7 +18,7 @@ from .config_control import ConfigControl
 from .controller_link import ControllerLink
 from .feature_control import FeatureControl
 from .partition_control import PartitionControl
-from .producer_ids import allocate_block
+from .producer_blocks import ProducerBlocks
 from .registrar import Registrar
 from .topic_control import TopicControl
 from .topic_defaults import DynamicTopicDefaults
@@ -57,6 +57,7 @@ class ClusterControl:
         self.registered = link.registered
         self.refresh = link.refresh
         self.wait_for = link.wait_for
+        self.producer_ids = ProducerBlocks(link)
         topics = TopicControl(link, settings, rng, log)
         self.create_topics = topics.create
         self.delete_topics = topics.delete
@@ -110,8 +111,7 @@ class ClusterControl:
 
     async def allocate_producer_ids(self) -> range:
         """See ControlPlane."""
-        self.link.check_registered()
-        return await allocate_block(self.link.zk, self.broker_id)
+        return await self.producer_ids.take()
 
     async def hand_over(self) -> None:
         """Have other brokers lead the partitions of this broker, which is about to stop.
@@ -123,7 +123,7 @@ class ClusterControl:
             return
         has_partitions = must_hand_over(self.image, self.broker_id)
         if len(self.image.brokers) > 1:
-            await self.link.registrar.mark_stopping()
+            await self.link.registrar.update(is_stopping=True)
         if has_partitions:
             await self.wait_for(lambda image: not must_hand_over(image, self.broker_id))
             self._log.info("leaderships_handed_over", broker_id=self.broker_id)

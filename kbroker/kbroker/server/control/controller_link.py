@@ -5,7 +5,7 @@ them for the controller. Behaviour in each state of the zkserver session:
 
     CONNECTED      register, elect a controller, read the topics, elect leaders, serve requests
     SUSPENDED      serve the partitions that are led; administrative requests fail (retriable)
-    LOST           refuse produce requests, because other brokers may lead; register again
+    LOST           keep the roles as long as `outage` allows; register again
 
 Watches only wake one task, which then reads the changed znodes. A burst of changes therefore costs
 one read, and a missed event does no harm. The same task executes administrative requests, so the
@@ -50,6 +50,7 @@ from .admin_queue import AdminQueue, text_of
 from .broker_monitor import BrokerMonitor
 from .controller_election import ControllerElection
 from .isr_writer import IsrWriter
+from .outage import until_replaced
 from .registrar import Registrar
 from .topic_changes import TopicChanges
 from .znode_reader import ZnodeReader
@@ -79,6 +80,13 @@ class ControllerLink:
         self.registrar = registrar
         self._data_plane = data_plane
         self._rng = rng
+        self._dialer = dialer
+        self._broker_timeout_ms = broker_timeout_ms
+        self._marked: object = None
+        """Topics and broker epochs after whose change the last mark was requested."""
+        self._outage: asyncio.Task[None] | None = None
+        self._is_compared = True
+        """False after an interruption, during which zkserver can have been restored."""
         self._log = log
         self._has_work = asyncio.Event()
         self._is_round_due = True
@@ -101,6 +109,7 @@ class ControllerLink:
         )
         self._followers: list[Callable[[], Awaitable[None]]] = []
         self._duties: list[Callable[[MetadataImage], Awaitable[MetadataImage]]] = []
+        self._reports: list[Callable[[], Awaitable[None]]] = []
         self._refreshes: list[asyncio.Event] = []
         self.image = EMPTY_IMAGE
         """The newest cluster metadata that this broker knows."""
@@ -116,6 +125,10 @@ class ControllerLink:
     def add_duty(self, duty: Callable[[MetadataImage], Awaitable[MetadataImage]]) -> None:
         """Call `duty` in each round of the controller; it returns the image with its writes."""
         self._duties.append(duty)
+
+    def add_report(self, report: Callable[[], Awaitable[None]]) -> None:
+        """Call `report` at the end of each round, when the replicas have the image."""
+        self._reports.append(report)
 
     def wake(self) -> None:
         """Have the task read the changed znodes in another round."""
@@ -153,6 +166,13 @@ class ControllerLink:
             self.requests.close()
             self.changes.stop()
             self._monitor.stop()
+            self._end_outage()
+
+    async def write_marks(self) -> None:
+        """Write the marks of the directory, beside the rounds, until cancelled."""
+        registrar = self.registrar
+        assert registrar.marks is not None
+        await registrar.marks.run(self.registered, lambda: (registrar.broker_id, registrar.epoch))
 
     async def _round(self) -> None:
         try:
@@ -178,12 +198,35 @@ class ControllerLink:
     def _on_session_state(self, state: SessionState) -> None:
         if state is SessionState.LOST:
             self._resign("the session expired")
-            self._lose_registration("the session with zkserver expired")
+            self._detach()
             self._log.warning("session_expired", broker_id=self.registrar.broker_id)
+        self._is_compared = False
         self.wake()
 
-    def _lose_registration(self, reason: str) -> None:
-        """Refuse produce requests: other brokers may lead this broker's partitions."""
+    def _detach(self) -> None:
+        """Keep the roles without a session, until the other brokers have replaced this one."""
+
+        async def watch() -> None:
+            broker_id, timeout_ms = self.registrar.broker_id, self._broker_timeout_ms
+            reason = await until_replaced(self.image, broker_id, self._dialer, timeout_ms)
+            self._log.warning("roles_given_up", reason=reason)
+            self._data_plane.fence(reason)
+
+        self.registrar.epoch = -1
+        if self.registered.is_set():
+            self.registered.clear()
+            self._data_plane.detach()
+            self._outage = asyncio.create_task(watch(), name="outage")
+
+    def _end_outage(self) -> None:
+        outage, self._outage = self._outage, None
+        if outage is not None:
+            outage.cancel()
+
+    def lose_registration(self, reason: str) -> None:
+        """Refuse produce requests until the broker has registered again."""
+        self._end_outage()
+        self.wake()
         self.registrar.epoch = -1
         self.registered.clear()
         self._data_plane.fence(reason)
@@ -197,6 +240,11 @@ class ControllerLink:
 
     async def _settle(self) -> None:
         """Register, elect a controller and update the image. Each step is idempotent."""
+        if self._outage is not None:
+            self.lose_registration("the session with zkserver expired")
+        if self.registrar.epoch == -1:
+            self._is_compared = True  # the registration compares
+        await self._compare_marks()
         if self.registrar.epoch == -1 and not await self.registrar.register():
             self.wake()
             return
@@ -209,7 +257,7 @@ class ControllerLink:
         brokers = self.reader.able(await self.reader.brokers(self._on_watch), self.image.features)
         me = brokers.get(self.registrar.broker_id)
         if me is None or me.epoch != self.registrar.epoch:
-            self._lose_registration("the registration was removed")
+            self.lose_registration("the registration was removed")
             path = znodes.broker_path(self.registrar.broker_id)
             raise BrokerNotAvailableError(f"{path} is not the registration of this broker")
         self._monitor.report(brokers.values())
@@ -218,6 +266,7 @@ class ControllerLink:
         for read in self._followers:
             await read()
         self.image = await self._read_changed_topics(self.image._replace(brokers=brokers))
+        await self._compare_marks()  # a missing topic would delete its records
         image = self.image
         if self.election.is_controller:
             image = await self._settle_as_controller(image)
@@ -241,6 +290,19 @@ class ControllerLink:
                 broker_epoch=self.registrar.epoch,
                 controller=self.election.is_controller,
             )
+        for report in self._reports:
+            if self.registered.is_set():
+                await report()
+
+    async def _compare_marks(self) -> None:
+        """Raise DataDirectoryError if zkserver has returned with older data."""
+        if not self._is_compared and self.registrar.marks is not None:
+            self._is_compared = True
+            try:
+                await self.registrar.marks.compare(self.registrar.broker_id)
+            except BaseException:
+                self._is_compared = False
+                raise
 
     async def _elect(self) -> None:
         election = self.election
@@ -313,6 +375,12 @@ class ControllerLink:
         self.image = image
         self.isrs.on_image(image)
         is_complete = await self._data_plane.apply_image(image)
+        if (marks := self.registrar.marks) is not None:
+            epochs = [each.epoch for each in image.brokers.values()]
+            if self._marked != (image.topics, epochs) or marks.is_recovered < is_complete:
+                marks.write_soon()
+            marks.is_recovered |= is_complete
+            self._marked = image.topics, epochs
         if not is_complete:
             asyncio.get_running_loop().call_later(_INCOMPLETE_RETRY_SECONDS, self.wake)
         published, self._published = self._published, asyncio.Event()

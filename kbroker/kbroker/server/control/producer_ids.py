@@ -20,12 +20,12 @@ from .znode_writer import create_if_missing
 _TRIES: Final = 20
 
 
-async def allocate_block(zk: ZkClient, broker_id: int) -> range:
+async def allocate_block(zk: ZkClient, broker_id: int, *, at_least: int = 0) -> range:
     """Return producer ids that are unique in the cluster. Raises BrokerError."""
     for _ in range(_TRIES):
         try:
             data, stat = await zk.get(znodes.PRODUCER_IDS)
-            first = znodes.decode_last_producer_id(data) + 1
+            first = max(znodes.decode_last_producer_id(data) + 1, at_least)
             last = first + znodes.PRODUCER_ID_BLOCK - 1
             block = znodes.encode_producer_ids(broker_id, first, last)
             await zk.set(znodes.PRODUCER_IDS, block, stat.version)

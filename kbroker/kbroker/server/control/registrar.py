@@ -10,7 +10,7 @@ import random
 from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from duolog.zk import SessionState, ZkClient
 from duolog_protocol.errors import (
@@ -25,6 +25,7 @@ from duolog_runtime.logs import Logger
 from ...controller import planning as decide
 from ...controller import znodes
 from ...controller.features import SUPPORTED
+from .directory_marks import DirectoryMarks
 from .registration import Registration
 from .session_file import ClientId
 from .znode_reader import in_parallel
@@ -47,6 +48,7 @@ class Registrar:
         log: Logger,
         on_identity: Callable[[int, str], Awaitable[None]],
         close_session: Callable[[ClientId], Awaitable[None]],
+        marks: DirectoryMarks | None = None,
     ) -> None:
         """`on_identity` receives the ids of broker and cluster before each registration."""
         self._zk = zk
@@ -56,10 +58,13 @@ class Registrar:
         self._log = log
         self._on_identity = on_identity
         self._close_session = close_session
+        self.marks = marks
         self._sessions: deque[ClientId] = deque(maxlen=_REMEMBERED_SESSIONS)
         """The last sessions in which this process tried to register."""
         self._was_registered = False
         """An earlier registration of this process proves that its id is unique."""
+        self._last_epoch = -1
+        self._is_unwritten = False
         self.cluster_id = known_cluster_id
         self.epoch = -1
         """czxid of the registration; -1 while the broker is not registered."""
@@ -76,10 +81,13 @@ class Registrar:
         """
         await self._make_parents()
         await self._join_cluster()
+        if self.marks is not None:
+            await self.marks.compare(self.broker_id)
         me = self._registration
         path = znodes.broker_path(me.broker_id)
         if (session := self._zk.client_id) and session not in self._sessions:
             self._sessions.append(session)
+        await self._withdraw_outdated(path)
         with suppress(NodeExistsError):
             await self._zk.create(path, me.encode(self._clock.wall_ms()), ephemeral=True)
         stat = await self._zk.exists(path)
@@ -88,16 +96,29 @@ class Registrar:
         if stat.ephemeral_owner != session_id_of(self._zk):
             await self._wait_until_removed(path, stat.ephemeral_owner)
             return False
-        if me.continuity is not None:
-            me.continuity.on_registered(stat.czxid)
+        if self.marks is not None:
+            await self.marks.write(me.broker_id, stat.czxid, is_registration=True)
+        self._last_epoch = stat.czxid
         self.epoch = stat.czxid
         self._was_registered = True
         return True
 
-    async def mark_stopping(self) -> None:
-        """Note in the registration that this broker is about to stop."""
-        data = self._registration.encode(self._clock.wall_ms(), is_stopping=True)
-        await self._zk.set(znodes.broker_path(self.broker_id), data, -1)
+    async def _withdraw_outdated(self, path: str) -> None:
+        """Delete the last registration if this session still has it, for a new broker epoch."""
+        stat = None if self._last_epoch == -1 else await self._zk.exists(path)
+        is_ours = stat is not None and stat.ephemeral_owner == session_id_of(self._zk)
+        if is_ours and stat is not None and stat.czxid == self._last_epoch:
+            with suppress(NoNodeError):
+                await self._zk.delete(path)
+
+    async def update(self, **fields: Any) -> None:
+        """Change fields of the `Registration`, in the same broker epoch."""
+        changed = self._registration._replace(**fields)
+        if changed != self._registration or self._is_unwritten:
+            self._registration, self._is_unwritten = changed, True
+            data = changed.encode(self._clock.wall_ms())
+            await self._zk.set(znodes.broker_path(self.broker_id), data, -1)
+            self._is_unwritten = False
 
     async def _wait_until_removed(self, path: str, owner: int) -> None:
         """Wait for the end of another session that is registered under this broker's id."""

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from ...controller import znodes
 from ...controller.features import SUPPORTED
 from ...controller.listeners import Listener
+from ...controller.metadata_image import LogEnds
 from ...storage.continuity import Continuity
 
 
@@ -24,8 +25,11 @@ class Registration(NamedTuple):
     protocols: Mapping[str, str] | None = None
     """Security protocol of each listener, for tools."""
     holds_features: bool = False
+    is_stopping: bool = False
+    is_full: bool = False
+    log_ends: LogEnds | None = None
 
-    def encode(self, wall_ms: int, *, is_stopping: bool = False) -> bytes:
+    def encode(self, wall_ms: int) -> bytes:
         """Return the data of the znode."""
         logs = self.continuity
         return znodes.encode_broker(
@@ -33,11 +37,14 @@ class Registration(NamedTuple):
             self.port,
             self.rack,
             wall_ms,
-            is_stopping=is_stopping,
+            is_stopping=self.is_stopping,
             listeners=self.listeners,
             log_epochs=None if logs is None else (logs.directory_epoch, logs.crash_epoch),
             lost_logs=None if logs is None else logs.log_epochs,
             protocols=self.protocols,
             features=SUPPORTED,
             holds_features=self.holds_features,
+            kill_epoch=-1 if logs is None else logs.kill_epoch,
+            is_full=self.is_full,
+            log_ends=self.log_ends,
         )

@@ -37,6 +37,10 @@ class DynamicTopicDefaults:
         topics = {name: passed_on for name, (_, passed_on) in self._passed_on.items()}
         return await self._replicas.apply_image(image._replace(topics=topics))
 
+    def detach(self) -> None:
+        """See DataPlane."""
+        self._replicas.detach()
+
     def fence(self, reason: str) -> None:
         """See DataPlane."""
         self._replicas.fence(reason)

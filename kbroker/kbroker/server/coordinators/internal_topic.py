@@ -11,12 +11,14 @@ from functools import partial
 
 from duolog_protocol.broker.broker_messages import ProducePartition
 from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import CorruptRecordError
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskExecutor, run_on_disk
 
 from ...controller.metadata_image import MetadataImage
 from ...controller.topic_names import CONSUMER_OFFSETS
 from ...partitions.purgatory import Purgatory
+from ...storage.damage import DamagedReadError
 from ..control.topic_creation import TopicCreation
 from ..control_plane import ControlPlane
 from ..replication.replica import ACKS_ALL, Appended, Origin
@@ -89,13 +91,27 @@ class InternalTopic:
 
     async def read(self, partition: int, offset: int, max_bytes: int) -> bytes:
         """See `coordinator_host.CoordinatorTopic`."""
-        found = self._replicas.read_log((self.name, partition), offset, max_bytes)
-        if found is None:
-            return b""
-        pieces = found.read_cached()
-        if pieces is None:
-            pieces = await run_on_disk(self._disk, found.read)
-        return b"".join(pieces)
+        key = self.name, partition
+        while True:
+            try:
+                found = self._replicas.read_log(key, offset, max_bytes)
+                if found is None:
+                    return b""
+                pieces = found.read_cached()
+                if pieces is None:
+                    pieces = await run_on_disk(self._disk, found.read)
+                return b"".join(pieces)
+            except DamagedReadError as error:
+                if not error.report():  # else the next read ends before the damage, or fails there
+                    raise
+            except CorruptRecordError:
+                # Without a sound copy, a refusal would end all groups of the partition for good.
+                # They repeat records instead. A transaction must not lose its decision.
+                state = self.image.partition(*key)
+                if self.name != CONSUMER_OFFSETS or state is None or len(state.replicas) > 1:
+                    raise
+                offset += 1
+                await asyncio.sleep(0)
 
     def knows_high_watermark(self, partition: int) -> bool:
         """Return whether all records of earlier leader epochs are below the high watermark."""

@@ -6,11 +6,12 @@ such job at a time.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
-from duolog_protocol.errors import DiskFullError, StorageError
+from duolog_protocol.errors import CorruptRecordError, DiskFullError, StorageError
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskExecutor
@@ -77,7 +78,10 @@ class Deletions:
             try:
                 deleted = yield from self._alone(log, steps)
             except StorageError as error:
-                self._failures.halt(error)
+                if isinstance(error.__cause__, CorruptRecordError) and log.damage.on_found:
+                    log.damage.report(error.__cause__)
+                else:
+                    self._failures.halt(error)
                 return
             finally:
                 waiting = self._after_truncation.pop(log, None)
@@ -169,9 +173,9 @@ class Deletions:
             log.unlink_deleted(deleted)
         self._retired.clear()
 
-    def unlink_due(self) -> None:
+    def unlink_due(self, *, without_delay: bool = False) -> None:
         """Start to remove the segment files whose delay has passed, unless this is running."""
-        now_ms = self._clock.now_ms()
+        now_ms = math.inf if without_delay else self._clock.now_ms()
         due = [(log, deleted) for when_ms, log, deleted in self._retired if when_ms <= now_ms]
         if self._is_unlinking or not due:
             return

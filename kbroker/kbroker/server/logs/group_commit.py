@@ -56,6 +56,7 @@ class GroupCommit:
         defer: Callable[[Callable[[], None]], None],
         retry_later: Callable[[Callable[[], None]], object],
         rng: random.Random,
+        may_journal: Callable[[], bool] = lambda: True,
     ) -> None:
         self.durations = Durations()
         """Duration of the rounds."""
@@ -64,6 +65,8 @@ class GroupCommit:
         self._defer = defer
         self._retry_later = retry_later
         self._rng = rng
+        self._may_journal = may_journal
+        """False on a full disk, where the journal would take the space of the reserve."""
         self._dirty: dict[Log, OnDurable] = {}
         """Logs that wait for the choice between the journal and their files."""
         self._queued: dict[Log, OnDurable] = {}
@@ -118,7 +121,7 @@ class GroupCommit:
         """Start a round for the dirty logs that can use the journal, and queue the others."""
         dirty, self._dirty = self._dirty, {}
         queued, running = self._queued, self._running
-        half = self._halves[0] if self._halves else None
+        half = self._halves[0] if self._halves and self._may_journal() else None
         entries: list[Buffer] = []
         round_: list[tuple[Log, OnDurable, int, int]] = []
         for log, on_durable in dirty.items():

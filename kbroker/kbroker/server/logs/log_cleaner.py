@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 from weakref import WeakSet
 
-from duolog_protocol.errors import LogOfflineError, StorageError
+from duolog_protocol.errors import CorruptRecordError, LogOfflineError, StorageError
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskClosedError, DiskExecutor
@@ -216,6 +216,8 @@ class LogCleaner:
     def _exclude(self, key: TopicPartition, log: Log, error: BaseException) -> None:
         self._uncleanable.add(log)
         self._log.error("log_uncleanable", partition=key, error=f"{type(error).__name__}: {error}")
+        if isinstance(error, CorruptRecordError):
+            log.damage.report(error)
 
 
 def _lacks_room(error: BaseException) -> bool:

@@ -1,7 +1,7 @@
 """The log directory: its lock and owner, the directories of the logs, and their checkpoints.
 
 Its parts do the rest: `group_commit` syncs the logs, `deletions` applies retention and truncations,
-and `failures` handles errors of the disk.
+`space` knows whether the disk is full, and `failures` handles its other errors.
 
 Source: Kafka `LogManager`.
 """
@@ -41,10 +41,12 @@ from ...storage.segment import LOG_SUFFIX, file_name
 from .deletions import Deletions
 from .failures import FAILED_SYNC_FILE, LOCK_FILE, Failures
 from .group_commit import GroupCommit
+from .space import DiskSpace
 from .workers import Workers
 
 DELETED_DIR_SUFFIX: Final = "-delete"
 STRAY_DIR_SUFFIX: Final = "-stray"
+DAMAGED_DIR_SUFFIX: Final = "-damaged"
 MAX_NAME_BYTES: Final = 255
 """Maximum length of a file name. A topic name has at most 249 characters, all ASCII."""
 MIN_INDEX_BYTES: Final = 64
@@ -105,6 +107,7 @@ class LogManager:
         retry_later: Callable[[Callable[[], None]], object] | None = None,
         journal_bytes: int = 0,
         max_open_files: int = 0,
+        reserve_bytes: int = 0,
     ) -> None:
         """Without `new_worker`, `disk` does all blocking work.
 
@@ -115,6 +118,8 @@ class LogManager:
         self.logs: dict[TopicPartition, Log] = {}
         self.files = FilePool(files, max_open_files or default_pool_size())
         self.workers = Workers.separate(new_worker) if new_worker else Workers.shared(disk)
+        self.space = DiskSpace(files, directory, reserve_bytes, self.workers.upkeep, log)
+        self.files.make_room = self.space.make_room
         self._failures = failures = Failures(self.files, directory, log, halt)
         self.halt = failures.halt
         self.halt_for_good = failures.halt_for_good
@@ -127,6 +132,7 @@ class LogManager:
             defer=defer,
             retry_later=retry_later or defer,
             rng=rng,
+            may_journal=lambda: not self.space.is_full,
         )
         self.sync_soon = self.syncs.sync_soon
         self.sync_durations = self.syncs.durations
@@ -142,9 +148,10 @@ class LogManager:
         self._tails = TailBudget(memory_tails_bytes)
         self._max_producer_ids = max_producer_ids
         self._lock: File | None = None
-        self._was_clean = False
+        self._was_clean = self._has_whole_writes = False
         self._checkpoints: marks.LogDirCheckpoints | None = None
         self._without_files: list[Log] = []
+        self._starts_to_save: list[Callable[[], None]] = []
         self._checkpointing = False
         self._next_checkpoint: dict[TopicPartition, int] | None = None
 
@@ -208,6 +215,7 @@ class LogManager:
             found = Continuity(
                 self.files, self.directory, boot_id, was_clean=self._was_clean, lost=lost
             )
+        self._has_whole_writes = found.has_whole_writes
         self.forget_checkpoints(lost)
         return found
 
@@ -288,6 +296,7 @@ class LogManager:
             wall_ms=self._clock.wall_ms(),
             tail_budget=self._tails,
             report=report,
+            has_whole_writes=self._has_whole_writes,
         )
         if not report.clean:
             self._log.info(
@@ -342,6 +351,13 @@ class LogManager:
         assert self._checkpoints is not None
         return self._checkpoints.partition(key).high_watermark
 
+    def lower_high_watermarks(self, ends: Mapping[TopicPartition, int]) -> None:
+        """Reduce checkpointed high watermarks to the ends of shortened logs; blocking."""
+        assert self._checkpoints is not None
+        for key, end_offset in ends.items():
+            self._checkpoints.partition(key).stage_high_watermark(end_offset)
+        self._checkpoints.high_watermarks.write()
+
     def configure(self, log: Log, topic: TopicConfig) -> None:
         """Apply changed settings of a topic to an open log."""
         log.config = log_config(topic, self._memory_tail_bytes)
@@ -350,14 +366,29 @@ class LogManager:
         """Add a log that `open_or_create` has returned."""
         self.logs[key] = log
 
-    def put_aside(self, key: TopicPartition) -> None:
+    def put_aside(self, key: TopicPartition, suffix: str = STRAY_DIR_SUFFIX) -> None:
         """Rename a partition directory that belongs to no known topic, and keep it; blocking."""
         name = f"{key.topic}-{key.partition}"
-        stray = self._name_aside(key, STRAY_DIR_SUFFIX)
+        stray = self._name_aside(key, suffix)
         self.files.rename(self._path(name), self._path(stray))
         with self.marking_failed_syncs():
             self.files.sync_dir(self.directory)
         self._log.warning("partition_put_aside", partition=name, directory=stray)
+
+    def retire_damaged(self, key: TopicPartition, log: Log | None) -> None:
+        """Rename the directory of a log that `forget` has removed, for a new copy; blocking."""
+        if log is not None:
+            log.abandon()
+        if self.files.exists(self._path(f"{key.topic}-{key.partition}")):
+            self.put_aside(key, DAMAGED_DIR_SUFFIX)
+        self.forget_checkpoints([key])
+
+    def delete_damaged(self, key: TopicPartition) -> None:
+        """Delete the directories that `retire_damaged` has left; blocking."""
+        start = self._name_aside(key, DAMAGED_DIR_SUFFIX).rpartition(".")[0]
+        for name in self.files.list(self.directory):
+            if name.endswith(DAMAGED_DIR_SUFFIX) and name.rpartition(".")[0] == start:
+                self._remove_directory(name)
 
     def forget(self, key: TopicPartition) -> Log | None:
         """Remove a log from memory and return it. `delete` can then delete its files."""
@@ -447,11 +478,46 @@ class LogManager:
         self._checkpointing = True
         self.workers.upkeep.submit(self._checkpoints.write, checkpointed)
 
+    def free_space(self, high_watermarks: Callable[[], Mapping[TopicPartition, int]]) -> None:
+        """On a full disk, apply retention and remove deleted segments without their delays."""
+        if self.space.is_full:
+            self.apply_retention(high_watermarks())
+            self.unlink_deleted(without_delay=True)
+
+    def save_log_start(self, log: Log, on_saved: Callable[[], None] = lambda: None) -> None:
+        """Make the log start offset durable in the background; many logs share one write.
+
+        `on_saved` is not called after an error: the next checkpoint then stores the offset.
+        """
+        log.stage_checkpoints()
+        self._starts_to_save.append(on_saved)
+        if len(self._starts_to_save) == 1:
+            self._save_log_starts()
+
+    def _save_log_starts(self) -> None:
+        assert self._checkpoints is not None
+        count = len(self._starts_to_save)
+
+        def saved(_result: None, error: BaseException | None) -> None:
+            callbacks = self._starts_to_save[:count]
+            del self._starts_to_save[:count]
+            if self._starts_to_save:
+                self._save_log_starts()
+            if error is not None:
+                self.on_background_error("checkpoint_failed", error)
+                return
+            for each in callbacks:
+                each()
+
+        with suppress(StorageError):  # raised if the thread is already closed
+            self.workers.upkeep.submit(self._checkpoints.log_start_offsets.write, saved)
+
     async def stop(self) -> None:
         """End the background work and wait for its threads, so that `close` can follow."""
         self.syncs.stop()
         self.deletions.stop()
         self._next_checkpoint = None
+        self._starts_to_save.clear()
         workers = self.workers
         for worker in (workers.journal, workers.write_back, *workers.syncs, self._disk):
             if worker.pending:

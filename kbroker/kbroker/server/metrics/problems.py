@@ -20,6 +20,7 @@ from duolog_protocol.broker.cluster_messages import (
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 
+from ...storage import reserve
 from ..counters import Durations, quantile_us
 
 if TYPE_CHECKING:
@@ -110,11 +111,8 @@ def late_transactions(broker: BrokerView, wall_ms: int) -> list[tuple[str, int]]
 
 def disk_bytes(broker: BrokerView) -> tuple[int, int] | None:
     """Return the size and the free space of the disk; None for a simulated file system."""
-    try:
-        disk = os.statvfs(broker.config.data)
-    except OSError:
-        return None
-    return (disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize) if disk.f_blocks else None
+    disk = reserve.disk_bytes(broker.config.data)
+    return disk if disk and disk[0] else None
 
 
 def open_descriptors() -> int | None:
@@ -136,10 +134,33 @@ def _not_registered(problems: Problems) -> str | None:
 
 
 def _disk_full(problems: Problems) -> str | None:
-    config, disk = problems.broker.config, disk_bytes(problems.broker)
-    if disk is None or disk[1] >= min(config.message_max_bytes, 1 << 20):
+    broker = problems.broker
+    disk = disk_bytes(broker)
+    has_room = disk is None or disk[1] >= min(broker.config.message_max_bytes, 1 << 20)
+    if has_room and not broker.logs.space.is_full:
         return None
-    return f"has no space left in {os.path.abspath(config.data)}: delete a topic, or add space"
+    directory = os.path.abspath(broker.config.data)
+    return f"has no space left in {directory}: delete a topic, or add space"
+
+
+def _damaged_logs(problems: Problems) -> str | None:
+    if not (damaged := problems.broker.replicas.faults.damaged):
+        return None
+    return f"has damaged records in {listed(damaged)}: {damaged[min(damaged)]}"
+
+
+def _refused_truncations(problems: Problems) -> str | None:
+    found = {each.key: each.refusal for each in problems.broker.replicas.replicas if each.refusal}
+    return f"does not copy {listed(found)}: {found[min(found)]}" if found else None
+
+
+def _awaited_elections(problems: Problems) -> str | None:
+    if not (waits := dict(problems.broker.replicas.faults.waits())):
+        return None
+    remedy = "`duolog cluster elect-leaders --unclean` elects the longest log"
+    if awaited := sorted({each for brokers in waits.values() for each in brokers}):
+        remedy = f"start broker {' or '.join(map(str, awaited))}. If that is impossible, {remedy}"
+    return f"cannot prove that it has all acknowledged records of {listed(waits)}: {remedy}"
 
 
 def _storage_errors(problems: Problems) -> str | None:
@@ -247,6 +268,9 @@ WARNINGS: Final[dict[str, Callable[[Problems], str | None]]] = {
 CHECKS: Final[dict[str, Callable[[Problems], str | None]]] = {
     "not_registered": _not_registered,
     "disk_full": _disk_full,
+    "damaged_logs": _damaged_logs,
+    "refused_truncations": _refused_truncations,
+    "awaited_elections": _awaited_elections,
     "storage_errors": _storage_errors,
     "unopened_replicas": _unopened_replicas,
     "invalid_topics": _invalid_topics,

@@ -26,6 +26,7 @@ from duolog_protocol.errors import StorageError
 from duolog_protocol.kafka.conversions import RejectedRecords
 from duolog_runtime.disk import DiskExecutor
 
+from ...storage.damage import DamagedReadError
 from ..network.response_memory import ResponseMemory
 from .follower_news import appended_key
 from .replica import READ_COMMITTED, Appended, Read
@@ -73,8 +74,10 @@ class ColdReads:
             done(None)
             return
 
-        def read(pieces: list[Sequence[Piece]] | None, _error: BaseException | None) -> None:
+        def read(pieces: list[Sequence[Piece]] | None, error: BaseException | None) -> None:
             self.pending -= 1
+            if isinstance(error, DamagedReadError):
+                error.report()
             self.memory.give_back(size_bytes)
             done(pieces)
 

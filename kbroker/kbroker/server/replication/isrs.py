@@ -51,6 +51,8 @@ class Isrs:
         if replica_id not in replica.state.isr:
             follower = self._table.image.brokers.get(replica_id)
             epoch = None if follower is None or follower.is_stopping else follower.epoch
+            if follower is not None and follower.is_full and replica.state.has_min_isr:
+                return
             change = replica.state.expansion(
                 replica_id,
                 epoch,
@@ -79,7 +81,8 @@ class Isrs:
         return {each.broker_id: each.epoch for each in self._table.image.brokers.values()}
 
     def _change(self, replica: Replica, change: IsrChange | None) -> None:
-        if change is not None and self._write is not None and self._table.fenced is None:
+        is_registered = self._table.fenced is None and not self._table.is_detached
+        if change is not None and self._write is not None and is_registered:
             replica.state.begin_change(change)
             self._write(replica, change)
 

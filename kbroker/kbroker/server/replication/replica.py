@@ -153,10 +153,12 @@ class Replica:
         "producers",
         "received_bytes",
         "received_count",
+        "refusal",
         "sent_bytes",
         "sent_count",
         "state",
         "topic_id",
+        "unclean_epoch",
     )
 
     def __init__(
@@ -193,6 +195,10 @@ class Replica:
         self.sent_bytes = 0
         self.sent_count = 0
         """Number of offsets in the batches that consumers have got."""
+        self.unclean_epoch = -1
+        """Leader epoch of the last unclean election, which allows a follower to lose records."""
+        self.refusal: str | None = None
+        """Reason why this follower keeps records that its leader lacks."""
         self._on_changed = log.on_start_moved = on_changed
         self._on_appended = on_appended
         self._sync_soon = sync_soon

@@ -14,6 +14,7 @@ Source: Kafka `AbstractFetcherThread`, `ReplicaFetcherThread`.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NamedTuple
 
 from duolog_protocol.batches.records import HEADER_BYTES, CorruptBatchError, read_header
@@ -29,6 +30,7 @@ from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
 
+from ...controller.topic_names import INTERNAL_TOPICS
 from ...partitions.divergence import truncation_offset
 from ...partitions.throttle import SLICE_MS, Throttle
 from ...storage.log_types import OutOfOrderAppendError
@@ -141,7 +143,11 @@ class ReplicaFetcher:
     def next_due_ms(self) -> int | None:
         """Return when the next position can be sent; None if the leader knows all of them."""
         copies = [self._copies[key] for key in self._unsent]
-        due = [each.retry_at_ms for each in copies if not each.replica.log.is_truncating]
+        due = [
+            each.retry_at_ms
+            for each in copies
+            if not (each.replica.log.is_truncating or each.replica.refusal)
+        ]
         return min(due, default=None)
 
     def next_request(self, replica_id: int, replica_epoch: int) -> FetchRequest | None:
@@ -163,7 +169,7 @@ class ReplicaFetcher:
             replica = copy.replica
             if copy.retry_at_ms > now_ms or len(positions) == MAX_POSITIONS:
                 continue
-            if replica.log.is_truncating:
+            if replica.log.is_truncating or replica.refusal is not None:
                 continue
             if not replica.is_stored:
                 replica.sync_as_follower(self._on_synced)
@@ -184,7 +190,7 @@ class ReplicaFetcher:
                     replica.state.leader_epoch,
                     log.log_end_offset,
                     log.last_record_epoch,
-                    log.log_start_offset,
+                    log.saved_start_offset,
                     max_bytes,
                 )
             )
@@ -244,14 +250,24 @@ class ReplicaFetcher:
             copy = self._copies.get(TopicPartition(found.topic, found.partition))
             if copy is None or copy.sent_in > request.session_epoch:
                 continue
-            # A deletion of records waits until the followers report the new log start offset.
-            if is_answer(found) or found.log_start_offset > copy.replica.log.log_start_offset:
+            if is_answer(found):
                 copy.sent_in = _NEVER
                 self._unsent[copy.replica.key] = None
+            log = copy.replica.log
+            start_offset = log.log_start_offset
             if not self._try_to_apply(copy, found):
                 return
+            if log.log_start_offset > start_offset:
+                self._logs.save_log_start(log, partial(self._on_start_saved, copy.replica.key))
         if not response.session_id:
             self.begin_session()  # the leader does not know yet that this broker is registered
+
+    def _on_start_saved(self, key: TopicPartition) -> None:
+        """Send the position again: a deletion of records waits for the followers' log starts."""
+        if (copy := self._copies.get(key)) is not None:
+            copy.sent_in = _NEVER
+            self._unsent[key] = None
+            self._on_ready()
 
     def _try_to_apply(self, copy: _Copy, found: FetchPartitionResponse) -> bool:
         """Apply the answer for one partition. Returns false if the broker must stop."""
@@ -297,7 +313,13 @@ class ReplicaFetcher:
         elif found.diverging_epoch is not None:
             leader = found.diverging_epoch
             known = log.end_offset_for_epoch(leader.leader_epoch)
-            self._truncate(copy, truncation_offset(leader, known, log.log_end_offset))
+            offset = truncation_offset(leader, known, log.log_end_offset)
+            if self._would_lose_records(replica, offset):
+                self._refuse_truncation(copy, offset)
+                return
+            self._truncate(copy, offset)
+        elif self._logs.space.refusal and len(found.records) and key.topic not in INTERNAL_TOPICS:
+            raise DiskFullError(self._logs.space.refusal)
         elif replica.append_as_follower(
             found.records,
             found.high_watermark,
@@ -307,6 +329,25 @@ class ReplicaFetcher:
             replica.sync_as_follower(self._on_synced)
         copy.is_behind = log.log_end_offset < found.high_watermark
         copy.failures = 0
+
+    def _would_lose_records(self, replica: Replica, offset: int) -> bool:
+        """Whether a truncation deletes committed records that no unclean election has given up."""
+        log, high_watermark = replica.log, replica.state.high_watermark
+        if max(offset, log.log_start_offset) >= high_watermark:
+            return False
+        return replica.unclean_epoch <= log.epochs.epoch_for_offset(high_watermark - 1)
+
+    def _refuse_truncation(self, copy: _Copy, offset: int) -> None:
+        """Keep the log, and fetch no more in this leader epoch: the leader has lost records."""
+        replica, state = copy.replica, copy.replica.state
+        replica.refusal = (
+            f"its leader, broker {state.leader.leader_id}, lacks the acknowledged records from "
+            f"offset {offset} to {state.high_watermark - 1}"
+        )
+        topic, partition = replica.key
+        self._log.error(
+            "truncation_refused", topic=topic, partition=partition, reason=replica.refusal
+        )
 
     def _truncate(
         self,

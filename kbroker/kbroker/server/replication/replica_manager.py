@@ -23,6 +23,7 @@ from duolog_protocol.codec import Piece
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import (
     BrokerError,
+    CorruptRecordError,
     DiskFullError,
     NotLeaderOrFollowerError,
     StorageError,
@@ -93,7 +94,8 @@ class ReplicaManager:
             clock=clock,
             log=log,
         )
-        self.identify, self.listen = roles.identify, roles.listen
+        self.identify, self.listen, self.detach = roles.identify, roles.listen, roles.detach
+        self.faults = roles.faults
         self.apply_image, self.fence, self.unfence = roles.apply_image, roles.fence, roles.unfence
         self.defer = defer
         self.get = table.replicas.get
@@ -153,6 +155,8 @@ class ReplicaManager:
     ) -> list[Appended]:
         """Append batches, each with its `acks`. Small batches of one partition share a write."""
         wall_ms, fenced = self._clock.wall_ms(), self.table.fenced
+        is_detached = self.table.is_detached
+        no_space = None if origin is Origin.COORDINATOR else self._logs.space.refusal
         results: list[Appended] = [_PENDING] * len(requests)
         writes: list[_Write] = []
         joinable: dict[Replica, _Write] = {}
@@ -167,8 +171,11 @@ class ReplicaManager:
             if fenced is not None and replica.state.is_leader:
                 results[index] = refused(KafkaErrorCode.BROKER_NOT_AVAILABLE, fenced)
                 continue
+            if no_space is not None and replica.state.is_leader:
+                results[index] = refused(KafkaErrorCode.KAFKA_STORAGE_ERROR, no_space)
+                continue
             try:
-                checked = replica.check(records, acks, wall_ms, origin)
+                checked = replica.check(records, ACKS_ALL if is_detached else acks, wall_ms, origin)
             except Exception as error:
                 checked = self._refusal(replica, error, records)
             if isinstance(checked, Appended):
@@ -231,6 +238,8 @@ class ReplicaManager:
             return KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
         if replica.state.leader_epoch != appended.leader.leader_epoch:
             return KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+        if self.table.is_detached:
+            acks = ACKS_ALL  # only the followers can tell that this broker is still their leader
         if replica.state.is_acknowledged(appended.end_offset, acks):
             return 0
         if acks == ACKS_LEADER or replica.state.has_min_isr:
@@ -252,8 +261,12 @@ class ReplicaManager:
         try:
             return replica.read(request, max_bytes, min_one_batch, only_stable, near)
         except (StorageError, OSError) as error:
+            return self._failed_read(replica, error)
+
+    def _failed_read(self, replica: Replica, error: Exception) -> Read:
+        if not isinstance(error, CorruptRecordError):  # `faults` logs damage once
             self._log.error("read_failed", partition=replica.key, error=str(error))
-            return unread(KafkaErrorCode.KAFKA_STORAGE_ERROR, replica.state.leader)
+        return unread(KafkaErrorCode.KAFKA_STORAGE_ERROR, replica.state.leader)
 
     def brokers_in(self, rack: str) -> set[int]:
         """Return the brokers of a rack; none if consumers must read from the leaders."""
@@ -360,8 +373,7 @@ class ReplicaManager:
                 throttle.count(read.slice.size_bytes)
             return read
         except (StorageError, OSError) as error:
-            self._log.error("read_failed", partition=replica.key, error=str(error))
-            return unread(KafkaErrorCode.KAFKA_STORAGE_ERROR, replica.state.leader)
+            return self._failed_read(replica, error)
 
     # ---- upkeep --------------------------------------------------------------------------------
 
@@ -376,6 +388,11 @@ class ReplicaManager:
             for replica in self._replicas.values()
             if replica.state.is_leader
         }
+
+    def last_producer_id(self) -> int:
+        """Return the highest producer id in the logs, -1 if there is none."""
+        ids = [max(each.producers.last_batches(), default=-1) for each in self._replicas.values()]
+        return max(ids, default=-1)
 
     def expire_producers(self, expiration_ms: int) -> None:
         """Remove the state of producers that were idle for `expiration_ms`."""

@@ -20,6 +20,8 @@ class ReplicaTable:
         self.broker_id = -1
         self.broker_epoch = -1
         self.fenced: str | None = "the broker has not registered yet"
-        """Reason to refuse produce requests; None while the broker is registered."""
+        """Reason to refuse produce requests; None while the broker is registered or detached."""
+        self.is_detached = False
+        """The broker has no session with zkserver, and keeps the roles that it had."""
         self.leader_throttle = Throttle()
         self.follower_throttle = Throttle()

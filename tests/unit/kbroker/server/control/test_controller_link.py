@@ -65,6 +65,9 @@ class Notes:
         self.incomplete -= 1
         return self.incomplete < 0
 
+    def detach(self) -> None:
+        self.fenced = "detached"
+
     def fence(self, reason: str) -> None:
         self.fenced = reason
 

@@ -1,0 +1,90 @@
+"""Whether the disk of the log directory is full.
+
+    has room -> full    a write lacks space, except those of compaction and the journal
+    full -> has room    the reserve is complete, and as much space again is free
+
+Records of clients never get the space of the reserve. Any other write that lacks space does: those
+of the coordinators, of recovery and of checkpoints. Clients are then refused until there is room.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from duolog_runtime.disk import DiskExecutor
+from duolog_runtime.files import Files
+from duolog_runtime.logs import Logger
+
+from ...controller.topic_names import INTERNAL_TOPICS
+from ...storage.reserve import Reserve
+from ...storage.segment import CLEANED_SUFFIX, LOG_SUFFIX
+
+CHECK_MS: Final = 500
+"""Interval in which the broker calls `DiskSpace.check`."""
+
+
+class DiskSpace:
+    """The state of the disk. Only `make_room` may be called outside the event loop."""
+
+    def __init__(
+        self, files: Files, directory: str, reserve_bytes: int, worker: DiskExecutor, log: Logger
+    ) -> None:
+        """`files` must not call `make_room`."""
+        self.is_full = False
+        self.refusal: str | None = None
+        """Reason to refuse the records of clients without an attempt to write them."""
+        self.on_changed: Callable[[], object] = lambda: None
+        self._reserve = Reserve(files, directory, reserve_bytes)
+        self._directory = directory
+        self._worker = worker
+        self._log = log
+        self._failures_count = 0
+        """Number of writes that lacked space."""
+        self._seen_count = 0
+        self._has_reserve = not reserve_bytes
+        self._is_filling = False
+
+    def make_room(self, path: str) -> bool:
+        """Record that a write lacks space. Returns whether the reserve has made room for it."""
+        if path.endswith(CLEANED_SUFFIX) or ".journal." in path.rpartition("/")[2]:
+            return False  # the broker continues without these files
+        self._failures_count += 1
+        *_, partition, name = path.split("/")
+        if name.endswith(LOG_SUFFIX) and partition.rpartition("-")[0] not in INTERNAL_TOPICS:
+            return False
+        with suppress(OSError):
+            if self._reserve.release():
+                self._has_reserve = False
+                self.refusal = f"the disk of {self._directory} is full"
+                return True
+        return False
+
+    def check(self) -> None:
+        """Report a full disk, and look for room or create the reserve in the background."""
+        if self._seen_count != self._failures_count:
+            self._seen_count = self._failures_count
+            self._set_full(True)
+        if (self.is_full or not self._has_reserve) and not self._is_filling:
+            self._is_filling = True
+            fill = partial(self._reserve.fill, with_margin=self.is_full)
+            self._worker.submit(fill, self._on_filled)
+
+    def _on_filled(self, is_filled: bool | None, _error: BaseException | None) -> None:
+        self._is_filling = False
+        if is_filled and self._seen_count == self._failures_count:
+            self._has_reserve, self.refusal = True, None
+            self._set_full(False)
+
+    def _set_full(self, is_full: bool) -> None:
+        if is_full == self.is_full:
+            return
+        self.is_full = is_full
+        if is_full:
+            advice = "delete a topic, shorten its retention, or enlarge the disk"
+            self._log.warning("disk_full", directory=self._directory, advice=advice)
+        else:
+            self._log.info("disk_has_room", directory=self._directory)
+        self.on_changed()

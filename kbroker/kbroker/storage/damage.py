@@ -1,0 +1,114 @@
+"""Checks the batches that a read takes from files, and remembers where a log is damaged.
+
+The checksum of a batch covers neither its offset nor its leader epoch, so both are compared with
+what the log knows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from struct import Struct
+from typing import Final, NamedTuple
+
+from duolog_protocol.batches.records import CRC_START, HEADER_BYTES, LOG_OVERHEAD_BYTES
+from duolog_protocol.checksums import crc32c
+from duolog_protocol.errors import CorruptRecordError
+from duolog_runtime.files import Buffer
+
+MAX_PLACES: Final = 1_000
+"""Maximum number of damaged places that a log remembers."""
+_header: Final = Struct(">qiibI2xi").unpack_from
+"""Base offset, length, leader epoch, magic, checksum, last offset delta."""
+_MAGIC: Final = 2
+
+
+class DamagedReadError(CorruptRecordError):
+    """A read has found a damaged batch. Call `report` in the thread of the log."""
+
+    def __init__(self, path: str, position: int, offset: int, expected: Expected) -> None:
+        super().__init__(path, position, f"the batch with offset {offset} is invalid")
+        self._offset = offset
+        self._expected = expected
+
+    def report(self) -> bool:
+        """Record the damage in its log. Returns false if the log was truncated since the read."""
+        damage = self._expected.damage
+        is_current = damage.generation == self._expected.generation
+        if is_current:
+            damage.add(self._offset, self)
+        return is_current
+
+
+class Damage:
+    """The damaged places of one log."""
+
+    __slots__ = ("generation", "on_found", "places")
+
+    def __init__(self) -> None:
+        self.places: dict[int, CorruptRecordError] = {}
+        """Errors by the offset at which a read fails."""
+        self.generation = 0
+        """Number of truncations."""
+        self.on_found: Callable[[CorruptRecordError], object] | None = None
+
+    def add(self, offset: int, error: CorruptRecordError) -> None:
+        """Record that a read at `offset` fails."""
+        if len(self.places) >= MAX_PLACES:
+            del self.places[next(iter(self.places))]
+        self.places[offset] = CorruptRecordError(error.path, error.position, error.problem)
+        self.report(error)
+
+    def report(self, error: CorruptRecordError) -> None:
+        """Pass damage on to the owner of the log."""
+        if self.on_found is not None:
+            self.on_found(error)
+
+    def sound_end(self, start_offset: int, end_offset: int) -> int:
+        """Return the offset up to which a read meets no known damage. Raises CorruptRecordError."""
+        if error := self.places.get(start_offset):
+            raise CorruptRecordError(error.path, error.position, error.problem)
+        return min([end_offset, *[each for each in self.places if each > start_offset]])
+
+    def on_truncated(self, offset: int) -> None:
+        """Forget the places from `offset` on, and ignore the reads in progress."""
+        self.generation += 1
+        self.places = {at: error for at, error in self.places.items() if at < offset}
+
+
+class Expected(NamedTuple):
+    """What a log knows about the batches of a read."""
+
+    first_epoch: int
+    last_epoch: int
+    """Range of their leader epochs, inclusive."""
+    damage: Damage
+    generation: int
+
+
+def sound_prefix(data: Buffer, offset: int, end_offset: int, expected: Expected) -> tuple[int, int]:
+    """Return the size and the end offset of the valid batches at the start of `data`.
+
+    The first batch must end after `offset`, and no batch after `end_offset`.
+    """
+    view, size_bytes = memoryview(data), len(data)
+    first_epoch, last_epoch, _, _ = expected
+    at, first_base_offset = 0, 0
+    before_gap = -1, 0, 0
+    while at + HEADER_BYTES <= size_bytes:
+        base_offset, length, epoch, magic, crc, last_delta = _header(view, at)
+        end, next_offset = at + LOG_OVERHEAD_BYTES + length, base_offset + last_delta + 1
+        if (
+            not at + HEADER_BYTES <= end <= size_bytes
+            or crc32c(view[at + CRC_START : end]) != crc
+            or magic != _MAGIC
+            or base_offset < first_base_offset
+            or not offset < next_offset <= end_offset
+            or not (first_epoch <= epoch <= last_epoch or epoch == -1)
+        ):
+            # After a gap, an overlap can also mean that the previous batch has a wrong offset.
+            return before_gap[1:] if before_gap[0] == at and base_offset < offset else (at, offset)
+        if base_offset > offset:
+            before_gap = end, at, offset
+        at = end
+        offset = first_base_offset = next_offset
+    return at, offset

@@ -1,0 +1,91 @@
+"""The file `last-run`: how far the broker had come when it last wrote to this directory.
+
+A copy of a directory has every file of its original, so it cannot prove that it is current. The
+broker therefore writes a growing *mark* here and then to zkserver. The side with the lower mark was
+restored from an older copy.
+
+The file has two slots that are overwritten in turn, so a write needs no space on a full disk, and a
+torn write leaves the other slot. FORMAT.md has the bytes.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from struct import Struct
+from typing import Final, NamedTuple
+
+from duolog_protocol.checksums import crc32c
+from duolog_runtime.files import Files
+
+from .checkpoints import CheckpointFormatError, write_atomically
+
+LAST_RUN_FILE: Final = "last-run"
+SLOT_BYTES: Final = 512
+_VERSION: Final = 1
+_SLOT: Final = Struct(">HQqqqqqI?")
+
+Mark = tuple[int, int]
+"""A broker epoch, and the number of earlier marks in that epoch."""
+NO_MARK: Final[Mark] = (-1, 0)
+
+
+class Run(NamedTuple):
+    """The content of the file."""
+
+    mark: Mark = NO_MARK
+    confirmed: Mark = NO_MARK
+    """The last mark that zkserver is known to have stored."""
+    kill_epoch: int = -1
+    """See `BrokerInfo.kill_epoch`."""
+    recovered_boot: int = 0
+    """CRC-32C of the id of the machine's boot, if all logs were recovered in it; else 0."""
+    has_stopped: bool = False
+    """The broker has stored no record after this mark."""
+
+
+class LastRun:
+    """Reads and writes the file. All methods block."""
+
+    def __init__(self, files: Files, directory: str) -> None:
+        """Read the file if it exists. Raises CheckpointFormatError."""
+        self._files = files
+        self._path = f"{directory}/{LAST_RUN_FILE}"
+        self._writes_count = 0
+        self.run = Run()
+        if not files.exists(self._path):
+            return
+        with closing(files.open(self._path)) as file:
+            slots = [_decode(file.pread(SLOT_BYTES, at)) for at in (0, SLOT_BYTES)]
+        if not any(slots):
+            rule = "the file is damaged: delete it, and the broker counts as an older copy"
+            raise CheckpointFormatError(self._path, 1, rule)
+        self._writes_count, self.run = max(filter(None, slots))
+
+    @property
+    def exists(self) -> bool:
+        return self._writes_count > 0
+
+    def write(self, run: Run) -> None:
+        """Replace the content, durably. Raises OSError."""
+        count = self._writes_count + 1
+        slot = _encode(count, run)
+        if self.exists:
+            with closing(self._files.open(self._path)) as file:
+                file.pwritev_durably([slot], count % 2 * SLOT_BYTES)
+        else:
+            write_atomically(self._files, self._path, slot + slot)
+        self._writes_count, self.run = count, run
+
+
+def _encode(count: int, run: Run) -> bytes:
+    fields = _SLOT.pack(_VERSION, count, *run.mark, *run.confirmed, *run[2:])
+    return (crc32c(fields).to_bytes(4) + fields).ljust(SLOT_BYTES, b"\0")
+
+
+def _decode(slot: bytes) -> tuple[int, Run] | None:
+    fields = slot[4 : 4 + _SLOT.size]
+    if len(fields) < _SLOT.size or crc32c(fields) != int.from_bytes(slot[:4]):
+        return None
+    version, count, epoch, number, confirmed_epoch, confirmed_number, *rest = _SLOT.unpack(fields)
+    run = Run((epoch, number), (confirmed_epoch, confirmed_number), *rest)
+    return (count, run) if version == _VERSION else None

@@ -1,0 +1,76 @@
+"""The file `reserve`: disk space that the broker keeps for the time when its disk is full.
+
+Source: CockroachDB's ballast file.
+"""
+
+from __future__ import annotations
+
+import os
+import random
+from contextlib import closing, suppress
+from typing import Final
+
+from duolog_runtime.file_pool import NO_SPACE
+from duolog_runtime.files import Files
+
+RESERVE_FILE: Final = "reserve"
+_MAX_SHARE: Final = 20
+"""The reserve has at most a twentieth of its disk."""
+_CHUNK_BYTES: Final = 256 * 1024
+
+
+def disk_bytes(directory: str) -> tuple[int, int] | None:
+    """Return the size and the free space of a directory's disk; None for a simulated one."""
+    try:
+        disk = os.statvfs(directory)
+    except OSError:
+        return None
+    return disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
+
+
+class Reserve:
+    """Creates and deletes the file. All methods block, and raise OSError."""
+
+    def __init__(self, files: Files, directory: str, max_bytes: int) -> None:
+        self._files = files
+        self._directory = directory
+        self._max_bytes = max_bytes
+        self.path = f"{directory}/{RESERVE_FILE}"
+
+    def release(self) -> bool:
+        """Delete the file. Returns false if it does not exist."""
+        try:
+            self._files.unlink(self.path)
+        except FileNotFoundError:
+            return False
+        return True
+
+    def fill(self, *, with_margin: bool) -> bool:
+        """Give the file its size. Returns false, and takes no space, if the disk lacks it.
+
+        `with_margin` requires as much free space again, so that the disk is not full again at once.
+        """
+        # A descriptor shows that the files are those of this machine.
+        with closing(self._files.open(self.path, create=True)) as file:
+            disk = None if file.fileno() is None else disk_bytes(self._directory)
+            size_bytes = min(self._max_bytes, disk[0] // _MAX_SHARE) if disk else self._max_bytes
+            before = min(file.size(), size_bytes)
+            wanted = size_bytes + max(size_bytes, 1) if with_margin else size_bytes
+            is_filled = disk is None or disk[1] >= wanted - before
+            if is_filled and before < wanted:
+                # A file system that compresses would store zeros in no space.
+                chunk = random.Random(0).randbytes(min(_CHUNK_BYTES, wanted))
+                try:
+                    for position in range(before, wanted, len(chunk)):
+                        file.pwrite(chunk[: wanted - position], position)
+                except OSError as error:
+                    if error.errno not in NO_SPACE:
+                        raise
+                    is_filled = False
+            kept_bytes = size_bytes if is_filled else before
+            if file.size() != kept_bytes:
+                file.truncate(kept_bytes)
+        if not kept_bytes:
+            with suppress(FileNotFoundError):
+                self._files.unlink(self.path)
+        return is_filled
