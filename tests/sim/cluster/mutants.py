@@ -56,6 +56,9 @@ def _mutant(name: str, bug: str, scenario: Scenario, *edits: Edit) -> None:
     MUTANTS[name] = CoreMutant(name, bug, edits), scenario
 
 
+_NO_COMPARISON: Final = Edit(
+    planning, "next_election", "joined[each] >= brokers[each].kill_epoch", "True"
+)
 _mutant(
     "truncates_to_high_watermark",
     "A restarted replica truncates its log to its high watermark (KIP-101).",
@@ -167,6 +170,7 @@ _mutant(
     "The last member of the ISR leads again after a power loss (KIP-966).",
     scenarios.last_member_loses_tail,
     Edit(BrokerInfo, "has_log_since", "epoch < self.crash_epoch", "False"),
+    _NO_COMPARISON,
 )
 _mutant(
     "no_eligible_replicas",
@@ -184,7 +188,7 @@ _mutant(
     "always_unclean",
     "A replica outside the ISR is elected although the topic forbids it.",
     scenarios.only_stale_replica_runs,
-    Edit(planning, "next_election", "if unclean:", "if True:"),
+    Edit(planning, "next_election", "if unclean and len(complete) < 2:", "if True:"),
 )
 _mutant(
     "shrinks_before_write",
@@ -239,13 +243,13 @@ _mutant(
     "serves_without_session",
     "A leader accepts records after its session has expired.",
     scenarios.leader_loses_zkserver,
-    Edit(ReplicaRoles, "fence", "self._table.fenced = reason", "return"),
+    Edit(ReplicaRoles, "fence", "self._table.fenced, self._table.is_detached = reason, False", "return"),
 )
 _mutant(
     "stopping_broker_stays_in_isr",
     "A broker in a controlled shutdown stays eligible for the ISR (KAFKA-14140).",
     scenarios.leader_stops,
-    Edit(planning, "next_election", "not brokers[each].is_stopping", "True"),
+    Edit(leader_election, "_available", "not brokers[each].is_stopping", "True"),
 )
 _mutant(
     "new_leader_forgets_producers",

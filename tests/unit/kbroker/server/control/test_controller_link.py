@@ -612,7 +612,7 @@ async def test_the_directory_of_another_cluster_ends_the_broker(world: World) ->
         await stranger.registered()
 
 
-async def test_without_zkserver_admin_is_refused_and_after_expiry_the_broker_is_fenced(
+async def test_without_zkserver_admin_is_refused_and_after_expiry_the_broker_is_detached(
     world: World,
 ) -> None:
     broker = Broker(world.cluster.zookeeper, 1, None, session=0.7)
@@ -627,7 +627,7 @@ async def test_without_zkserver_admin_is_refused_and_after_expiry_the_broker_is_
         await broker.create("u")
     assert broker.notes.fenced is None
     await until(lambda: broker.zk.state is SessionState.LOST)
-    assert broker.notes.fenced == "the session with zkserver expired"
+    assert broker.notes.fenced == "detached"
     with pytest.raises(BrokerNotAvailableError, match="not registered"):
         await broker.create("u")
     await world.cluster.start_zk()
