@@ -15,7 +15,9 @@ A batch is *committed* once it is below the high watermark of any replica.
     WrittenOnce         the records of an idempotent producer are committed once, in their order
 
 "Stores" means synced with `durability=fsync`, and appended with `durability=replicated`. Only an
-unclean election ends these promises, or a loss of data on the only replica.
+unclean election ends these promises, or a loss of data on the only replica. A copy of a running broker
+that is restored after a kill is *hidden*: it ends them too if no sound replica is in sync.
+After zkserver was restored, the unclean election must keep them.
 
 Source: the TLA+ specification of Kafka's replication (hachikuji/kafka-specification); KIP-966.
 """
@@ -26,8 +28,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import BatchHeader, iter_headers
+from duolog_protocol.batches.records import CRC_START, BatchHeader, iter_headers
 from duolog_protocol.broker.broker_messages import LATEST_TIMESTAMP, ListOffsetsPartition
+from duolog_protocol.checksums import crc32c
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.steps import run_now
 from kbroker.server.replication.replica import Replica
@@ -63,6 +66,10 @@ class Ledger:
         """Highest offset of a DeleteRecords request."""
         self.damaged: dict[int, int] = {}
         """Broker id -> zxid at which it may have lost stored records, until it joins the ISR."""
+        self.hidden: set[int] = set()
+        self.flipped: set[int] = set()
+        """Brokers with a flipped bit in this partition."""
+        self.has_older_metadata = False
         self.is_created_again = False
         self.is_void = False
         """Whether the topic was deleted, or an unclean election may have lost records."""
@@ -81,7 +88,7 @@ class Ledger:
     @property
     def may_stay_offline(self) -> bool:
         """Whether no replica is known to have all committed records (KIP-966)."""
-        damaged = self.damaged.keys() & self.replicas
+        damaged = (self.damaged.keys() | self.flipped) & {*self.replicas}
         return self.state.isr.keys() <= damaged and len(damaged) >= self.min_isr
 
     def violation(self, name: str, text: str) -> Violation:
@@ -90,9 +97,17 @@ class Ledger:
             f"{len(self.values)} committed, stored {self._stored}, damaged {list(self.damaged)}"
         )
 
-    def on_data_lost(self, broker_id: int, zxid: int, also_synced: bool) -> None:
+    def on_data_lost(self, broker_id: int, zxid: int, also_synced: bool, is_hidden: bool) -> None:
         if also_synced or not self.is_synced:
             self.damaged[broker_id] = zxid
+        if is_hidden:
+            self.hidden.add(broker_id)
+
+    def on_metadata_restored(self, zxid: int) -> None:
+        """No ISR is reliable, and epochs without records can be used again."""
+        self.has_older_metadata = True
+        self.state, self._leaders = State(-1, -1, {}), {}
+        self.damaged = dict.fromkeys(self.replicas, zxid)
 
     def on_state(self, state: State) -> None:
         """Check a state that zkserver has committed."""
@@ -102,7 +117,11 @@ class Ledger:
         if state.leader_id not in {-1, *state.isr} or not state.isr.keys() <= set(self.replicas):
             raise self.violation("LeaderInIsr", f"the replicas are {self.replicas}")
         is_election = state.leader_epoch > before.leader_epoch >= 0 and state.leader_id >= 0
-        if is_election and (self.allows_unclean or len(self.replicas) == 1):
+        is_hidden = state.leader_id in self.hidden & self.damaged.keys() and (
+            len(self.damaged) > 1 or (len(before.isr) == 1 and self.min_isr == 1)
+        )
+        may_lose = self.allows_unclean or len(self.replicas) == 1 or is_hidden
+        if is_election and may_lose and not self.has_older_metadata:
             self.is_void |= state.leader_id not in before.isr.keys() - self.damaged.keys()
         for broker_id, epoch in state.isr.items():
             if epoch > self.damaged.get(broker_id, epoch):
@@ -134,6 +153,8 @@ class Ledger:
             raise self.violation("HighWatermarkRises", text)
         self._compared[replica] = high_watermark
         for header, batch in batches_of(log, compared, high_watermark):
+            if broker_id in self.flipped and not is_sound(header, batch):
+                continue
             if header.base_offset == len(self.values):
                 self._commit(header, batch)
             elif self._batches.get(header.base_offset) != batch:
@@ -188,11 +209,18 @@ class Ledger:
             raise self.violation("LeaderComplete", f"broker {broker_id} ends at {end_offset}")
 
 
+def is_sound(header: BatchHeader, batch: bytes) -> bool:
+    return crc32c(batch[CRC_START:]) == header.crc
+
+
 def batches_of(log: Log, offset: int, end_offset: int) -> Iterator[tuple[BatchHeader, bytes]]:
     """Return the batches of a log that end after `offset` and not after `end_offset`."""
     offset = max(offset, log.log_start_offset)
     while offset < end_offset:
-        found = log.read(offset, max_bytes=1 << 30, end_offset=log.log_end_offset)
+        segments = log.segments  # without the check of `Log.read`, which would find damage
+        found = segments.reader.read(
+            segments.items, offset, 1 << 30, log.log_end_offset, min_one_batch=True
+        )
         data = b"".join(found.read())
         assert data, (offset, end_offset)
         for position, header in iter_headers(data):

@@ -243,7 +243,12 @@ _mutant(
     "serves_without_session",
     "A leader accepts records after its session has expired.",
     scenarios.leader_loses_zkserver,
-    Edit(ReplicaRoles, "fence", "self._table.fenced, self._table.is_detached = reason, False", "return"),
+    Edit(
+        ReplicaRoles,
+        "fence",
+        "self._table.fenced, self._table.is_detached = reason, False",
+        "return",
+    ),
 )
 _mutant(
     "stopping_broker_stays_in_isr",

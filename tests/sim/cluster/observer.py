@@ -32,8 +32,8 @@ class Observer:
         """Set when the state of a partition changes, or a leader begins to write one."""
         self.controller_id = -1
         self._controller_epoch = -1
-        self._zxid = 0
-        self._losses: list[tuple[int, int, bool]] = []
+        self.zxid = 0
+        self._losses: list[tuple[int, int, bool, bool]] = []
         self._seen: dict[Replica, tuple[int, ...]] = {}
         for member in cluster.zk_servers:
             member.machine.after_callback = partial(self._read_zkserver, member)
@@ -44,10 +44,15 @@ class Observer:
         """Return the ledgers of all topics that had this name, the oldest first."""
         return [each for each in self.ledgers.values() if each.key == key]
 
-    def on_data_lost(self, broker_id: int, *, also_synced: bool) -> None:
-        self._losses.append((broker_id, self._zxid, also_synced))
+    def on_data_lost(self, broker_id: int, *, also_synced: bool, is_hidden: bool = False) -> None:
+        self._losses.append((broker_id, self.zxid, also_synced, is_hidden))
         for ledger in self.current.values():
             ledger.on_data_lost(*self._losses[-1])
+
+    def on_metadata_restored(self, zxid: int) -> None:
+        self.zxid, self._losses, self._controller_epoch = 0, [], -1
+        for ledger in self.current.values():
+            ledger.on_metadata_restored(zxid)
 
     def _read_broker(self, broker_id: int, member: SimMember) -> None:
         for replica in member.server.replicas.replicas if member.server else ():
@@ -69,7 +74,7 @@ class Observer:
         if member.server is None:
             return
         state = member.server.node._engine.core.state
-        if state.last_applied_zxid <= self._zxid or not member.server.role:
+        if state.last_applied_zxid <= self.zxid or not member.server.role:
             return
         nodes = state.tree.nodes
         known, self.current = self.current, {}
@@ -79,10 +84,10 @@ class Observer:
         for key, ledger in known.items():
             ledger.is_void |= self.current.get(key) is not ledger
         controller = nodes.get("/controller")
-        if controller is not None and controller.mzxid > self._zxid:
+        if controller is not None and controller.mzxid > self.zxid:
             self.controller_id = json.loads(controller.data)["brokerid"]
             self._controller_epoch = int(nodes["/controller_epoch"].data)
-        self._zxid = state.last_applied_zxid
+        self.zxid = state.last_applied_zxid
 
     def _read_topic(self, name: str, nodes: Mapping[str, Node]) -> None:
         topic = json.loads(nodes[f"/brokers/topics/{name}"].data)
@@ -103,7 +108,7 @@ class Observer:
                 self._note("replicas changed", *key, replicas)
             ledger.replicas = replicas
             node = nodes.get(f"/brokers/topics/{name}/partitions/{number}/state")
-            if node is not None and node.mzxid > self._zxid:
+            if node is not None and node.mzxid > self.zxid:
                 self._read_state(ledger, node)
             ledger.on_reassignment(
                 topic["adding_replicas"].get(number, ()), topic["removing_replicas"].get(number, ())

@@ -88,6 +88,24 @@ class Scene(Stage):
         await self.admin.alter_partition_reassignments({KEY: list(replicas)})
 
 
+async def restore_metadata(stage: Stage) -> None:
+    """Let a producer use new ids, restore the last copies of the zkservers, and start another."""
+
+    async def produce(name: str) -> None:
+        await stage.clients.add_producer(name)
+        for key in stage.keys:
+            stage.clients.send(name, key)
+        await stage.until("ClientsRecover", lambda: stage.clients.unanswered)
+
+    for member in stage.cluster.brokers:
+        stage.kill(member)
+    await stage.recover()
+    await produce("before")
+    stage.disks.restore_metadata()
+    await stage.recover()
+    await produce("after")
+
+
 Scenario = Callable[[Scene], Awaitable[None]]
 SCENARIOS: Final[dict[str, Scenario]] = {}
 

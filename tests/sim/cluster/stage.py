@@ -28,7 +28,8 @@ from kbroker.server.replication.replica import Replica
 from tests.sim.violation import Violation
 
 from .clients import CONNECTION, Clients
-from .ledger import Ledger, batches_of
+from .disks import Disks
+from .ledger import Ledger, batches_of, is_sound
 from .observer import Observer
 
 IDS: Final = (1, 2, 3)
@@ -50,7 +51,10 @@ BROKER_SETTINGS: Final = {
 MARKED_EVENTS: Final = {
     "broker_dead",
     "controller_resigned",
+    "directory_outdated",
+    "disk_full",
     "isr_not_changed",
+    "replica_repaired",
     "leaderships_handed_over",
     "replica_restarted",
     "replica_truncated",
@@ -62,10 +66,11 @@ MARKED_EVENTS: Final = {
 class _BrokerLog(RecordingLogger):
     """Writes the events of a broker to the journal."""
 
-    def __init__(self, stage: Stage, name: str) -> None:
+    def __init__(self, stage: Stage, member: SimMember) -> None:
         super().__init__()
         self._stage = stage
-        self._name = name
+        self._member = member
+        self._name = member.name
 
     def info(self, event: str, /, **values: Any) -> None:
         self._stage.journal.append((self._stage.world.elapsed_ms, self._name, event, values))
@@ -75,7 +80,9 @@ class _BrokerLog(RecordingLogger):
     warning = info
 
     def error(self, event: str, /, **values: Any) -> None:
-        self._stage.fail(Violation(f"ServersSurvive: {self._name} logged {event} {values}"))
+        self.info(event, **values)
+        if not self._stage.disks.explains_error(self._member, event, values):
+            self._stage.fail(Violation(f"ServersSurvive: {self._name} logged {event} {values}"))
 
 
 class Stage:
@@ -89,7 +96,7 @@ class Stage:
         self.brokers = dict(zip(IDS, self.cluster.brokers, strict=True))
         for broker_id, member in self.brokers.items():
             member.settings["broker_id"] = broker_id
-            member.log = _BrokerLog(self, member.name)
+            member.log = _BrokerLog(self, member)
         self.marks: Counter[str] = Counter()
         self.journal: list[tuple[Any, ...]] = []
         """Faults, results of clients and events of brokers; each begins with its time in ms."""
@@ -97,7 +104,11 @@ class Stage:
         self.keys: list[TopicPartition] = []
         self.observer = Observer(self.cluster, self.note)
         self.clients = Clients(self)
+        self.disks = Disks(self)
+        self.to_replace: set[SimMember] = set()
+        """Brokers that keep records which the cluster has given up."""
         self.admin: Admin
+        self._offline_ms: dict[object, int] = {}
         self._requests: list[asyncio.Task[None]] = []
         self._failure: asyncio.Future[BaseException] = self.world.loop.create_future()
 
@@ -237,7 +248,8 @@ class Stage:
         def on_ended(task: asyncio.Task[None]) -> None:
             if task is not member.task:
                 return
-            if task.exception() or not member.stopping.is_set():
+            has_failed = task.exception() or not member.stopping.is_set()
+            if has_failed and not self.disks.explains_end(member, task.exception()):
                 self._fail_server(f"{member.name} has ended", task.exception())
             self.cluster.kill(member)
 
@@ -264,6 +276,7 @@ class Stage:
 
     def replace_disk(self, broker: SimMember) -> None:
         self.note("empty disk", broker.name)
+        self.to_replace.discard(broker)
         self.cluster.replace_disk(broker)
         self.observer.on_data_lost(broker.settings["broker_id"], also_synced=True)
 
@@ -306,6 +319,8 @@ class Stage:
     async def recover(self) -> None:
         """End all faults, and check that the cluster and the clients recover."""
         self.heal()
+        for member in sorted(self.disks.full, key=lambda each: each.name):
+            self.disks.free(member)
         for member in (*self.cluster.zk_servers, *self.cluster.brokers):
             self.cluster.resume(member)
         await self.until("ClusterRecovers", self._repair)
@@ -319,16 +334,24 @@ class Stage:
 
     def _repair(self) -> str | None:
         """Do the work of an operator, and return what is still wrong."""
+        while self.to_replace:
+            self.replace_disk(min(self.to_replace, key=lambda each: each.name))
         for member in (*self.cluster.zk_servers, *self.cluster.brokers):
             self.start(member)
         if not all(each.done() for each in self._requests):
             return f"a request has no answer; {self._cluster_problem()}"
-        if self._broker_problem() is None:
+        now_ms = self.world.elapsed_ms
+        if self._broker_problem() is not None:
+            self._offline_ms.clear()
+        else:
             for name, topic in self.topics.items():
                 if (name, 0) not in self.observer.current:
                     self.request("create", self.admin.create_topics, topic)
             for key, ledger in self.observer.current.items():
-                if ledger.state.leader_id < 0 and ledger.may_stay_offline:
+                # An operator takes a while, in which the brokers report their logs.
+                since_ms = self._offline_ms.setdefault((key, *ledger.state[:2]), now_ms)
+                is_offline = ledger.state.leader_id < 0 and now_ms > since_ms + 500
+                if is_offline and ledger.may_stay_offline:
                     self.request("unclean election", self._elect_unclean, key)
         return self._cluster_problem()
 
@@ -376,7 +399,9 @@ class Stage:
     def _compare_logs(self, ledger: Ledger) -> None:
         logs = [found.log for each in IDS if (found := self.replica(each, ledger.key))]
         start = max(log.log_start_offset for log in logs)
-        if len({tuple(batches_of(log, start, log.log_end_offset)) for log in logs}) != 1:
+        copies = {tuple(batches_of(log, start, log.log_end_offset)) for log in logs}
+        damaged = {each for each in copies if not all(is_sound(*batch) for batch in each)}
+        if len(copies - damaged) != 1 or len(damaged) > len(ledger.flipped):
             raise ledger.violation("ReplicasAgree", "the logs differ after the recovery")
         if start > ledger.deleted_below and len(self.observer.history_of(ledger.key)) == 1:
             raise ledger.violation("ReplicasAgree", f"a log begins at {start}")

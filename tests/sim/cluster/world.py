@@ -17,6 +17,7 @@ import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import groupby
 from typing import Final, NamedTuple
 
@@ -24,6 +25,7 @@ from duolog import NewTopic
 from duolog_cluster.sim import SimMachine
 from duolog_cluster.sim.cluster import SimMember
 
+from .scenarios import restore_metadata
 from .stage import IDS, Stage
 
 FAULTS: Final = (3, 6)
@@ -53,6 +55,7 @@ class ClusterWorld:
         self.stage = Stage(seed // FAMILY_SIZE)
         self.marks = self.stage.marks
         self.scheduler = self.stage.world.scheduler
+        self._restores_metadata = False
         self._ends: list[asyncio.Task[None]] = []
         """The tasks that end the faults."""
 
@@ -100,13 +103,36 @@ class ClusterWorld:
             *[self._fail_zkserver, self._elect, self._create_again, self._delete_records],
             *[self._reassign] * 2,
         ]
-        kinds = rng.sample(kinds, rng.randint(2, 5))
+        kinds = self._with_lying_disks(kinds)
         for _ in range(rng.randint(*FAULTS)):
             await self._send()
             rng.choice(kinds)()
             await self._send()
             await self._wait()
         await asyncio.gather(*self._ends)
+        if self._restores_metadata:
+            await stage.recover()
+            await restore_metadata(stage)
+
+    def _with_lying_disks(self, kinds: list[Callable[[], None]]) -> list[Callable[[], None]]:
+        """Choose the kinds of faults of a history. Most have one that is not a crash."""
+        rng, stage = self.rng, self.stage
+        lies = [self._restore, self._restore, self._fill, self._flip, self._lose_zkservers]
+        lie = rng.choice([*lies, *lies, None, None, None, None, restore_metadata])
+        harmless = [self._kill, self._stall, self._cut, self._stop, self._pause, self._elect]
+        if lie is restore_metadata:
+            # With these settings, the first broker would lead before the others have started.
+            ledgers = stage.observer.current.values()
+            self._restores_metadata = not any(each.allows_unclean for each in ledgers)
+            for member in stage.cluster.zk_servers:
+                stage.disks.back_up(member)
+            return rng.sample(harmless, 3)
+        for member in stage.cluster.brokers:
+            stage.disks.back_up(member)
+        if lie == self._flip:  # the other copies of the batch must survive
+            return [lie, *rng.sample([*harmless, self._expire_session], 2)]
+        kinds = rng.sample(kinds, rng.randint(2, 5))
+        return kinds if lie is None else [lie, lie, *kinds[:3]]
 
     async def _prepare(self) -> None:
         rng, stage = self.rng, self.stage
@@ -154,7 +180,7 @@ class ClusterWorld:
     def _duration(self) -> float:
         return self.rng.choice([0.01, 0.1, 0.3, 1.0, 2.2]) * self.rng.uniform(0.5, 1.0)
 
-    def _later(self, end: Callable[..., None], *arguments: SimMember) -> None:
+    def _later(self, end: Callable[..., None], *arguments: object) -> None:
         async def wait(seconds: float) -> None:
             await self.stage.world.sleep(seconds)
             end(*arguments)
@@ -198,6 +224,42 @@ class ClusterWorld:
 
     def _replace_disk(self) -> None:
         self._interrupt(self.stage.replace_disk, self._victim())
+
+    def _restore(self) -> None:
+        """Make a copy, or restore one: alone, or after all brokers have ended."""
+        rng, stage, victim = self.rng, self.stage, self._victim()
+
+        async def end_all(end: Callable[[SimMember], None], pause: float) -> None:
+            for member in rng.sample(stage.cluster.brokers, len(IDS)):
+                end(member)
+                await stage.world.sleep(pause)
+            self._interrupt(stage.disks.restore, victim)
+            for member in stage.cluster.brokers:
+                self._later(stage.start, member)
+
+        if (way := rng.randrange(5)) == 0:
+            stage.disks.back_up(victim)
+        elif way == 1:
+            self._interrupt(stage.disks.restore, victim)
+        else:
+            ending = end_all(rng.choice([stage.kill, stage.stop]), rng.choice([0, 0.05, 0.3]))
+            self._ends.append(stage.spawn(ending))
+
+    def _fill(self) -> None:
+        victim = self._victim()
+        self.stage.disks.fill(victim)
+        self._later(self._later, self.stage.disks.free, victim)
+
+    def _flip(self) -> None:
+        self.stage.disks.flip(self._victim(), self.rng)
+        self.stage.request(
+            "new consumer", partial(self.stage.clients.add_consumer, is_member=False)
+        )
+
+    def _lose_zkservers(self) -> None:
+        for member in self.stage.cluster.zk_servers:
+            self.stage.kill(member)
+            self._later(self._later, self._later, self.stage.start, member)
 
     def _blackout(self) -> None:
         cluster = self.stage.cluster

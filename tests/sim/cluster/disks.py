@@ -1,0 +1,124 @@
+"""Disks that lie, for the simulated cluster: older copies, full disks and flipped bits."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING, NamedTuple
+
+from duolog_cluster.sim.cluster import SimMember
+from duolog_protocol.batches.records import iter_headers
+from duolog_protocol.errors import DataDirectoryError, DiskFullError
+
+if TYPE_CHECKING:
+    from .stage import Stage
+
+FIRST_FLIPPED_BYTE = 61
+"""The observer must find the batches of a log, so their headers stay intact."""
+
+
+class Copy(NamedTuple):
+    files: dict[str, bytes]
+    life: int | None
+    """Number of the process that ran during the copy."""
+    zxid: int
+
+
+class Disks:
+    """Injects the faults, and does the part of an operator who follows the guide."""
+
+    def __init__(self, stage: Stage) -> None:
+        self._stage = stage
+        self._copies: dict[SimMember, Copy] = {}
+        self.full: set[SimMember] = set()
+        self.has_flipped = False
+        self.has_older_metadata = False
+
+    def back_up(self, member: SimMember) -> None:
+        self._stage.note("backup", member.name)
+        life = member.machine.life_count if member.is_running else None
+        self._copies[member] = Copy(member.machine.disk.contents(), life, self._stage.observer.zxid)
+
+    def _put_back(self, member: SimMember) -> Copy:
+        copy = self._copies[member]
+        self._stage.cluster.replace_disk(member)
+        disk = member.machine.disk
+        for path, content in copy.files.items():
+            disk.mkdir(path.rpartition("/")[0])
+            file = disk.open(path, create=True)
+            file.pwrite(content, 0)
+            file.sync()
+            file.close()
+            while path:
+                path = path.rpartition("/")[0]
+                disk.sync_dir(path or "/")
+        return copy
+
+    def restore(self, broker: SimMember) -> None:
+        """Kill a broker, and replace its directory by the last copy."""
+        self._stage.note("older copy", broker.name)
+        has_stopped = broker.stopping.is_set() and not broker.is_running
+        is_hidden = self._put_back(broker).life is not None and not has_stopped
+        self._stage.observer.on_data_lost(
+            broker.settings["broker_id"], also_synced=True, is_hidden=is_hidden
+        )
+
+    def restore_metadata(self) -> None:
+        """Kill all servers, and replace the directories of the zkservers by their last copies."""
+        stage = self._stage
+        stage.note("older metadata")
+        self.has_older_metadata = True
+        for member in stage.cluster.brokers:
+            stage.kill(member)
+        copies = [self._put_back(each) for each in stage.cluster.zk_servers]
+        stage.observer.on_metadata_restored(copies[0].zxid)
+
+    def fill(self, broker: SimMember) -> None:
+        self._stage.note("full disk", broker.name)
+        self.full.add(broker)
+        self._stage.cluster.fill_disk(broker)
+
+    def free(self, broker: SimMember) -> None:
+        self._stage.note("free disk", broker.name)
+        self.full.discard(broker)
+        self._stage.cluster.free_disk(broker)
+
+    def flip(self, broker: SimMember, rng: random.Random) -> None:
+        """Flip a bit in a batch that all replicas have. One history has one such bit."""
+        stage, broker_id = self._stage, broker.settings["broker_id"]
+        places = [
+            (ledger, path, at + rng.randrange(FIRST_FLIPPED_BYTE, header.size_bytes))
+            for path, content in broker.machine.disk.contents().items()
+            for key, ledger in stage.observer.current.items()
+            if path.startswith(f"/data/{key.topic}-{key.partition}/") and path.endswith(".log")
+            if {*ledger.state.isr} == {*ledger.replicas} and broker_id in ledger.replicas
+            for at, header in iter_headers(content)
+            if header.next_offset <= len(ledger.values)
+        ]
+        if places and not self.has_flipped:
+            ledger, path, position = rng.choice(places)
+            stage.note("flipped bit", broker.name, path, position)
+            self.has_flipped = True
+            ledger.flipped.add(broker_id)
+            broker.machine.disk.flip(path, position, 1 << rng.randrange(8))
+            if replica := stage.replica(broker_id, ledger.key):
+                replica.log.tail.clear()
+
+    def explains_end(self, member: SimMember, error: BaseException | None) -> bool:
+        """Return whether a guide names the reason for which a server has ended, and follow it."""
+        if self.has_older_metadata and isinstance(error, DataDirectoryError):
+            self._stage.note("older metadata refused", member.name)
+            is_new = "accept_older_metadata" not in member.settings
+            member.settings["accept_older_metadata"] = True
+            return is_new and "accept_older_metadata" in str(error)
+        return member in self.full and isinstance(error, DiskFullError)
+
+    def explains_error(self, member: SimMember, event: str, values: dict[str, object]) -> bool:
+        """Return whether an injected fault explains an error in a log, and follow the guide."""
+        stage = self._stage
+        if event == "truncation_refused":
+            ledgers = stage.observer.history_of((values["topic"], values["partition"]))
+            if not any(each.is_void for each in ledgers):
+                return False
+            stage.to_replace.add(member)
+            return True
+        return self.has_flipped and (event == "log_damaged" or event.endswith("_load_failed"))
