@@ -68,7 +68,7 @@ groups:
         for: 1m
         labels: {severity: critical, problem: not_registered}
         annotations:
-          summary: "{{ $labels.instance }} is not registered in zkserver, so it refuses producers"
+          summary: "{{ $labels.instance }} is not registered in zkserver, so no leader or topic can change"
           description: "Check that zkserver serves: duolog zk status"
       - alert: KbrokerNoController
         expr: sum(kafka_controller_kafkacontroller_activecontrollercount) != 1
@@ -151,6 +151,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no space for records"
           description: "Delete a topic, or add space."
+      - alert: KbrokerDamagedLogs
+        expr: kbroker_problem{kind="damaged_logs"} == 1
+        for: 1m
+        labels: {severity: critical, problem: damaged_logs}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged records that no other replica has replaced"
+          description: "duolog cluster health names the partitions and the remedy."
+      - alert: KbrokerRefusedTruncations
+        expr: kbroker_problem{kind="refused_truncations"} == 1
+        for: 1m
+        labels: {severity: critical, problem: refused_truncations}
+        annotations:
+          summary: "{{ $labels.instance }} has acknowledged records that their leader lacks"
+          description: "duolog cluster health names the partitions and the remedy."
+      - alert: KbrokerAwaitedElections
+        expr: kbroker_problem{kind="awaited_elections"} == 1
+        for: 1m
+        labels: {severity: critical, problem: awaited_elections}
+        annotations:
+          summary: "{{ $labels.instance }} cannot prove that its logs are complete, so partitions have no leader"
+          description: "duolog cluster health names the partitions and the remedy."
       - alert: KbrokerUnopenedReplicas
         expr: kafka_server_replicamanager_offlinereplicacount > 0
         for: 1m

@@ -20,6 +20,7 @@ from duolog_runtime.logs import DaemonLogs
 from kbroker.config import BrokerConfig
 from kbroker.settings.kafka_config import KafkaSettings
 from kbroker.settings.security_config import split
+from kbroker.storage.reserve import release_if_full
 from zkserver.__main__ import serve as serve_zkserver
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
@@ -86,6 +87,7 @@ class Node:
         if self.zk is None:
             await serve_broker(self.broker)
             return
+        release_if_full(self.broker.data)
         config, core = self.zk
         stop = asyncio.Event()
         port: asyncio.Future[int] = asyncio.get_running_loop().create_future()

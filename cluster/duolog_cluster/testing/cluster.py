@@ -409,6 +409,7 @@ class Cluster:
                 "broker_id": first_id if first_id < 0 else first_id + rank,
                 "zookeeper": self.zookeeper,
                 "zookeeper_session_timeout_ms": 4_000,
+                "log_reserve_bytes": 64 * 1024,
                 **(self.access.broker_settings(member.port) if self.access else {}),
                 **self._broker_settings,
             }

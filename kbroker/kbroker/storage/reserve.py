@@ -74,3 +74,11 @@ class Reserve:
             with suppress(FileNotFoundError):
                 self._files.unlink(self.path)
         return is_filled
+
+
+def release_if_full(directory: str) -> None:
+    """Delete the reserve on a full disk, for a zkserver that starts before its broker."""
+    disk = disk_bytes(directory)
+    if disk is not None and disk[1] < _CHUNK_BYTES:
+        with suppress(OSError):
+            os.unlink(f"{directory}/{RESERVE_FILE}")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, NamedTuple
 
 from duolog_cluster.sim.cluster import SimMember
@@ -48,9 +49,8 @@ class Disks:
             file.pwrite(content, 0)
             file.sync()
             file.close()
-            while path:
-                path = path.rpartition("/")[0]
-                disk.sync_dir(path or "/")
+            for parent in PurePosixPath(path).parents:
+                disk.sync_dir(str(parent))
         return copy
 
     def restore(self, broker: SimMember) -> None:

@@ -15,8 +15,8 @@ A batch is *committed* once it is below the high watermark of any replica.
     WrittenOnce         the records of an idempotent producer are committed once, in their order
 
 "Stores" means synced with `durability=fsync`, and appended with `durability=replicated`. Only an
-unclean election ends these promises, or a loss of data on the only replica. A copy of a running broker
-that is restored after a kill is *hidden*: it ends them too if no sound replica is in sync.
+unclean election ends these promises, or a loss of data on the only replica. A copy of a running
+broker that is restored after a kill is *hidden*: it ends them too if no sound replica is in sync.
 After zkserver was restored, the unclean election must keep them.
 
 Source: the TLA+ specification of Kafka's replication (hachikuji/kafka-specification); KIP-966.

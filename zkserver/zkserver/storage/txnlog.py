@@ -491,6 +491,8 @@ class TxnLog:
             if error.errno not in NO_SPACE:
                 raise
             # There is no space for a whole step. The write fails if the group does not fit either.
+            # A part of the step would take the last space from a broker on the same disk.
+            file.truncate(self._allocated)
             self._is_reserved = False
         self._allocated = file.size()
 
