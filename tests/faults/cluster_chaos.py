@@ -8,8 +8,9 @@
 
 Each round has a new cluster with one topic for each durability. Idempotent producers of duolog and
 confluent-kafka write, and consumer groups read and commit. First the controller and one zkserver
-are killed, suspended and isolated, one fault at a time. Then `nemesis.Nemesis` injects random
-faults, which overlap. The round fails unless:
+are killed, suspended and isolated, one fault at a time, and the disk of one broker is filled. Then
+`nemesis.Nemesis` injects random faults, which overlap; brokers also get older copies of their
+directories, full disks and flipped bits. Full disks need root. The round fails unless:
 
 - during each of the first faults, the groups commit new records of every producer and partition;
 - every producer gets acknowledgements during the random faults, and in the end for all records;
@@ -19,7 +20,7 @@ faults, which overlap. The round fails unless:
 - the checks of `broker_history` pass, and find faults that are planted in the history;
 - every record that a consumer has received is still at its offset, and every commit is stored;
 - the files of all replicas are equal below the high watermark, including `__consumer_offsets`;
-- no server has exited unexpectedly or logged an unhandled error.
+- no server has ended by itself, logged an unhandled error, or refused a truncation.
 
 A killed process loses nothing that is in the page cache. The simulator tests power failures.
 """
@@ -40,7 +41,7 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, nullcontext
 from math import ceil
 from pathlib import Path
 from typing import Final
@@ -56,18 +57,20 @@ from duolog_runtime.tasks import first_of
 from kbroker.storage.checkpoints import RECOVERY_POINT_FILE
 from tests.checkers.broker_faults import RECORD_FAULTS, missed_faults
 from tests.checkers.broker_history import Commit, Delivery, History, LogRead, check
-from tests.harness.clusters import SIZE, BrokerCluster
+from tests.harness.clusters import SIZE, BrokerCluster, Kbroker
 from tests.harness.ensembles import free_places, zkserver_maker
 from tests.harness.processes import StartError
 from tests.harness.waits import wait
 from tests.sim.violation import Violation
 
 from .broker_clients import read_log, stop_client
+from .broker_files import BrokerFiles
 from .cluster_clients import (
     REQUEST_MS,
     SESSION_MS,
     ConfluentProducer,
     NativeGroup,
+    Pauses,
     SteadyWriter,
     create_user,
     read_commits,
@@ -80,6 +83,7 @@ from .owner_clients import FLAGS as OWNER_FLAGS
 from .owner_clients import ChangingGroup
 from .share_clients import FLAGS as SHARE_FLAGS
 from .share_clients import ShareWorkers
+from .small_disks import SmallDisks, may_mount
 
 ROUND_S: Final = 60.0
 HEAL_S: Final = 60.0
@@ -112,11 +116,24 @@ SECURE_FLAGS: Final = (
     *("--connections-max-reauth-ms", "5000"),
 )
 EVENTS: Final = re.compile(
-    r'"(controller_elected|leaders_elected|isr_changed|replica_truncated|session_expired)"'
+    r'"(controller_elected|leaders_elected|isr_changed|replica_truncated|session_expired'
+    r'|directory_outdated|disk_full|log_damaged|replica_repaired)"'
 )
 """Log events that show the effect of the faults."""
-PLANTS: Final = {"loss": "was acknowledged at offset", "divergence": "the replicas differ"}
-"""Damage of the brokers' files -> words of the violation that it must cause."""
+ERRORS: Final = re.compile("(?m)^.*(Traceback|AssertionError|request_failed|truncation_refused)")
+PLANTS: Final = {
+    "loss": "was acknowledged at offset",
+    "divergence": "the replicas differ",
+    "exit": "ended without being killed",
+}
+"""Planted fault -> words of the violation that it must cause."""
+
+
+def leader_ids(broker: Kbroker, topics: tuple[str, ...]) -> list[int]:
+    """Return the leader of each partition, as a broker knows it. Raises StartError."""
+    if (found := broker.metadata(topics)) is None:
+        raise broker.problem("does not answer")
+    return [each.leader_id for each in found.partitions]
 
 
 class Round:
@@ -131,6 +148,8 @@ class Round:
         combined: bool = False,
     ) -> None:
         self.counts: Counter[str] = Counter()
+        self.full_disk_pause_s = 0.0
+        """Longest pause of the acknowledgements while one disk was full."""
         self._rng = rng
         self._plant = plant
         places = free_places(2 * SIZE)
@@ -145,7 +164,12 @@ class Round:
         self._is_secure = secure
         if secure:
             self._secure(SecurityFiles(directory / "security"))
-        self._nemesis = Nemesis(cluster.servers, network, None, rng, pause_s=PAUSE_S)
+        ids = [each.server_id for each in cluster.brokers]
+        self._disks = SmallDisks(directory, ids, "broker") if may_mount() else None
+        self._files = BrokerFiles(cluster.brokers, cluster.wait_until_in_sync)
+        self._nemesis = Nemesis(
+            cluster.servers, network, self._disks, rng, pause_s=PAUSE_S, files=self._files
+        )
         self._writers: list[SteadyWriter] = []
         self._groups = [NativeGroup(topic, PARTITIONS) for topic in TOPICS]
         self._changing = ChangingGroup(TOPICS[1], PARTITIONS, rng.getrandbits(32))
@@ -165,18 +189,32 @@ class Round:
 
     def run(self, seconds: float) -> None:
         """Inject faults for the given time, and check. Raises Violation."""
-        try:
-            with self._network, self._cluster:
+        with self._disks or nullcontext():
+            self._run_and_check(seconds)
+
+    def _run_servers(self, seconds: float) -> None:
+        with self._network, self._cluster:
+            try:
                 asyncio.run(self._work(seconds))
                 if self._plant == "loss":
                     self._lose_records()
                 self._cluster.wait_until_in_sync()
                 asyncio.run(asyncio.wait_for(self._read_logs(), HEAL_S))
+                self._cluster.wait_until_in_sync()  # the reads may have found damage
+                if self._plant == "exit":
+                    self._cluster.brokers[0].stop()
+            finally:
+                self._nemesis.look_for_deaths()
+
+    def _run_and_check(self, seconds: float) -> None:
+        try:
+            self._run_servers(seconds)
         except (StartError, Violation) as error:
             found = [str(error)]
         except (Error, KafkaException, TimeoutError):
             found = [f"a client has failed: {traceback.format_exc()}"]
         else:
+            self.counts["flipped bits undone"] += self._files.undo_flips()
             if self._plant == "divergence":
                 self._change_a_replica()
             found = check(self._history) + self._check_records()
@@ -216,6 +254,7 @@ class Round:
                     await client.start(timeout=HEAL_S)
                     stack.push_async_callback(stop_client, client)
                 endless = [group.read_and_commit(member) for member, group in members.items()]
+                endless += [group.reread(user) for group in self._groups]
                 endless.append(self._changing.work(user))
                 endless += map(self._queue.work, workers)
                 background = [tasks.create_task(each) for each in (*endless, confluent.poll())]
@@ -235,6 +274,8 @@ class Round:
         await self._until("first commits", lambda: all(e.committed_count for e in self._groups))
         for kind in self._rng.sample(FIRST_FAULTS, len(FIRST_FAULTS)):
             await self._survive(kind)
+        if self._disks is not None:
+            await self._survive_full_disk(tasks, self._disks)
         before = [each.done_count for each in self._writers]
         try:
             await asyncio.to_thread(self._nemesis.run, seconds, lambda: not stop.is_set())
@@ -270,6 +311,29 @@ class Round:
             lambda: all(each.has_committed_after(last, len(PRODUCERS)) for each in self._groups),
         )
         self._nemesis.end_all()
+
+    async def _survive_full_disk(self, tasks: asyncio.TaskGroup, disks: SmallDisks) -> None:
+        """Fill the disk of a leader until the others have taken over, and measure the pause."""
+        await asyncio.to_thread(self._cluster.wait_until_in_sync)
+        controller = self._cluster.controller()
+        victim_id = self._rng.choice(leader_ids(controller, TOPICS))
+        pauses = Pauses(self._writers)
+        measuring = tasks.create_task(pauses.measure())
+        disks.fill(victim_id, keep_bytes=0)
+        self.counts["fill"] += 1
+        await self._until(
+            "new leaders for a full disk",
+            lambda: victim_id not in leader_ids(controller, TOPICS),
+        )
+        last = max(each.number for each in self._writers)
+        await self._until(
+            "commits of new records with a full disk",
+            lambda: all(each.has_committed_after(last, len(PRODUCERS)) for each in self._groups),
+        )
+        measuring.cancel()
+        self.full_disk_pause_s = pauses.longest_s
+        disks.free(victim_id)
+        await asyncio.to_thread(self._cluster.wait_until_in_sync)
 
     async def _until(self, what: str, is_done: Callable[[], bool]) -> None:
         deadline = time.monotonic() + HEAL_S
@@ -349,7 +413,7 @@ class Round:
         for log in [each.process.log for each in self._cluster.servers if each.process]:
             text = log.read_text(errors="replace")
             self.counts.update(EVENTS.findall(text))
-            if error := re.search("(?m)^.*(Traceback|AssertionError|request_failed)", text):
+            if error := ERRORS.search(text):
                 found.append(f"{log}: {text[error.start() :][:3000]}")
         return found
 
@@ -378,7 +442,7 @@ def main() -> int:
     )
     options.add_argument("--minutes", type=float, default=10, help="total time of random faults")
     options.add_argument("--seed", type=int, default=random.SystemRandom().getrandbits(32))
-    options.add_argument("--plant", choices=PLANTS, help="damage files, which must be found")
+    options.add_argument("--plant", choices=PLANTS, help="plant a fault, which must be found")
     form = options.add_mutually_exclusive_group()
     form.add_argument("--combined", action="store_true", help="one process for two servers")
     form.add_argument("--secure", action="store_true", help="secure all servers and clients")
@@ -389,6 +453,7 @@ def main() -> int:
     rounds = max(ceil(60 * found.minutes / ROUND_S), 1)
     minutes = found.minutes / rounds
     totals: Counter[str] = Counter()
+    pause_s = 0.0
     for seed in range(found.seed, found.seed + rounds):
         directory = Path(tempfile.mkdtemp(prefix="cluster-chaos-"))
         print(f"round with --seed {seed} --minutes {minutes:g} in {directory}", flush=True)
@@ -397,14 +462,19 @@ def main() -> int:
             current.run(60 * minutes)
         except Violation as violation:
             if found.plant and PLANTS[found.plant] in str(violation):
-                print(f"the planted fault was found: {str(violation).splitlines()[0]}")
+                print(f"the planted fault was found: {violation}")
                 shutil.rmtree(directory)
                 return 0
             print(f"VIOLATION {violation}\nkept: {directory}")
             return 1
         totals += current.counts
+        pause_s = max(pause_s, current.full_disk_pause_s)
         shutil.rmtree(directory)
     print(f"{rounds} rounds, 0 violations: {dict(totals)}")
+    if may_mount():
+        print(f"with one full disk of {SIZE}, writes paused for at most {pause_s:.1f} s")
+    else:
+        print("no disk was filled: that needs root")
     if found.plant:
         print("the planted fault was NOT found")
     return 1 if found.plant else 0

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any, Final
@@ -25,6 +26,7 @@ PAUSE_S: Final = 0.05
 REQUEST_MS: Final = 2_000
 """Request timeout of all clients. Many faults are longer, so that they cause retries."""
 SESSION_MS: Final = 3_000
+REREAD_S: Final = 2.0
 
 
 async def create_user(settings: dict[str, str], topics: Sequence[str]) -> dict[str, str]:
@@ -94,6 +96,25 @@ class SteadyWriter(RecordWriter):
         return sum(map(len, self.sent.values()))
 
 
+class Pauses:
+    """Finds the longest time in which a writer gets no acknowledgement for one partition."""
+
+    def __init__(self, writers: Sequence[RecordWriter]) -> None:
+        self.longest_s = 0.0
+        self._results = [each.sent[number] for each in writers for number in range(each.partitions)]
+
+    async def measure(self) -> None:
+        """Update `longest_s` until cancelled."""
+        seen = [(len(each), time.monotonic()) for each in self._results]
+        while True:
+            await wait(PAUSE_S)
+            now = time.monotonic()
+            for at, (count, since) in enumerate(seen):
+                self.longest_s = max(self.longest_s, now - since)
+                if len(self._results[at]) > count:
+                    seen[at] = len(self._results[at]), now
+
+
 class NativeGroup(Group):
     """A group of duolog's consumers that also records the contents of the records."""
 
@@ -130,12 +151,27 @@ class NativeGroup(Group):
             request_timeout_ms=REQUEST_MS,
         )
 
+    async def reread(self, settings: dict[str, str]) -> None:
+        """Read the topic from its start again and again, so that leaders meet their damage."""
+        partitions = [TopicPartition(self.topic, each) for each in range(self.partitions)]
+        async with Consumer(**arguments_of(settings), request_timeout_ms=REQUEST_MS) as consumer:
+            consumer.assign(partitions)
+            while True:
+                for each in partitions:
+                    consumer.seek(each, 0)
+                deadline = time.monotonic() + REREAD_S
+                while time.monotonic() < deadline:
+                    self._receive(await consumer.getmany(timeout_ms=200))
+                    await wait(4 * PAUSE_S)
+
+    def _receive(self, fetched: Mapping[TopicPartition, Sequence[Any]]) -> None:
+        for partition, records in fetched.items():
+            self.received[partition.partition].update(map(stored_record, records))
+
     async def read_and_commit(self, member: Consumer) -> None:
         """Commit the positions after each poll, until cancelled."""
         while True:
-            for partition, records in (await member.getmany(timeout_ms=200)).items():
-                for record in records:
-                    self.received[partition.partition].add(stored_record(record))
+            self._receive(await member.getmany(timeout_ms=200))
             floors = dict(self.floors)
             # `position` does not wait after a fetch, so no rebalance comes before the commit.
             fetched = [each for each in member.assignment() if member.highwater(each) is not None]

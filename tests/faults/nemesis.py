@@ -5,6 +5,12 @@
     partition  cut connections between servers: isolate a server, cut one direction, or cut a
                random set of directions
     fill       fill a server's disk; needs a small disk for each server
+    restore    copy a broker's directory while it runs or after a stop, and start it later with
+               the copy
+    flip       flip bits in the segments of a broker
+
+Only one broker at a time has lost data: before the next restore or flip, all faults end and all
+ISRs become complete.
 
 Every second fault affects the leader, or the controller of brokers. Faults overlap, and sometimes
 all of them end. One seed determines the faults, but not their exact timing.
@@ -23,6 +29,7 @@ from typing import Final
 
 from tests.harness.ensembles import Server
 
+from .broker_files import BrokerFiles
 from .proxies import Network, Way
 from .small_disks import SmallDisks
 
@@ -36,6 +43,8 @@ FORGET_AT: Final = 4
 FORGET_S: Final = 20.0
 FORGOTTEN_S: Final = 8.0
 """Time for clients to give up their sessions and write to the servers that lost their data."""
+FLIPS: Final = 3
+"""Number of bits that one fault flips."""
 _STEP_S: Final = 0.02
 
 
@@ -52,12 +61,14 @@ class Nemesis:
         spared: Sequence[int] = (),
         forgetful: Sequence[int] = (),
         pause_s: tuple[float, float] = PAUSE_S,
+        files: BrokerFiles | None = None,
     ) -> None:
         """Prepare the faults without starting them.
 
         `spared` contains the ids of servers without faults, including faults of their connections.
         `forgetful` contains the ids of a quorum that loses its data once. No ensemble survives
         that, so the checks must detect it. `pause_s` is the range of the time between two faults.
+        With `files`, brokers are also restored and damaged.
         """
         self.counts: Counter[str] = Counter()
         """Number of faults by kind."""
@@ -69,6 +80,8 @@ class Nemesis:
         self._pause_s = pause_s
         self._network = network
         self._disks = disks
+        self._files = files
+        self._has_loss = False
         self._rng = rng
         self._victims = [each for each in servers if each.server_id not in spared]
         self._forgetful = frozenset(forgetful)
@@ -103,7 +116,7 @@ class Nemesis:
 
     def end_all(self) -> None:
         """End all faults and start every server that is not running."""
-        self._look_for_deaths()
+        self.look_for_deaths()
         for _, end in sorted(self._ends, key=lambda each: each[0]):
             end()
         self._ends.clear()
@@ -116,13 +129,14 @@ class Nemesis:
         """Wait. End faults that are due, and record servers that ended without being killed."""
         deadline = time.monotonic() + seconds
         while (now := time.monotonic()) < deadline:
-            self._look_for_deaths()
+            self.look_for_deaths()
             for each in [each for each in self._ends if each[0] <= now]:
                 self._ends.remove(each)
                 each[1]()
             self._pause.wait(_STEP_S)
 
-    def _look_for_deaths(self) -> None:
+    def look_for_deaths(self) -> None:
+        """Add the servers that have ended by themselves to `deaths`, and restart them later."""
         for each in self._victims:
             if not each.is_running and each.server_id not in self._killed:
                 self.counts["ended without being killed"] += 1
@@ -139,6 +153,8 @@ class Nemesis:
         kinds = ["kill", "kill", "suspend", "partition", "partition"]
         if self._disks is not None:
             kinds.append("fill")
+        if self._files is not None:
+            kinds += ["restore", "restore", "flip", "flip"]
         kind, victims = rng.choice(kinds), self._choose()
         self.counts[kind] += 1
         match kind:
@@ -159,10 +175,49 @@ class Nemesis:
                 self._until_later(partial(self._network.heal, ways))
             case "fill":
                 assert self._disks is not None
+                owners = [each for each in self._victims if each.server_id in self._disks]
+                victims = [each for each in victims if each in owners] or [rng.choice(owners)]
                 for each in victims:
                     keep_bytes = rng.choice((0, 0, 4_096, 100_000))
                     self._disks.fill(each.server_id, keep_bytes=keep_bytes)
                 self._until_later(partial(_each, self._empty, victims))
+            case "restore":
+                self._back_up(*self._next_loser())
+            case "flip":
+                files, broker = self._next_loser()
+                self.counts["flipped bits"] += sum(files.flip(broker, rng) for _ in range(FLIPS))
+                if rng.random() < 0.3:  # so that the recovery reads them
+                    self._kill(broker)
+                    self._restart(broker)
+
+    def _next_loser(self) -> tuple[BrokerFiles, Server]:
+        """Wait until all replicas are sound, and choose the broker that loses data next."""
+        files = self._files
+        assert files is not None
+        if self._has_loss:
+            self.end_all()
+            files.wait_until_in_sync()
+            self.counts["flipped bits undone"] += files.undo_flips()
+            self._pass(CALM_S)  # a broker may just have found its loss
+            files.wait_until_in_sync()
+        self._has_loss = True
+        return files, self._rng.choice(files.brokers)
+
+    def _back_up(self, files: BrokerFiles, broker: Server) -> None:
+        if self._rng.random() < 0.5 and broker.is_running:
+            self.counts["restore of a copy after a stop"] += 1
+            self._stop(broker)
+            files.back_up(broker)
+            self._restart(broker)
+            self._pass(2 * CALM_S)  # the broker needs time to start, and to outdate the copy
+        else:
+            files.back_up(broker)
+        self._until_later(partial(self._restore, files, broker))
+
+    def _restore(self, files: BrokerFiles, broker: Server) -> None:
+        self._rng.choice((self._kill, self._kill, self._stop))(broker)
+        files.restore(broker)
+        self._restart(broker)
 
     def _forget(self) -> None:
         """Restart a quorum without its data, and the other servers later."""
@@ -214,11 +269,18 @@ class Nemesis:
                 return self._rng.sample(ways, self._rng.randrange(1, len(ways)))
 
     def _kill(self, server: Server) -> None:
+        self.look_for_deaths()
         self._killed.add(server.server_id)
         server.kill()
 
+    def _stop(self, server: Server) -> None:
+        self.look_for_deaths()
+        self._killed.add(server.server_id)
+        server.stop()
+
     def _restart(self, server: Server) -> None:
         if not server.is_running:
+            self.look_for_deaths()
             server.start()
             self._killed.discard(server.server_id)
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final, Self
 
 SIZE_BYTES: Final = 192 * 1024 * 1024
-_BALLAST: Final = "ballast"
+BALLAST: Final = "ballast"
 
 
 def may_mount() -> bool:
@@ -20,14 +20,17 @@ def may_mount() -> bool:
 
 
 class SmallDisks:
-    """Disks that are mounted at `server-ID/data` in a directory during the `with` block.
+    """Disks that are mounted at `NAME-ID/data` in a directory during the `with` block.
 
     Servers write their logs elsewhere. After an error, the contents of the disks are kept.
     """
 
-    def __init__(self, directory: Path, server_ids: Iterable[int]) -> None:
-        self._at = {each: directory / f"server-{each}" / "data" for each in server_ids}
+    def __init__(self, directory: Path, server_ids: Iterable[int], name: str = "server") -> None:
+        self._at = {each: directory / f"{name}-{each}" / "data" for each in server_ids}
         self._mounted: list[Path] = []
+
+    def __contains__(self, server_id: int) -> bool:
+        return server_id in self._at
 
     def __enter__(self) -> Self:
         try:
@@ -60,9 +63,9 @@ class SmallDisks:
         at = self._at[server_id]
         free = os.statvfs(at)
         size = max(0, free.f_bavail * free.f_frsize - keep_bytes)
-        with (at / _BALLAST).open("ab") as ballast, contextlib.suppress(OSError):
+        with (at / BALLAST).open("ab") as ballast, contextlib.suppress(OSError):
             os.posix_fallocate(ballast.fileno(), os.fstat(ballast.fileno()).st_size, size)
 
     def free(self, server_id: int) -> None:
         """Free the space again."""
-        (self._at[server_id] / _BALLAST).unlink(missing_ok=True)
+        (self._at[server_id] / BALLAST).unlink(missing_ok=True)
