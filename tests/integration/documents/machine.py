@@ -1,0 +1,121 @@
+"""Runs the console examples of a document with real processes, on free ports."""
+
+from __future__ import annotations
+
+import os
+import random
+import re
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Collection, Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+SECONDS = 90
+PROGRAMS = {"zkserver": "zkserver", "kbroker": "kbroker", "duolog": "duolog_cluster"}
+
+
+def blocks(document: Path, kind: str) -> list[str]:
+    return re.findall(rf"```{kind}\n(.*?)```", document.read_text(), re.DOTALL)
+
+
+def free_prefix(taken: Collection[str]) -> str:
+    """Return the first digits of ten ports that differ only in the last digit. Five are free."""
+    rng = random.SystemRandom()
+    while True:
+        prefix = str(rng.randrange(1_000, 3_276))
+        with ExitStack() as stack, suppress(OSError):
+            for digit in range(5):
+                probe = stack.enter_context(socket.socket())
+                probe.bind(("127.0.0.1", int(f"{prefix}{digit}")))
+            if prefix not in taken:
+                return prefix
+
+
+class Machine:
+    """A directory with the files of the document, and a shell in which the commands work."""
+
+    def __init__(self, directory: Path, document: Path, prefixes: Sequence[str]) -> None:
+        """`prefixes` are the first digits of the document's ports. One digit or `$` follows."""
+        self.directory = directory
+        self._document = document
+        self.prefixes: dict[str, str] = {}
+        for each in prefixes:
+            self.prefixes[each] = free_prefix(self.prefixes.values())
+        (directory / "bin").mkdir()
+        for name, module in PROGRAMS.items():
+            shim = directory / "bin" / name
+            shim.write_text(f'#!/bin/sh\nexec {sys.executable} -m {module} "$@"\n')
+            shim.chmod(0o755)
+        self._environment = {**os.environ, "PATH": f"{directory / 'bin'}:{os.environ['PATH']}"}
+
+    def set(self, name: str, value: str) -> None:
+        """Set an environment variable, with the ports of this machine."""
+        self._environment[name] = self.here(value)
+
+    def run_examples(self) -> int:
+        """Write the files of the document, run its commands, and return their number."""
+        for text in (*blocks(self._document, "toml"), *blocks(self._document, "sh")):
+            name = text.partition("\n")[0].removeprefix("# ")
+            if "/" not in name:
+                (self.directory / name).write_text(self.here(text))
+        text = "".join(blocks(self._document, "console"))
+        examples = re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", text, re.MULTILINE)
+        for command, expected in examples:
+            printed = self.run(command).rstrip("\n")
+            printed += "\n" * bool(printed)
+            assert pattern(self.here(expected)).fullmatch(printed), (command, printed)
+        return len(examples)
+
+    def here(self, text: str) -> str:
+        """Replace the ports in a text by the free ports of this machine."""
+        for prefix, found in self.prefixes.items():
+            text = re.sub(rf"\b{prefix}(?=[1-4]\b|\$)", found, text)
+        return text
+
+    def run(self, command: str) -> str:
+        done = subprocess.run(
+            ["sh", "-c", self.here(command)],
+            cwd=self.directory,
+            capture_output=True,
+            text=True,
+            timeout=SECONDS,
+            check=False,
+            env=self._environment,
+        )
+        logs = [path.read_text()[-2_000:] for path in self.directory.glob("*.log")]
+        assert done.returncode == 0, (command, done.stdout, done.stderr, *logs)
+        return done.stdout
+
+    def close(self) -> None:
+        """Kill all servers that still run."""
+        for path in self.directory.glob("*.pid"):
+            with suppress(ProcessLookupError):
+                os.kill(int(path.read_text()), signal.SIGKILL)
+
+
+def pattern(expected: str) -> re.Pattern[str]:
+    """Compile the expected output to a pattern.
+
+    "..." matches any lines. The leader, and the numbers in a row, may differ.
+    """
+    pieces = []
+    for line in expected.splitlines():
+        if line == "...":
+            pieces.append("(?:.*\n)*?")
+            continue
+        is_row = re.match(r" +\d  ", line) is not None
+        words = []
+        for number, word in enumerate(line.split()):
+            if word in ("leader", "follower"):
+                words.append("(?:leader|follower)")
+            elif re.fullmatch("0x[0-9a-f]+", word):
+                words.append("0x[0-9a-f]+")
+            elif is_row and number and word.isdecimal():
+                words.append(r"\d+")
+            else:
+                words.append(".*?".join(map(re.escape, word.split("..."))))
+        pieces.append(" *" + " +".join(words) + " *\n")
+    return re.compile("".join(pieces))
