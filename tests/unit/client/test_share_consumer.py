@@ -186,3 +186,29 @@ async def test_a_member_of_the_wrong_kind_learns_what_to_do(scene):
     await scene.admin.alter_consumer_group_offsets("g", {T0: 0})
     with pytest.raises(GroupIdNotFoundError, match="not a share group: use another group_id"):
         await member(scene, "g")
+
+
+@simulated(group_share_delivery_count_limit=3)
+async def test_a_last_attempt_is_alone_among_several_partitions(scene):
+    await scene.admin.create_topics([NewTopic("v", 2, 1)])
+    consumer = scene.cluster.share_consumer(
+        "v", group_id="q", share_acknowledgement_mode="explicit"
+    )
+    await consumer.start()
+    await scene.world.sleep(0.2)
+    async with scene.cluster.producer() as producer:
+        for partition, value in enumerate((b"a", b"b")):
+            await producer.send_and_wait("v", value, partition=partition)
+    polls = [await poll(consumer, ["release"] * 2) for _ in range(6)]
+    assert sorted(each for each in polls if "3" in each) == ["a3", "b3"]
+
+
+@simulated()
+async def test_a_fetch_of_zero_bytes_gets_no_records(scene):
+    consumer = scene.cluster.share_consumer("t", group_id="q")
+    consumer._limits = consumer._limits._replace(max_bytes=0)
+    await consumer.start()
+    await scene.world.sleep(0.2)
+    await scene.write("a")
+    assert await poll(consumer) == ""
+    assert await poll(await member(scene)) == "a1"

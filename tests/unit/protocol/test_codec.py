@@ -25,6 +25,7 @@ from duolog_protocol.codec import (
     Schema,
     array,
     cursor_of,
+    pack,
     since,
     string,
     unpack_header,
@@ -356,3 +357,14 @@ def test_a_fetch_response_has_any_number_of_aborted_transactions(count: int) -> 
     response = kb.FetchResponse(0, (partition,) * 8)
     frame = frame_of(kb.FETCH.encode_response(1, 0, response, 0))
     assert kb.FETCH.decode_response(read_response(frame).values, 0, cursor_of(frame)) == response
+
+
+def test_a_call_of_pack_inside_another_has_its_own_packer() -> None:
+    """This is the order of events when a garbage collection lets another thread run."""
+
+    class Interrupting(dict):
+        def items(self):
+            assert pack("inner") == msgpack.packb("inner")
+            return super().items()
+
+    assert pack(["outer", Interrupting(a=1)]) == msgpack.packb(["outer", {"a": 1}])

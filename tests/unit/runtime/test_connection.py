@@ -339,3 +339,10 @@ async def test_a_read_does_not_flush_held_data() -> None:
     link.get_buffer(-1)[: len(request)] = request
     link.buffer_updated(len(request))
     assert transport.written == [b"heldheldnow"]
+
+
+async def test_a_large_write_never_ends_with_an_empty_piece() -> None:
+    transport = cast(Any, Transport())
+    transport.writelines = transport.written.extend
+    linked(transport).write_now([b"a", bytes(1 << 20), b"", memoryview(b"")])
+    assert [len(each) for each in transport.written] == [1, 1 << 20]

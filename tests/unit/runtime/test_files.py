@@ -8,6 +8,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -372,3 +373,14 @@ def test_a_failed_durable_write_raises(file: RealFile, monkeypatch: pytest.Monke
     monkeypatch.setattr(os, "pwritev", fail)
     with pytest.raises(OSError, match="broken"):
         file.pwritev_durably([b"a"], 0)
+
+
+def test_macos_uses_fsync_only_if_the_volume_has_no_full_sync(file, monkeypatch):
+    errors = [OSError(errno.ENOTSUP, "unsupported"), OSError(errno.EIO, "failed")]
+    monkeypatch.setattr(files_module, "sys", Mock(platform="darwin"))
+    monkeypatch.setattr(files_module, "fcntl", Mock(fcntl=Mock(side_effect=errors)))
+    monkeypatch.setattr(os, "fsync", fsync := Mock())
+    file.sync()
+    with pytest.raises(OSError, match="failed"):
+        file.sync()
+    assert fsync.call_count == 1

@@ -5,6 +5,11 @@ from __future__ import annotations
 import gc
 import subprocess
 import sys
+from unittest.mock import Mock
+
+import pytest
+
+from duolog_runtime import heap
 
 PROGRAM = """
 import gc
@@ -45,3 +50,13 @@ def test_old_objects_are_excluded_and_young_cycles_are_freed() -> None:
     assert found.returncode == 0, found.stderr
     assert found.stdout.split() == ["300000"]
     assert gc.get_threshold()[2] != 1_000_000
+
+
+@pytest.mark.parametrize(("platform", "expected"), [("darwin", 5000), ("freebsd", 5000 * 1024)])
+def test_the_resident_memory_without_proc_has_the_unit_of_the_system(
+    monkeypatch, platform, expected
+):
+    monkeypatch.setattr(heap, "open", Mock(side_effect=FileNotFoundError), raising=False)
+    monkeypatch.setattr(heap, "sys", Mock(platform=platform))
+    monkeypatch.setattr(heap.resource, "getrusage", lambda _: Mock(ru_maxrss=5000))
+    assert heap.resident_bytes() == expected

@@ -206,3 +206,8 @@ def test_assignors_may_have_the_names_of_kafkas_classes():
     assert GroupSettings(group_consumer_assignors=names).consumer_assignors == ["range", "uniform"]
     with pytest.raises(ConfigError, match="uniform and range"):
         GroupSettings(group_consumer_assignors="com.example.Own")
+
+
+def test_a_configured_interval_holds_while_a_member_takes_partitions():
+    groups = Groups(image=IMAGE, group_consumer_heartbeat_interval_ms=2000)
+    assert beat(groups, "x").message[3:] == (2, 2000, (((ID, (0, 1)),),))

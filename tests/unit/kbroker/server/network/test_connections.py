@@ -490,9 +490,20 @@ async def test_a_produce_that_cannot_be_synced_in_time_may_be_stored_and_says_so
     monkeypatch.setattr(world.logs, "sync_soon", lambda *_arguments: None)
     client = await world.client()
     await create(client)
+    monkeypatch.setattr("kbroker.server.apis.data_apis.SYNC_WAIT_MS", 1)
     late = produce(b"a")._replace(timeout_ms=1)
     response = await ask(client, kb.PRODUCE, late)
     assert response.partitions[0].error_code == KafkaErrorCode.REQUEST_TIMED_OUT
+
+
+async def test_the_timeout_of_produce_does_not_limit_the_own_sync(world, monkeypatch):
+    sync_soon, later = world.logs.sync_soon, asyncio.get_running_loop().call_later
+    monkeypatch.setattr(world.logs, "sync_soon", lambda *given: later(0.02, sync_soon, *given))
+    client = await world.client()
+    await create(client)
+    for acks in (1, -1):
+        response = await ask(client, kb.PRODUCE, produce(b"a", acks)._replace(timeout_ms=0))
+        assert response.partitions[0].error_code == 0
 
 
 async def test_when_too_many_wait_the_next_is_answered_at_once(world: World) -> None:
