@@ -42,7 +42,7 @@ def lowest(folder):
     install = [python, "-m", "pip", "install", "--quiet", "--constraint", folder / "pins"]
     for extras in ("", "[console,native,oauth]"):
         subprocess.run([*install, f"{ROOT}{extras}"], check=True)
-        subprocess.run([python, "-m", "duolog_cluster.demo"], cwd=folder, check=True)
+        subprocess.run([python, "-m", "duolog_cluster.demo", "--exit"], cwd=folder, check=True)
     print("the demo runs with", ", ".join(pins))
     return 0
 
