@@ -63,6 +63,7 @@ from .control.directory_marks import DirectoryMarks
 from .control.disk_reports import DiskReports
 from .control.registrar import Registrar
 from .control.registration import Registration
+from .control.running_limits import apply_limits
 from .control.session_file import SESSION_FILE as SESSION_FILE  # noqa: PLC0414 - a public name
 from .control.session_file import ClientId, SessionFile, close_session
 from .control.topic_creation import TopicCreation
@@ -126,6 +127,7 @@ class Broker:
         self._boot_id = boot_id or machine_boot_id()
         self._continuity: Continuity | None = None
         self._marks: DirectoryMarks
+        self._settings: BrokerSettings
         self._disk = disk
         self._clock = clock
         self._rng = rng
@@ -422,7 +424,7 @@ class Broker:
             max_in_flight=config.max_in_flight_requests_per_connection,
             max_unsent_bytes=config.max_unsent_bytes,
             max_idle_ms=config.connections_max_idle_ms,
-            by_address=address_limits(config),
+            by_address=address_limits(config.max_connections_per_ip_overrides),
             max_elements=config.max_request_elements,
         )
         topics = Topics(
@@ -476,9 +478,10 @@ class Broker:
         config = self.config
         throttles = self.replicas.table.leader_throttle, self.replicas.table.follower_throttle
         ignores_case = self.logs.files.exists(f"{config.data}/{LOCK_FILE.upper()}")
-        settings = BrokerSettings(
+        self._settings = settings = BrokerSettings(
             replace(config, port=self.port), throttles, ignores_case=ignores_case
         )
+        settings.on_change = lambda: apply_limits(settings, connections.limits, self.cleaner)
         assert self._continuity is not None
         self._marks = DirectoryMarks(
             zk,
@@ -622,6 +625,7 @@ class Broker:
     def _upkeep(self, control: ClusterControl) -> list[Periodic]:
         """Return the periodic jobs."""
         config, logs, replicas = self.config, self.logs, self.replicas
+        number = self._settings.number
         retention_ms = config.log_retention_check_interval_ms
         checkpoint_ms = config.log_flush_offset_checkpoint_interval_ms
         jobs = [
@@ -636,9 +640,9 @@ class Broker:
             Periodic(logs.space.check, CHECK_MS, first_ms=1),
             Periodic(lambda: logs.free_space(replicas.all_high_watermarks), FREE_SPACE_MS),
             Periodic(self.problems.sample, SAMPLE_MS),
-            Periodic(self.cleaner.start, config.log_cleaner_backoff_ms),
+            Periodic(self.cleaner.start, lambda: number("log.cleaner.backoff.ms")),
             Periodic(
-                lambda: replicas.expire_producers(config.producer_id_expiration_ms),
+                lambda: replicas.expire_producers(number("producer.id.expiration.ms")),
                 int(PRODUCER_CHECK_SECONDS * 1000),
             ),
         ]

@@ -51,20 +51,26 @@ class Periodic(NamedTuple):
     """A job that runs at an interval."""
 
     run: Callable[[], object]
-    interval_ms: int
+    interval_ms: int | Callable[[], int]
+    """A function gives an interval that can change. It is read whenever any job is due."""
     first_ms: int | None = None
     """Delay of the first run; None means `interval_ms`."""
 
 
 async def run_periodically(jobs: Sequence[Periodic], clock: Clock) -> None:
     """Run the jobs until cancelled. Jobs that are due together run in the given order."""
-    now_ms = clock.now_ms()
-    due_ms = [now_ms + (job.first_ms or job.interval_ms) for job in jobs]
+    last_ms = [clock.now_ms()] * len(jobs)
+    first_ms = [job.first_ms for job in jobs]
+
+    def due_ms(index: int) -> int:
+        interval = first_ms[index] or jobs[index].interval_ms
+        return last_ms[index] + (interval() if callable(interval) else interval)
+
     while True:
-        await asyncio.sleep(max(min(due_ms) - clock.now_ms(), 1) / 1000)
+        await asyncio.sleep(max(min(map(due_ms, range(len(jobs)))) - clock.now_ms(), 1) / 1000)
         now_ms = clock.now_ms()
         for index, job in enumerate(jobs):
-            if now_ms >= due_ms[index]:
+            if now_ms >= due_ms(index):
                 job.run()
-                due_ms[index] = now_ms + job.interval_ms
+                last_ms[index], first_ms[index] = now_ms, None
                 await asyncio.sleep(0)  # each job can visit all partitions

@@ -109,12 +109,12 @@ def listener_security(config: BrokerConfig) -> dict[str, ListenerSecurity]:
     return found
 
 
-def address_limits(config: BrokerConfig) -> dict[str, int]:
+def address_limits(overrides: str) -> dict[str, int]:
     """Return `max.connections.per.ip.overrides` by address. Raises ConfigError."""
     from ipaddress import ip_address
 
     found: dict[str, int] = {}
-    for part in split(config.max_connections_per_ip_overrides):
+    for part in split(overrides):
         address, _, count = part.rpartition(":")
         try:
             found[str(ip_address(address.strip("[]")))] = int(count)
@@ -163,7 +163,7 @@ def check_security(config: BrokerConfig) -> None:
         value = getattr(config, field)
         require(value >= minimum, field, value, f"must be at least {minimum}")
     with problems:
-        address_limits(config)
+        address_limits(config.max_connections_per_ip_overrides)
     problems.check()
 
 

@@ -9,7 +9,7 @@ Source: Kafka `DynamicBrokerConfig`, `ConfigHelper`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import fields
 from functools import cache
 from typing import Final
@@ -30,6 +30,7 @@ from ...partitions.setting_types import (
 from ...partitions.throttle import Throttle
 from ...partitions.topic_config import RULES, TopicConfig, documentation
 from ...settings.kafka_settings import DURATIONS, TUNING
+from ...settings.security_config import address_limits
 
 _LISTENERS: Final = ("host", "port", "advertised_host")
 _RENAMED: Final = {"data": "log.dirs", "rack": "broker.rack", "zookeeper": "zookeeper.connect"}
@@ -50,10 +51,19 @@ _TYPES: Final = {
 }
 """Types of whole numbers other than `INT`."""
 _TOPIC_SETTINGS: Final = {broker: topic for topic, broker in TOPIC_DEFAULTS.items()}
-DYNAMIC: Final = frozenset([*TOPIC_DEFAULTS.values(), *_RATES, *TUNING]) - {
+_LIMITS: Final = {
+    "log.cleaner.backoff.ms": Rule(ConfigType.LONG, 0),
+    "log.cleaner.dedupe.buffer.size": Rule(ConfigType.LONG, 1),
+    "log.cleaner.io.max.bytes.per.second": Rule(ConfigType.DOUBLE, 0),
+    "max.connections": Rule(ConfigType.INT, 1),
+    "max.connections.per.ip": Rule(ConfigType.INT, 1),
+    "max.connections.per.ip.overrides": Rule(ConfigType.STRING),
+    "producer.id.expiration.ms": Rule(ConfigType.INT, 1),
+}
+DYNAMIC: Final = frozenset([*TOPIC_DEFAULTS.values(), *_RATES, *_LIMITS, *TUNING]) - {
     "log.message.format.version"
 }
-"""Settings that can be changed at run time: defaults of topics, throttles, and `TUNING`."""
+"""Settings that can be changed at run time: defaults of topics, throttles, limits, `TUNING`."""
 
 
 class BrokerSettings:
@@ -69,6 +79,7 @@ class BrokerSettings:
         """`throttles`: those of the leaders and of the followers, which get their rates here."""
         self.ignores_case = ignores_case
         """Whether the file system of the logs takes `A` and `a` for the same name."""
+        self.on_change: Callable[[], None] = lambda: None
         self._throttles = throttles
         self._topic_defaults = config.topic_defaults()
         self._built_in = {**_built_in_texts(), "log.dirs": ""}
@@ -96,6 +107,10 @@ class BrokerSettings:
         """Return the effective value of a setting."""
         return self.synonyms(name)[0].value or ""
 
+    def number(self, name: str) -> int:
+        """Return the effective value of a whole number."""
+        return int(self.value(name))
+
     def find(self, name: str) -> str | None:
         """Return the effective value of a setting; None if the broker has no such setting."""
         return self.value(name) if name in self._built_in else None
@@ -121,6 +136,7 @@ class BrokerSettings:
         self._dynamic_default = _legal(default, problems)
         for throttle, name in zip(self._throttles, _RATES, strict=False):
             throttle.rate = int(self.value(name))
+        self.on_change()
         return problems
 
     def dynamic_topic_defaults(self) -> dict[str, str]:
@@ -145,7 +161,12 @@ def check_dynamic(texts: Mapping[str, str]) -> None:
                 raise UnknownSettingError("broker", name, nearest_name(name, known))
             raise InvalidSettingError(name, text, "Cannot update this config dynamically")
         rule = RULES[_TOPIC_SETTINGS[name]] if name in _TOPIC_SETTINGS else Rule(type_of(name), 1)
-        rule.parse(name, text)
+        _LIMITS.get(name, rule).parse(name, text)
+        if name == "max.connections.per.ip.overrides":
+            try:
+                address_limits(text)
+            except ConfigError:
+                raise InvalidSettingError(name, text, "must be IP_ADDRESS:COUNT[,...]") from None
 
 
 def _legal(texts: Mapping[str, str], problems: list[ConfigError]) -> dict[str, str]:

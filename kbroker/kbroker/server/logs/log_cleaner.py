@@ -73,8 +73,8 @@ class LogCleaner:
         self._call_later = call_later
         self._clock = clock
         self._log = log
-        self._memory_bytes = memory_bytes
-        self._max_bytes_per_second = max_bytes_per_second
+        self.memory_bytes = memory_bytes
+        self.max_bytes_per_second = max_bytes_per_second
         self._requests_count = requests_count
         self._is_busy = False
         self._is_closed = False
@@ -100,7 +100,7 @@ class LogCleaner:
             return
         try:
             compaction = found.log.start_compaction(
-                found.plan, memory_bytes=self._memory_bytes, wall_ms=self._clock.wall_ms()
+                found.plan, memory_bytes=self.memory_bytes, wall_ms=self._clock.wall_ms()
             )
         except StorageError as error:
             self._logs.halt(error)
@@ -166,7 +166,7 @@ class LogCleaner:
             self.read_bytes += result.read_bytes
             self.written_bytes += result.written_bytes
             size_bytes = result.read_bytes + result.written_bytes
-            delay = max(pause_ms / 1000, size_bytes / self._max_bytes_per_second)
+            delay = max(pause_ms / 1000, size_bytes / self.max_bytes_per_second)
             self._call_later(delay, lambda: self._submit(run))
 
     def _on_finished(self, run: _Run) -> None:

@@ -172,7 +172,7 @@ class Connections:
         self._apis: dict[int, AnyApi] = {}
         self._kafka_codec: KafkaCodec | None = None
         """None until `serve` is called."""
-        self._limits = limits
+        self.limits = limits
         self._log = log
         self._limited_log = LimitedLog(loop, log) if gate is None else gate.log
         self._links: dict[ServerLink, Client] = {}
@@ -212,7 +212,7 @@ class Connections:
             fetch_problem,
             keeps_old_messages=True,
             topic_id=apis.topic_id,
-            max_elements=self._limits.max_elements,
+            max_elements=self.limits.max_elements,
         )
 
     def hold_kafka_clients(self) -> None:
@@ -247,7 +247,7 @@ class Connections:
         """Create the protocol of a new connection, for `create_server`."""
         gate = self.gate
         listener = None if gate is None else gate.listeners[listener_name]
-        limit = self._limits.max_frame_bytes
+        limit = self.limits.max_frame_bytes
         if gate is not None and listener is not None and listener.mechanisms:
             limit = gate.config.sasl_server_max_receive_size
         link = ServerLink(
@@ -258,7 +258,7 @@ class Connections:
             else self._on_early,
             on_foreign_protocol=self._on_foreign,
             on_closed=self._on_closed,
-            max_unsent_bytes=self._limits.max_unsent_bytes,
+            max_unsent_bytes=self.limits.max_unsent_bytes,
             scratch=self._scratch,
             new_length_prefixed_decoder=partial(KafkaDecoder, limit, on_growth=self._hold),
         )
@@ -336,7 +336,7 @@ class Connections:
             client.waiting.pop(request, None)
         client.in_flight -= 1
         assert client.in_flight >= 0, client.in_flight
-        if client.in_flight < self._limits.max_in_flight and not self._stopping:
+        if client.in_flight < self.limits.max_in_flight and not self._stopping:
             if client.backlog:
                 self._loop.call_soon(self._take_backlog, link)
             else:
@@ -375,7 +375,7 @@ class Connections:
         Requests of usual size are thus served while others send many of the maximum size.
         """
         self._held_bytes += growth_bytes
-        limit = HELD_LIMITS * self._limits.max_frame_bytes
+        limit = HELD_LIMITS * self.limits.max_frame_bytes
         if growth_bytes > 0 and self._held_bytes > limit:
             link = max(self._links, key=self._held_by)
             size_bytes = self._held_by(link)
@@ -428,7 +428,7 @@ class Connections:
         client = Client(address)
         self._links[link] = client
         self._per_address[address] += 1
-        limits = self._limits
+        limits = self.limits
         if (
             self._stopping
             or not self.handlers  # another listener is still being opened
@@ -460,7 +460,7 @@ class Connections:
         Requests do not reset the timer, which would cost time on each request. They only update
         `heard_s`.
         """
-        limit_s = self._limits.max_idle_ms / 1000
+        limit_s = self.limits.max_idle_ms / 1000
         now_s = self._loop.time()
         if client.in_flight > len(client.unread):
             client.heard_s = now_s  # a client that waits for a response is not idle
@@ -519,7 +519,7 @@ class Connections:
         if self._holds_kafka_clients and codec.is_ordered:
             self._postpone(link, client, frames)
             return
-        limit, guard = self._limits.max_in_flight, client.guard
+        limit, guard = self.limits.max_in_flight, client.guard
         for index, frame in enumerate(frames):
             if link.closed:
                 return
@@ -562,7 +562,7 @@ class Connections:
         if not client.has_sent_request:
             client.has_sent_request = True
             if guard is None:
-                link.endpoint.raise_limit(self._limits.max_frame_bytes)
+                link.endpoint.raise_limit(self.limits.max_frame_bytes)
         if client.replies is not None:
             client.is_overlapping = codec.may_overlap(frame)
             if call.key == METADATA.key and self.is_outdated():

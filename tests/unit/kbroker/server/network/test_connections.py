@@ -189,7 +189,7 @@ async def test_strangers_and_broken_clients_are_shown_the_door(
 
 
 async def test_a_client_that_asks_nothing_for_too_long_is_dropped(world: World) -> None:
-    world.connections._limits.max_idle_ms = 50
+    world.connections.limits.max_idle_ms = 50
     idle = await world.client()
     await until(lambda: idle.closed)
     assert world.connections.count == 0
