@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from duolog_protocol.errors import ConfigError, Error, broker_error
+from duolog_protocol.errors import ConfigError, Error, NotControllerError, broker_error
 
 from ...testing.arguments import TOPIC_FORM, converted_settings, kafka_name
 
@@ -103,11 +104,35 @@ async def create_topic_at(host: str, port: int, topic: NewTopic, wait_s: float) 
     end = clock() + wait_s
     configs = [kb.TopicConfig(k, str(v)) for k, v in (topic.topic_configs or {}).items()]
     new = kb.NewTopicRequest(*topic[:3], (), tuple(configs))
-    while True:
-        link = await PLAIN_DIALER.open(BrokerInfo(-1, host, port, None, 0))
+    request = kb.CreateTopicsRequest([new], 30_000, False)
+
+    async def ask(at: BrokerInfo, api: Any, message: Any) -> Any:
+        link = await PLAIN_DIALER.open(at)
         try:
-            request = kb.CreateTopicsRequest([new], 30_000, False)
-            (made,) = (await link.call(kb.CREATE_TOPICS, request, broker_error)).message.topics
+            return (await link.call(api, message, broker_error)).message
+        finally:
+            link.abort()
+
+    async def create() -> Any:
+        own = BrokerInfo(-1, host, port, None, 0)
+        try:
+            return await ask(own, kb.CREATE_TOPICS, request)
+        except NotControllerError:
+            known = await ask(own, kb.METADATA, kb.MetadataRequest((topic.name,), False, False))
+            if known.partitions:
+                return None
+            for each in known.brokers:
+                if each.node_id == known.controller_id:
+                    with suppress(Error, OSError):  # the controller may create the topic itself
+                        at = BrokerInfo(-1, each.host, each.port, None, 0)
+                        return await ask(at, kb.CREATE_TOPICS, request)
+            raise
+
+    while True:
+        try:
+            if (response := await create()) is None:
+                break
+            (made,) = response.topics
             if made.error_code in (0, Code.TOPIC_ALREADY_EXISTS):
                 break
             raise broker_error(made.error_code, f"topic {topic.name}: {made.error_message}")
@@ -116,6 +141,4 @@ async def create_topic_at(host: str, port: int, topic: NewTopic, wait_s: float) 
             may_retry = error.retriable and clock() < end + _RETRY_S
             if not (may_retry or (lacks_brokers and clock() < end)):
                 raise
-        finally:
-            link.abort()
         await asyncio.sleep(0.1)
