@@ -52,6 +52,7 @@ async def serve(
     logs: DaemonLogs,
     stop: asyncio.Event,
     on_listening: Callable[..., None] = announce,
+    on_started: Callable[[ZkServer], object] = lambda _: None,
 ) -> int:
     """Run one server until `stop` is set or it fails. Returns the exit code."""
     disk = DiskThread(asyncio.get_running_loop(), "zkserver-disk")
@@ -76,6 +77,7 @@ async def serve(
             return 2
         try:
             await server.start()
+            on_started(server)
             on_listening(
                 service="zkserver",
                 host=config.host,

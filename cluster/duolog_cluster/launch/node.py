@@ -1,7 +1,8 @@
 """One process with a broker and its zkserver, alone or as a member of an ensemble.
 
-The broker uses only the zkserver of its own process, so that server accepts clients on loopback
-only. The voters of a KRaft configuration become the members of the ensemble.
+The voters of a KRaft configuration become the members of the ensemble. The broker of a voter uses
+only the zkserver of its own process, which accepts clients on loopback unless `ZKSERVER_HOST` names
+another address. A node with `process.roles=broker` is a client of the voters' zkservers.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from typing import Any, Final
 from duolog_protocol.errors import ConfigError, Error
 from duolog_runtime.config import is_loopback, load_config, require
 from duolog_runtime.files import replace_durably
-from duolog_runtime.logs import DaemonLogs
+from duolog_runtime.logs import DaemonLogs, Logger
 from kbroker.config import BrokerConfig
 from kbroker.settings.kafka_config import KafkaSettings
 from kbroker.settings.security_config import split
@@ -24,12 +25,19 @@ from kbroker.storage.reserve import release_if_full
 from zkserver.__main__ import serve as serve_zkserver
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
+from zkserver.server.zk_server import ZkServer
 
 DIRECTORY: Final = "metadata"
 """Folder of the zkserver inside the broker's directory, so that one volume keeps both."""
 _OWN: Final = "own-zkserver:1"
 """Value of the setting `zookeeper` until the zkserver has a port."""
+_VOTERS: Final = "controller.quorum.voters"
+_GROW: Final = (
+    "the voters are fixed at the first start, and further nodes need process.roles=broker"
+)
 _QUORUM_WAIT_MS: Final = 86_400_000
+REPORT_SECONDS = 10.0
+"""Interval of the warning of a voter without an ensemble."""
 
 
 class Node:
@@ -40,7 +48,11 @@ class Node:
     ) -> None:
         """Raises the errors of `load_config`."""
         settings.fields.setdefault("zookeeper", _OWN)
-        self.broker = broker = settings.load(flags, environ)
+        broker = settings.load(flags, environ)
+        roles = {*split(settings.given.get("process.roles", ""))}
+        if broker.zookeeper == _OWN and roles == {"broker"}:
+            broker = replace(broker, zookeeper=_zkservers_of_voters(settings.given, environ))
+        self.broker = broker
         self.zk: tuple[ServerConfig, CoreConfig] | None = None
         """None if the settings name other zkservers."""
         if broker.zookeeper != _OWN:
@@ -90,20 +102,45 @@ class Node:
         release_if_full(self.broker.data)
         config, core = self.zk
         stop = asyncio.Event()
-        port: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        started: asyncio.Future[ZkServer] = asyncio.get_running_loop().create_future()
+        log = logs.logger(service="duolog")
+        if not is_loopback(config.host) and not config.requires_authentication:
+            reason = "clients need no login: restrict the network, or require certificates or SASL"
+            log.warning("zkserver_exposed", host=config.host, reason=reason)
 
         async def run_zkserver() -> None:
-            if await serve_zkserver(
-                config, core, logs, stop, lambda **at: port.set_result(at["port"])
-            ):
-                raise Error("the zkserver of this process has failed: see the error above")
+            if await serve_zkserver(config, core, logs, stop, lambda **_: None, started.set_result):
+                text = "the zkserver of this process has failed: see the error above"
+                if config.servers and not started.done():
+                    text += f". If {_VOTERS} has changed, restore it; {_GROW}"
+                raise Error(text)
 
         running = tasks.create_task(run_zkserver(), name="zkserver")
         host = local_host(config.host)
         host = f"[{host}]" if ":" in host else host
-        await serve_broker(replace(self.broker, zookeeper=f"{host}:{await port}"))
+        server = await started
+        reports = tasks.create_task(_report_membership(server, config, core, log), name="voter")
+        await serve_broker(replace(self.broker, zookeeper=f"{host}:{server.port}"))
+        reports.cancel()
         stop.set()
         await running
+
+
+async def _report_membership(
+    server: ZkServer, config: ServerConfig, core: CoreConfig, log: Logger
+) -> None:
+    """Warn while a voter has no ensemble, and once if its ensemble does not let it vote."""
+    voters = [each for each in config.members if each.is_voter]
+    addresses = [f"{each.host}:{each.peer_port}" for each in voters]
+    while any(each.server_id == core.server_id for each in voters):
+        await asyncio.sleep(REPORT_SECONDS)
+        if server.mode == "observer":
+            reason = f"the broker works, but its zkserver has no vote: {_GROW}"
+            log.warning("voter_does_not_vote", voters=addresses, reason=reason)
+            return
+        if not server.serving:
+            reason = f"a majority must be reachable and have the same {_VOTERS}; {_GROW}"
+            log.warning("voter_cannot_join", voters=addresses, reason=reason)
 
 
 def local_host(host: str) -> str:
@@ -111,16 +148,37 @@ def local_host(host: str) -> str:
     return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
 
 
+def _voters(given: Mapping[str, str]) -> dict[int, str]:
+    """Return the addresses of KRaft's voters by id. Raises ConfigError."""
+    voters = {}
+    for each in split(given.get(_VOTERS, "")):
+        if not (parts := re.fullmatch(r"(\d{1,10})@(.+:\d+)", each)):
+            raise ConfigError(_VOTERS, each, "must be ID@HOST:PORT")
+        voters[int(parts[1])] = parts[2]
+    return voters
+
+
+def _zkservers_of_voters(given: Mapping[str, str], environ: Mapping[str, str]) -> str:
+    """Return the setting `zookeeper` of a node that is no voter. Raises ConfigError."""
+    addresses = [*_voters(given).values()] or split(
+        given.get("controller.quorum.bootstrap.servers", "")
+    )
+    port = environ.get("ZKSERVER_PORT", "")
+    rule = (
+        "needs the zkservers of the voters: start the voters with ZKSERVER_HOST and ZKSERVER_PORT, "
+        f"and this node with {_VOTERS} and the same ZKSERVER_PORT, or with zookeeper.connect"
+    )
+    has_port = re.fullmatch(r"[0-9]{1,5}", port) and 0 < int(port) < 65_536
+    require(bool(addresses and has_port), "process.roles", "broker", rule)
+    return ",".join(dict.fromkeys(f"{each.rpartition(':')[0]}:{port}" for each in addresses))
+
+
 def _ensemble(given: Mapping[str, str], broker: BrokerConfig) -> dict[str, str]:
     """Return the settings of zkserver for KRaft's voters. Raises ConfigError."""
     roles = given.get("process.roles") or "broker,controller"
-    rule = "must be broker,controller; a broker without a zkserver needs zookeeper.connect"
+    rule = "must be broker,controller or broker: each node runs a broker"
     require({*split(roles)} == {"broker", "controller"}, "process.roles", roles, rule)
-    name, voters = "controller.quorum.voters", {}
-    for each in split(given.get(name, "")):
-        if not (parts := re.fullmatch(r"(\d{1,10})@(.+:\d+)", each)):
-            raise ConfigError(name, each, "must be ID@HOST:PORT")
-        voters[int(parts[1])] = parts[2]
+    voters = _voters(given)
     if not voters:
         own = split(f"{given.get('listeners', '')},{given.get('advertised.listeners', '')}")
         addresses = {each.partition("://")[2] for each in own}
@@ -128,10 +186,11 @@ def _ensemble(given: Mapping[str, str], broker: BrokerConfig) -> dict[str, str]:
             host, _, port = each.rpartition(":")
             is_local = is_loopback(host) or host == os.uname().nodename
             is_own = each in addresses or (is_local and any(e.endswith(f":{port}") for e in own))
-            rule = f"names another node: list all nodes in {name}"
+            rule = f"names another node: list all nodes in {_VOTERS}"
             require(is_own, "controller.quorum.bootstrap.servers", each, rule)
         return {}
-    require(broker.broker_id in voters, "node.id", broker.broker_id, f"must be an id in {name}")
+    rule = f"must be an id in {_VOTERS}; {_GROW}"
+    require(broker.broker_id in voters, "node.id", broker.broker_id, rule)
     if len(voters) == 1:
         return {}
     ids = sorted(voters)  # zkserver's ids are 1 to 255, and Kafka's begin at 0

@@ -39,8 +39,8 @@ def _parser() -> argparse.ArgumentParser:
         "Run a broker and its zkserver in one process, until Ctrl-C:\n\n"
         "  duolog server --data DIR --topic orders:3\n\n"
         "With controller.quorum.voters, several such processes form a cluster. With\n"
-        "zookeeper.connect, the process runs only the broker. The flags and variables of\n"
-        "`kbroker --help` apply, and the variables of `zkserver --help`.",
+        "zookeeper.connect or process.roles=broker, the process runs only the broker. The flags\n"
+        "and variables of `kbroker --help` apply, and the variables of `zkserver --help`.",
     )
     found.add_argument("file", nargs="?", metavar="FILE", help="server.properties, before flags")
     found.add_argument("--data", metavar="DIR", help="data directory of both servers")
