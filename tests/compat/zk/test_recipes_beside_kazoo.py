@@ -68,6 +68,7 @@ async def test_locks() -> None:
         assert not await WriteLock(ours, "/rw").acquire(blocking=False)
 
 
+@pytest.mark.filterwarnings("ignore:.*utcnow:DeprecationWarning:kazoo")
 async def test_semaphores_parties_and_leases() -> None:
     async with both() as (ours, theirs):
         await in_thread(theirs.Semaphore("/s", "theirs", 2).acquire)
