@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from tests.harness.clusters import Kbroker
 from tests.harness.ensembles import Server
 
 from .small_disks import BALLAST
@@ -20,7 +21,7 @@ _CONTEXT_BYTES: Final = 32
 class BrokerFiles:
     """Changes the files of brokers for `nemesis.Nemesis`, which decides when."""
 
-    def __init__(self, brokers: Sequence[Server], wait_until_in_sync: Callable[[], None]) -> None:
+    def __init__(self, brokers: Sequence[Kbroker], wait_until_in_sync: Callable[[], None]) -> None:
         self.brokers = brokers
         self.wait_until_in_sync = wait_until_in_sync
         self._flips: list[tuple[Path, int, bytes, bytes]] = []
@@ -45,10 +46,15 @@ class BrokerFiles:
         shutil.copytree(broker.directory / "backup", broker.log_directory, dirs_exist_ok=True)
         shutil.rmtree(broker.directory / "backup")
 
-    def flip(self, broker: Server, rng: random.Random) -> bool:
-        """Flip any bit in a segment of any partition. Returns whether there was one."""
+    def flip(self, broker: Kbroker, rng: random.Random) -> bool:
+        """Flip any bit of a segment, often where the broker leads. Returns False without one."""
+        name = "*-[0-9]"
+        if rng.random() < 0.5 and (found := broker.metadata()):
+            led = [each for each in found.partitions if each.leader_id == broker.server_id]
+            names = [f"{found.topics[e.topic_index].name}-{e.partition}" for e in led]
+            name = rng.choice(names or [name])
         with suppress(FileNotFoundError):
-            logs = sorted(broker.log_directory.glob("*-[0-9]/*.log"))
+            logs = sorted(broker.log_directory.glob(f"{name}/*.log"))
             if segments := [each for each in logs if each.stat().st_size]:
                 return self._flip_in(rng.choice(segments), rng)
         return False

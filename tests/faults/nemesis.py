@@ -27,6 +27,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
+from tests.harness.clusters import Kbroker
 from tests.harness.ensembles import Server
 
 from .broker_files import BrokerFiles
@@ -43,7 +44,8 @@ FORGET_AT: Final = 4
 FORGET_S: Final = 20.0
 FORGOTTEN_S: Final = 8.0
 """Time for clients to give up their sessions and write to the servers that lost their data."""
-FLIPS: Final = 3
+RETURN_S: Final = 10.0
+FLIPS: Final = 6
 """Number of bits that one fault flips."""
 _STEP_S: Final = 0.02
 
@@ -189,8 +191,9 @@ class Nemesis:
                 if rng.random() < 0.3:  # so that the recovery reads them
                     self._kill(broker)
                     self._restart(broker)
+                self._pass(CALM_S)  # for the readers
 
-    def _next_loser(self) -> tuple[BrokerFiles, Server]:
+    def _next_loser(self) -> tuple[BrokerFiles, Kbroker]:
         """Wait until all replicas are sound, and choose the broker that loses data next."""
         files = self._files
         assert files is not None
@@ -209,9 +212,11 @@ class Nemesis:
             self._stop(broker)
             files.back_up(broker)
             self._restart(broker)
-            self._pass(2 * CALM_S)  # the broker needs time to start, and to outdate the copy
         else:
             files.back_up(broker)
+        deadline = time.monotonic() + RETURN_S
+        while not broker.glance().mode and time.monotonic() < deadline:
+            self._pass(0.2)  # a copy becomes older only while the broker serves
         self._until_later(partial(self._restore, files, broker))
 
     def _restore(self, files: BrokerFiles, broker: Server) -> None:
