@@ -172,7 +172,7 @@ class BlockingCluster:
     resume = _direct(Cluster.resume)
     heal = _direct(Cluster.heal)
     fill_disk = _direct(Cluster.fill_disk)
-    free_disk = _direct(Cluster.free_disk)
+    free_disk = _blocking(Cluster.free_disk)
     fail_requests = _direct(Cluster.fail_requests)
     delay_responses = _direct(Cluster.delay_responses)
     drop_responses = _direct(Cluster.drop_responses)

@@ -299,7 +299,8 @@ class Cluster:
         await self._chaos.settle()
         await self._questions.close()
         self.heal()
-        self.free_disk()
+        for disk in self._server_faults.disks.values():
+            disk.room_bytes = None
         registry, self._registry = self._registry, None
         if registry is not None:
             await registry.close()

@@ -118,7 +118,7 @@ class Findings:
             exchange.on_answer.append(partial(self._on_stored, batches))
 
     def _on_stored(self, batches: dict[Any, bytes], exchange: Exchange, response: Any) -> None:
-        is_lost = exchange.is_dropped or exchange.connection.link.closed or exchange.delay_s
+        is_lost = exchange.is_dropped or exchange.connection.link.closed or exchange.delays
         if not (is_lost or self._unconfirmed):
             return
         client_id, connection = exchange.seen.client_id, exchange.connection

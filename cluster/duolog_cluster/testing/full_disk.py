@@ -8,17 +8,28 @@ from collections.abc import Sequence
 from typing import Any
 
 from duolog_runtime.files import Buffer, File, Files
+from kbroker.controller.topic_names import INTERNAL_TOPICS
+from kbroker.storage.segment import LOG_SUFFIX
 
 _DIRECTORY_BYTES = 4096
 
 
 class FillableFiles:
-    """`Files` with a limit. A full disk refuses growth; deleting a file gives its room back."""
+    """`Files` with a limit. A full disk refuses growth; deleting a file gives its room back.
+
+    The records of clients get only the room of deleted records. Otherwise the small records of a
+    test would fit into that of the broker's reserve, or of a checkpoint.
+    """
 
     def __init__(self, files: Files) -> None:
         self._files = files
         self.room_bytes: int | None = None
         """Free space; None means that of the real disk."""
+        self._records_room_bytes = 0
+
+    def fill(self) -> None:
+        """Use up the free space."""
+        self.room_bytes = self._records_room_bytes = 0
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._files, name)
@@ -26,9 +37,11 @@ class FillableFiles:
     def take(self, size_bytes: int, path: str) -> None:
         """Use space, or with a negative size release it. Raises OSError."""
         if (room_bytes := self.room_bytes) is not None:
-            if size_bytes > room_bytes:
+            records_bytes = size_bytes if _has_records(path) else 0
+            if size_bytes > room_bytes or records_bytes > self._records_room_bytes:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), path)
             self.room_bytes = room_bytes - size_bytes
+            self._records_room_bytes -= records_bytes
 
     def open(self, path: str, *, create: bool = False, exclusive: bool = False) -> Any:
         """See `Files`."""
@@ -63,6 +76,13 @@ class FillableFiles:
             return file.size()
         finally:
             file.close()
+
+
+def _has_records(path: str) -> bool:
+    """Return whether a file is a segment of a client's topic, also one that is being deleted."""
+    *_, partition, name = path.split("/")
+    is_segment = name.partition(LOG_SUFFIX)[0].isdecimal()
+    return is_segment and partition.rpartition("-")[0] not in INTERNAL_TOPICS
 
 
 class _FillableFile:

@@ -22,7 +22,7 @@ from kbroker.server.network.dialer import HELLO
 from kbroker.server.network.requests import Handler
 
 from .member import OWN_CLIENT_ID, POLL_SECONDS, Member
-from .request_faults import RequestFault, RequestFaults
+from .request_faults import RequestFault, RequestFaults, after_delays
 from .topic_parts import REASON, refuse_topic, topics_of
 
 if TYPE_CHECKING:
@@ -95,7 +95,7 @@ class Exchange:
         """Removes parts of the request, and edits the response."""
         self.is_dropped = False
         """Whether the connection closes in place of the response."""
-        self.delay_s = 0.0
+        self.delays: list[RequestFault] = []
         self.may_start: Callable[[], bool] | None = None
         """Holds the request back while it returns false."""
         self.on_answer: list[Callable[[Exchange, Any], None]] = []
@@ -122,8 +122,8 @@ class Exchange:
 
     def _deliver(self, send: Callable[[], None]) -> None:
         send = self.drop if self.is_dropped else send
-        if self.delay_s:
-            asyncio.get_running_loop().call_later(self.delay_s, send)
+        if self.delays:
+            after_delays(self.delays, send)
         else:
             send()
 
@@ -184,7 +184,7 @@ class Interceptor:
         for fault in faults.active:
             if fault.is_active and not self._apply(fault, exchange):
                 return None
-        if exchange.check.request is message and not (exchange.is_dropped or exchange.delay_s):
+        if exchange.check.request is message and not (exchange.is_dropped or exchange.delays):
             chaos.on_request(exchange)
         if connection.link.closed:
             request.finish()
@@ -236,7 +236,7 @@ class Interceptor:
         if not self._observers.faults.hits(fault):
             return True
         if fault.action == "delay":
-            exchange.delay_s += fault.seconds
+            exchange.delays.append(fault)
         elif fault.action == "drop response":
             exchange.is_dropped = True
         elif fault.action == "drop connection":
@@ -282,7 +282,7 @@ def _run(handler: Handler, exchange: Exchange) -> Awaitable[None] | None:
             exchange.answer(check.response)
     except BrokerError as error:
         _refuse(exchange, error)
-    if waiting is not None and (exchange.is_dropped or exchange.delay_s):
+    if waiting is not None and (exchange.is_dropped or exchange.delays):
         return _finish(waiting, exchange)
     if exchange.is_dropped and not exchange.has_response:
         exchange.drop()

@@ -99,9 +99,13 @@ class Questions:
         `settings` have Kafka's names, such as `{"cleanup.policy": "compact"}`. Raises Error.
         """
         configs = {key: text_of(value) for key, value in (settings or {}).items()}
-        async with Admin(**self._settings()) as admin:
-            new = NewTopic(name, partitions, replicas, topic_configs=configs)
+        new = NewTopic(name, partitions, replicas, topic_configs=configs)
+        admin = Admin(**self._settings())
+        try:
+            await admin.start(timeout)
             await admin.create_topics([new], timeout=timeout)
+        finally:
+            await admin.stop()
         await self._partitions.until_known(name, timeout)
 
     async def produce(

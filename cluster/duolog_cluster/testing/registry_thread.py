@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from typing import Any
 
 from ..extras import require
-from .request_faults import REGISTRY, RequestFaults
+from .request_faults import REGISTRY, RequestFaults, after_delays
 from .server_thread import ServerThread
 from .topic_parts import REASON
 
@@ -24,7 +24,7 @@ class RegistryThread:
 
         @web.middleware
         async def inject(request: web.Request, handler: Any) -> Any:
-            delay_s = 0.0
+            delays = []
             try:
                 for fault in faults.active:
                     is_for_it = fault.keys == {REGISTRY} and request.path.startswith(
@@ -33,20 +33,21 @@ class RegistryThread:
                     if is_for_it and faults.hits(fault):
                         if fault.action == "fail":
                             return error_response(fault.error, REASON)
-                        delay_s += fault.seconds
+                        delays.append(fault)
                 return await handler(request)
             finally:
-                if delay_s:
-                    with suppress(TimeoutError):
-                        await asyncio.wait_for(self._closing.wait(), delay_s)
+                if delays:
+                    ended = asyncio.Event()
+                    after_delays(delays, ended.set)
+                    await ended.wait()
 
-        self._closing = asyncio.Event()
+        self._faults = faults
         self._thread, self._stack = ServerThread("registry"), AsyncExitStack()
         registry = serving(client, Listener(), [inject])
         self.url = self._thread.call(self._stack.enter_async_context(registry))
 
     async def close(self) -> None:
         """Stop the registry."""
-        self._thread.loop.call_soon_threadsafe(self._closing.set)
+        self._faults.remove_faults()  # a delayed response would hold up the stop
         await self._thread.run(self._stack.aclose())
         self._thread.close()

@@ -10,9 +10,10 @@ orders out. The threads of all servers use it at once.
 
 from __future__ import annotations
 
+import asyncio
 import math
 import random
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from threading import Lock
 from typing import Final, Literal, Self
 
@@ -26,6 +27,8 @@ from .member import Member, find_member
 Action = Literal["fail", "delay", "drop response", "drop connection"]
 REGISTRY: Final = -1
 """Stands for the API key in requests to the schema registry."""
+_REMOVAL_SECONDS: Final = 0.02
+"""Interval in which a delayed response checks whether its fault was removed."""
 _NAMES: Final = [
     *[(api.name, key) for key, api in ALL_APIS.items()],
     *[(each.name, each.native_key) for each in KAFKA_APIS.values() if each.native_key in ALL_APIS],
@@ -84,7 +87,7 @@ class RequestFault:
         return not self.is_removed and (self.limit is None or self.count < self.limit)
 
     def remove(self) -> None:
-        """End the fault. It keeps its count. Idempotent."""
+        """End the fault, and release the responses that it delays. It keeps its count."""
         self.is_removed = True
 
     def matches(self, key: int, topics: Collection[str], client_id: str, broker: object) -> bool:
@@ -258,6 +261,21 @@ class RequestFaults:
             is_hit = fault.is_active and self._rng.random() < fault.probability
             fault.count += is_hit
             return is_hit
+
+
+def after_delays(delays: Sequence[RequestFault], send: Callable[[], object]) -> None:
+    """Call a function after the sum of the delays. Those that are removed no longer count."""
+    loop = asyncio.get_running_loop()
+    began = loop.time()
+
+    def check() -> None:
+        left_s = began + sum(each.seconds for each in delays if not each.is_removed) - loop.time()
+        if left_s > 0:
+            loop.call_later(min(left_s, _REMOVAL_SECONDS), check)
+        else:
+            send()
+
+    check()
 
 
 def api_keys(api: str) -> frozenset[int] | None:

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 
 from duolog_protocol.errors import Error
 from duolog_runtime.files import Files
+from kbroker.server.broker import Broker
 
 from .full_disk import FillableFiles
 from .interceptor import Interceptor
-from .member import Member, call_on, find_member
+from .member import POLL_SECONDS, SERVE_SECONDS, Member, call_on, find_member, on_its_loop
 from .request_faults import ONCE, RequestFault, RequestFaults
 from .server_thread import ServerThread
 
@@ -66,12 +68,21 @@ class ServerFaults:
 
     def fill_disk(self, member: Member | str) -> None:
         """Use up the free space of a member's disk, until `free_disk`; a restart keeps it full."""
-        self.disks[find_member(member, self._members)].room_bytes = 0
+        self.disks[find_member(member, self._members)].fill()
 
-    def free_disk(self, member: Member | str | None = None) -> None:
-        """Give the disk of a member its space back; None means all members. Idempotent."""
+    async def free_disk(self, member: Member | str | None = None) -> None:
+        """Give the disk of a member its space back; None means all members. Idempotent.
+
+        When this returns, a running broker accepts records again.
+        """
         for each in self._members if member is None else [find_member(member, self._members)]:
-            self.disks[each].room_bytes = None
+            was_full, self.disks[each].room_bytes = self.disks[each].room_bytes is not None, None
+            if was_full and each in self.interceptors and each.is_running and not each.is_paused:
+                try:
+                    async with asyncio.timeout(SERVE_SECONDS):
+                        await on_its_loop(each, _until_it_has_room(each.server))
+                except TimeoutError:
+                    raise Error(f"the disk of {each.name} is still full") from None
 
     async def drop_connections(
         self,
@@ -99,3 +110,12 @@ class ServerFaults:
                 if fault.broker in (None, member) and member.is_running and not member.is_paused:
                     fault.count += await call_on(member, each.drop_connections, client_id)
         return self._faults.add(fault)
+
+
+async def _until_it_has_room(broker: Broker) -> None:
+    space = broker.logs.space
+    while True:
+        space.check()
+        if not (space.is_full or space.refusal):
+            return
+        await asyncio.sleep(POLL_SECONDS)

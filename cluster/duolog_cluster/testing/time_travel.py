@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any
 
 from duolog_protocol.errors import DiskFullError, Error
@@ -94,10 +94,8 @@ class TimeTravel:
             await _until(lambda log=log: not log.is_busy)  # type: ignore[misc]
             if not log.offline:
                 ends[key] = max(ends.get(key, 0), log.log_end_offset)
-                try:
+                with suppress(DiskFullError):
                     log.roll(self.clocks[broker].wall_ms())
-                except DiskFullError:
-                    return
 
     def _expire_offsets(self, broker: Member, by_ms: int) -> None:
         for coordinator in broker.server.groups.coordinators:

@@ -247,12 +247,39 @@ def test_an_isolated_leader_is_replaced_and_returns(new_cluster):
 
 def test_a_full_disk_refuses_records_until_it_has_room(new_cluster):
     with new_cluster(topics={"t": 1}) as cluster:
-        cluster.produce("t", "a")
+        for count in range(3):  # an empty partition, one with records, and a restart
+            cluster.fill_disk("broker-1")
+            if count == 2:
+                cluster.restart("broker-1")
+            assert send(cluster, "t", retries=0) == [KafkaError.KAFKA_STORAGE_ERROR]
+            cluster.free_disk()
+            assert send(cluster, "t", retries=0) == [None]
+            assert values(cluster) == [b"x"] * (count + 1)
+
+
+def test_deleted_records_make_room_on_a_full_disk(new_cluster):
+    with new_cluster(topics={"t": 1, "old": {"retention.ms": 3_600_000}}) as cluster:
+        cluster.produce("old", bytes(500_000))
         cluster.fill_disk("broker-1")
-        assert send(cluster, "t", retries=0, **{"message.timeout.ms": 1000}) != [None]
-        cluster.free_disk()
-        assert send(cluster, "t") == [None]
-        assert values(cluster) == [b"a", b"x"]
+        cluster.advance_time(7200)
+        cluster.produce("t", "a")
+        assert (cluster.records("old"), values(cluster)) == ([], [b"a"])
+
+
+def test_the_timeout_of_create_topic_includes_the_connection(new_cluster):
+    with new_cluster() as cluster:
+        cluster.pause("broker-1")
+        with pytest.raises(Error, match=r"within \d{1,3} ms"):
+            cluster.create_topic("t", timeout=0.1)
+
+
+def test_the_removal_of_a_delay_releases_its_response(new_cluster):
+    with new_cluster(topics={"t": 1}) as cluster:
+        producer = Producer(cluster.confluent_settings() | FAST)
+        with cluster.delay_responses("Produce", 600):
+            producer.produce("t", b"late")
+            assert (values(cluster, count=1), producer.flush(0.05)) == ([b"late"], 1)
+        assert (producer.flush(20), values(cluster)) == (0, [b"late"])
 
 
 @pytest.mark.long
