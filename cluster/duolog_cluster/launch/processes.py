@@ -8,6 +8,7 @@ benchmarks use it.
 from __future__ import annotations
 
 import asyncio
+import glob
 import json
 import os
 import random
@@ -19,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from duolog_protocol.errors import ConfigError, Error
 from duolog_runtime.files import replace_durably
+from kbroker.storage.reserve import release_if_full
 
 from ..operations.zk_words import Reach, ServerState, state_of
 from .zk_members import client_port, free_ports, keep_members, members_in, new_members, ports_of
@@ -531,6 +533,8 @@ class Pair:
                 os.chmod(directory, 0o700)  # the znodes contain credentials
             self.security.create((), ",".join(f"127.0.0.1:{each.port}" for each in self.kbrokers))
         try:
+            for each in glob.glob(f"{glob.escape(self._data)}/kbroker*"):
+                release_if_full(each)
             await _start_all([self.ensemble, *self.kbrokers])
             if len(self.kbrokers) > 1:
                 await self._until_brokers_know_each_other()

@@ -116,7 +116,7 @@ class Clients:
                 polled = await consumer.getmany(timeout_ms=60_000)
             except Error as error:
                 if all(map(self._is_intact, self._stage.keys)):
-                    raise
+                    raise Violation(f"ReadIsCommitted: {name}: {error!r}") from error
                 self._stage.note("poll failed", repr(error))
                 await self._stage.world.sleep(0.2)
                 continue

@@ -20,6 +20,8 @@ from kbroker.controller import leader_election, planning, reassignment
 from kbroker.controller.metadata_image import BrokerInfo
 from kbroker.partitions.partition import Partition
 from kbroker.server.control import znode_writer
+from kbroker.server.control.directory_marks import DirectoryMarks
+from kbroker.server.control.disk_reports import DiskReports
 from kbroker.server.control.isr_writer import IsrWriter
 from kbroker.server.control.topic_changes import TopicChanges
 from kbroker.server.control.znode_writer import ZnodeWriter
@@ -27,12 +29,15 @@ from kbroker.server.logs.log_manager import LogManager
 from kbroker.server.replication import replica, replica_fetcher
 from kbroker.server.replication.follower_fetches import FollowerFetches
 from kbroker.server.replication.replica import Replica
+from kbroker.server.replication.replica_faults import ReplicaFaults
 from kbroker.server.replication.replica_fetcher import ReplicaFetcher
+from kbroker.server.replication.replica_manager import ReplicaManager
 from kbroker.server.replication.replica_roles import ReplicaRoles
+from kbroker.storage import log_types
 from tests.sim.violation import Violation
 from tests.sim.zk.core_mutants import CoreMutant, Edit
 
-from . import scenarios
+from . import disk_scenarios, scenarios
 from .scenarios import Scenario, Scene
 from .world import FAMILY_SIZE, ClusterWorld
 
@@ -183,6 +188,7 @@ _mutant(
     "The last member of the ISR leads again with an empty disk.",
     scenarios.last_member_loses_disk,
     Edit(BrokerInfo, "has_log_since", "epoch >= self.directory_epoch", "True"),
+    _NO_COMPARISON,
 )
 _mutant(
     "always_unclean",
@@ -307,6 +313,55 @@ _mutant(
         "for each in assignment.replicas if each in steady",
         "for each in steady",
     ),
+)
+
+_mutant(
+    "older_directory_is_trusted",
+    "A broker does not notice that zkserver has a higher mark than its directory.",
+    disk_scenarios.backup_of_last_leader,
+    Edit(DirectoryMarks, "compare", "stored > run.mark", "False"),
+)
+_mutant(
+    "killed_replica_leads_alone",
+    "A killed member of the ISR leads without a comparison of logs.",
+    disk_scenarios.copy_of_running_leader,
+    _NO_COMPARISON,
+)
+_mutant(
+    "shorter_log_leads",
+    "The comparison of logs elects the shortest one.",
+    disk_scenarios.copy_of_running_leader,
+    Edit(leader_election, "_longest", "max(ends.values())", "min(ends.values())"),
+)
+_mutant(
+    "epochs_of_logs_are_ignored",
+    "After a restore of zkserver, the unclean election ignores the leader epochs in the logs.",
+    disk_scenarios.older_metadata,
+    Edit(planning, "_newest_epoch", ", *logged]", "]"),
+)
+_mutant(
+    "full_disk_keeps_leading",
+    "A broker does not report its full disk.",
+    disk_scenarios.leader_disk_is_full,
+    Edit(DiskReports, "_report", "is_full=self._space.is_full", "is_full=False"),
+)
+_mutant(
+    "damaged_batch_is_served",
+    "A read does not check the checksums of its batches.",
+    disk_scenarios.leader_has_flipped_bit,
+    Edit(log_types, "sound_prefix", "crc32c(view[at + CRC_START : end]) != crc", "False"),
+)
+_mutant(
+    "damaged_leader_stays",
+    "A damaged leader does not give way to a sound replica.",
+    disk_scenarios.leader_has_flipped_bit,
+    Edit(ReplicaFaults, "new_losses", "key in self.unusable or others", "key in self.unusable"),
+)
+_mutant(
+    "acknowledges_alone_without_zkserver",
+    "Without zkserver, a leader acknowledges `acks=1` before its followers have the record.",
+    disk_scenarios.zkservers_are_away,
+    Edit(ReplicaManager, "acknowledgement", "if self.table.is_detached:", "if False:"),
 )
 
 

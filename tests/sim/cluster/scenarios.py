@@ -151,10 +151,12 @@ async def leader_without_records(scene: Scene) -> None:
     await scene.begin(2, 3, min_isr=2)
     scene.cut(scene.machines(2), scene.machines(3))
     await scene.write("one", 2)
-    scene.kill(scene.brokers[2])
+    scene.pause(scene.brokers[2])  # after a kill, it would wait for the log of broker 3
+    await scene.until_isr(3)
     await scene.write("one")
     scene.kill(scene.brokers[3])
-    await scene.restart(2)
+    scene.resume(scene.brokers[2])
+    await scene.until_isr(2)
 
 
 @scenario

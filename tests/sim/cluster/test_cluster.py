@@ -43,7 +43,13 @@ def test_a_seed_has_the_same_history_in_a_fork_and_in_a_new_process() -> None:
 @pytest.mark.parametrize(
     "name",
     [
+        "backup_of_last_leader",
+        "copy_of_running_leader",
         "idle_follower_loses_session",
+        "leader_disk_is_full",
+        "leader_has_flipped_bit",
+        "older_metadata",
+        "zkservers_are_away",
         "last_member_loses_disk",
         "log_starts_inside_batch",
         "topic_is_created_again",

@@ -11,7 +11,7 @@ from kbroker.controller.leader_election import (
     next_election,
     steady_members,
 )
-from kbroker.controller.metadata_image import NO_LEADER, BrokerInfo, PartitionImage
+from kbroker.controller.metadata_image import NO_LEADER, BrokerInfo, LogEnd, PartitionImage
 
 REPLICAS = (1, 2, 3)
 ALL = {each: BrokerInfo(each, "h", 1, None, 10 + each) for each in REPLICAS}
@@ -102,3 +102,22 @@ def test_a_replica_that_left_a_small_isr_replaces_a_last_member_that_lost_record
     both = registered_again(2, 3, crash_epoch=92)
     assert next_election(last, both, loses_unsynced=True) == Election(NO_LEADER, (3,))
     assert eligible_after(last, (3, 1), min_isr=2) == ()
+
+
+def test_killed_members_compare_two_logs() -> None:
+    killed = registered_again(1, 2, 3, kill_epoch=90)
+    first = {1: killed[1]._replace(log_end=LogEnd(4, 10))}
+    assert next_election(STATE, first).leader_id == NO_LEADER
+    assert next_election(STATE, first | {2: killed[2]}).leader_id == NO_LEADER
+    assert next_election(STATE, first | {2: killed[2]._replace(log_end=LogEnd(4, 12))}) == (
+        Election(2, (2,))
+    )
+    assert next_election(STATE, first | {3: killed[3]._replace(log_end=LogEnd(4, 10))}) == (
+        Election(1, (1, 3))
+    )
+
+
+def test_a_full_disk_leaves_the_isr_only_if_its_minimum_remains() -> None:
+    brokers = ALL | {1: ALL[1]._replace(is_full=True)}
+    assert next_election(STATE, brokers, min_isr=2) == Election(2, (2, 3))
+    assert next_election(STATE, brokers, min_isr=3) == Election(2, (1, 2, 3))

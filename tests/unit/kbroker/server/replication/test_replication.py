@@ -488,3 +488,21 @@ async def test_a_busy_session_reports_high_watermarks_too(cluster: Cluster) -> N
     three.fetch(2)
     (answer,) = two.ask(wait_ms=500)[1].answers
     assert answer.partitions[0].high_watermark == 2
+
+
+@pytest.mark.parametrize("is_unclean", [False, True])
+async def test_a_follower_gives_up_committed_records_only_for_an_unclean_election(
+    cluster: Cluster, is_unclean: bool
+) -> None:
+    one, two, three = cluster.nodes.values()
+    await cluster.elect(1, 1, 2)
+    one.produce(b"acknowledged")
+    fetch_all(cluster, 2)
+    if is_unclean:
+        cluster.state = cluster.state._replace(unclean_epoch=cluster.state.leader_epoch + 1)
+    await cluster.elect(3, 3)
+    three.produce(b"other")
+    fetch_all(cluster, 2)
+    assert two.values == ([b"other"] if is_unclean else [b"acknowledged"])
+    refusal = "its leader, broker 3, lacks the acknowledged records from offset 0 to 0"
+    assert two.replica.refusal == (None if is_unclean else refusal)
