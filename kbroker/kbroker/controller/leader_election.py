@@ -88,7 +88,8 @@ def next_election(
     proven = [each for each in complete if joined[each] >= brokers[each].kill_epoch]
     isr = (
         _available([each for each in proven if each in partition.isr], brokers, min_isr)
-        or _available(proven, brokers, 1)[:1]
+        # An unproven member of the ISR can have records with `acks=1` that the others lack.
+        or (_available(proven, brokers, 1)[:1] if {*complete}.isdisjoint(partition.isr) else ())
         or _longest(complete, brokers, has_absent=not joined.keys() <= brokers.keys())
     )
     if isr:
@@ -115,7 +116,9 @@ def unclean_election(partition: PartitionImage, brokers: Mapping[int, BrokerInfo
         return Election(kept[0], (kept[0],), is_unclean=True)
     if not live:
         return Election(NO_LEADER, partition.isr)
-    leader_id = max([*kept, *live], key=lambda each: ends.get(each, LogEnd(-1, -1)))
+    ends = _without_outdated(ends)
+    by_last_loss = sorted(live, key=lambda each: brokers[each].directory_epoch)
+    leader_id = max([*kept, *by_last_loss], key=lambda each: ends.get(each, LogEnd(-1, -1)))
     return Election(leader_id, (leader_id,), is_unclean=True)
 
 
@@ -150,7 +153,14 @@ def _longest(
     ends = _log_ends(unproven, brokers)
     if len(ends) < 2:
         return ()
+    ends = _without_outdated(ends)
     return [each for each, end in ends.items() if end == max(ends.values())]
+
+
+def _without_outdated(ends: Mapping[int, LogEnd]) -> dict[int, LogEnd]:
+    """Omit the logs that end before one whose records are all deleted, and which has no epoch."""
+    deleted_below = max([end.end_offset for end in ends.values() if end.last_epoch < 0], default=0)
+    return {each: end for each, end in ends.items() if end.end_offset >= deleted_below}
 
 
 def _log_ends(members: Sequence[int], brokers: Mapping[int, BrokerInfo]) -> dict[int, LogEnd]:

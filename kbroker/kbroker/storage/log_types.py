@@ -99,6 +99,7 @@ class Region(NamedTuple):
     file: File
     position: int
     size_bytes: int
+    end_offset: int
 
 
 class LogSlice(NamedTuple):
@@ -131,7 +132,7 @@ class LogSlice(NamedTuple):
         if not self.regions:
             return self.buffers
         pieces: list[Buffer] = []
-        for file, position, size_bytes in self.regions:
+        for file, position, size_bytes, _ in self.regions:
             data = file.pread_cached(size_bytes, position)
             if data is None:
                 return None
@@ -146,7 +147,7 @@ class LogSlice(NamedTuple):
         if not self.regions:
             return self.buffers
         return self._whole(
-            [file.pread(size_bytes, position) for file, position, size_bytes in self.regions]
+            [file.pread(size_bytes, position) for file, position, size_bytes, _ in self.regions]
         )
 
     def _whole(self, pieces: list[Buffer]) -> Sequence[Buffer]:
@@ -154,8 +155,8 @@ class LogSlice(NamedTuple):
         if expected is not None:
             if expected.generation != expected.damage.generation:
                 return ()
-            for (file, position, size_bytes), piece in zip(self.regions, pieces, strict=True):
-                sound_bytes, offset = sound_prefix(piece, offset, self.end_offset, expected)
+            for (file, position, size_bytes, end), piece in zip(self.regions, pieces, strict=True):
+                sound_bytes, offset = sound_prefix(piece, offset, end, expected)
                 if sound_bytes < size_bytes:
                     raise DamagedReadError(file.path, position + sound_bytes, offset, expected)
         if self.is_compacted:

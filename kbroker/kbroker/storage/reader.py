@@ -52,7 +52,7 @@ class SegmentReader:
                 size_bytes, next_offset = header.size_bytes, header.next_offset
         if not size_bytes:
             return LogSlice(start_offset, start_offset, 0, (), ())
-        regions = [Region(segment.file, position, size_bytes)]
+        regions = [Region(segment.file, position, size_bytes, next_offset)]
         if next_offset < segment.end_offset:
             self._remember(next_offset, segment, position + size_bytes)
         elif size_bytes < max_bytes and segment is not segments[-1]:
@@ -83,7 +83,7 @@ class SegmentReader:
             except CorruptRecordError:
                 break  # the next read begins there and reports it
             if size_bytes:
-                regions.append(Region(following.file, 0, size_bytes))
+                regions.append(Region(following.file, 0, size_bytes, reached))
                 next_offset = reached
                 max_bytes -= size_bytes
             if size_bytes < following.size_bytes:

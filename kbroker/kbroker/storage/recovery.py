@@ -17,8 +17,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from struct import Struct
 
-from duolog_protocol.batches.records import BatchHeader
+from duolog_protocol.batches.records import HEADER_BYTES, LOG_OVERHEAD_BYTES, BatchHeader
 from duolog_protocol.errors import CorruptRecordError
 from duolog_runtime.files import Files
 from duolog_runtime.steps import run_now
@@ -47,6 +48,8 @@ from kbroker.storage.segment import (
 )
 from kbroker.storage.segment_swap import complete_swaps
 
+_SEARCHED_BYTES = 16 * 1024 * 1024
+_LENGTH_AND_DELTA = Struct(">8xI11xI")
 _LEFTOVER_SUFFIXES = (DELETED_SUFFIX, TEMPORARY_SUFFIX, CLEANED_SUFFIX)
 _SEGMENT_SUFFIXES = (LOG_SUFFIX, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX)
 
@@ -324,6 +327,7 @@ class _Recovery:
             expected_offset = segment.end_offset
             if segment.size_bytes < size_bytes:
                 self._refuse_if_synced(segment.path, segment.size_bytes, expected_offset)
+                self._refuse_if_followed(segment, size_bytes)
                 self.report.cut_bytes += size_bytes - segment.size_bytes
                 segment.file.truncate(segment.size_bytes)
                 self._drop_from(number + 1)
@@ -408,6 +412,24 @@ class _Recovery:
             problem = f"the batch with offset {offset} is invalid"
             self.report.damage[offset] = CorruptRecordError(segment.path, position, problem)
             yield header
+
+    def _refuse_if_followed(self, segment: Segment, size_bytes: int) -> None:
+        """Refuse to cut a valid batch where only the last write can be incomplete.
+
+        Without a recovery point the batch is cut, which lets an operator accept the loss.
+        """
+        if not (self.has_whole_writes and self.recovery_point):
+            return
+        start = segment.size_bytes
+        rest = segment.file.pread(min(size_bytes - start, _SEARCHED_BYTES), start)
+        if len(rest) < HEADER_BYTES:
+            return
+        length, last_delta = _LENGTH_AND_DELTA.unpack_from(rest)
+        next_offset = (segment.end_offset + last_delta + 1).to_bytes(8)
+        for at in (0, LOG_OVERHEAD_BYTES + length, rest.find(next_offset, HEADER_BYTES)):
+            if at >= 0 and any(read_batches(segment.file, start + at, size_bytes)):
+                problem = f"valid batches follow an invalid one near offset {segment.end_offset}"
+                raise CorruptRecordError(segment.path, start, problem)
 
     def _refuse_if_synced(self, path: str, position: int, offset: int) -> None:
         if self._holds_synced_data and offset < self.recovery_point:

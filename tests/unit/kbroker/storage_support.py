@@ -335,7 +335,7 @@ class Store:
         log.create_files()
         return log
 
-    def open(self, *, clean: bool = False) -> Log:
+    def open(self, *, clean: bool = False, has_whole_writes: bool = False) -> Log:
         return open_log(
             self.files,
             DIRECTORY,
@@ -346,6 +346,7 @@ class Store:
             wall_ms=0,
             tail_budget=self.budget,
             report=self.report,
+            has_whole_writes=has_whole_writes,
         )
 
     def reopened(self, files: MemoryFiles | None = None) -> Store:

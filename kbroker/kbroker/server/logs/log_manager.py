@@ -383,6 +383,16 @@ class LogManager:
             self.put_aside(key, DAMAGED_DIR_SUFFIX)
         self.forget_checkpoints([key])
 
+    def damaged_partitions(self) -> list[TopicPartition]:
+        """Return the partitions with a directory that `retire_damaged` has left; blocking."""
+        names = [
+            each for each in self.files.list(self.directory) if each.endswith(DAMAGED_DIR_SUFFIX)
+        ]
+        parts = [each.rpartition(".")[0].rpartition("-") for each in names]
+        return [
+            TopicPartition(topic, int(number)) for topic, _, number in parts if number.isdecimal()
+        ]
+
     def delete_damaged(self, key: TopicPartition) -> None:
         """Delete the directories that `retire_damaged` has left; blocking."""
         start = self._name_aside(key, DAMAGED_DIR_SUFFIX).rpartition(".")[0]

@@ -144,7 +144,9 @@ def _disk_full(problems: Problems) -> str | None:
 
 
 def _damaged_logs(problems: Problems) -> str | None:
-    if not (damaged := problems.broker.replicas.faults.damaged):
+    faults = problems.broker.replicas.faults
+    faults.forget_deleted_damage()
+    if not (damaged := faults.damaged):
         return None
     return f"has damaged records in {listed(damaged)}: {damaged[min(damaged)]}"
 

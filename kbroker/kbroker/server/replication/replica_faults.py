@@ -76,6 +76,15 @@ class ReplicaFaults:
         for each in (self.unusable, self.copying, self.waiting):
             each.discard(key)
 
+    def forget_deleted_damage(self) -> None:
+        """Forget the damage that retention or DeleteRecords has removed."""
+        for key in self.damaged.keys() - self.lost.keys() - self.unusable:
+            replica = self._table.replicas.get(key)
+            places = {} if replica is None else replica.log.damage.places
+            if replica is not None and places and max(places) < replica.log.log_start_offset:
+                places.clear()
+                del self.damaged[key]
+
     def is_reported(self, key: TopicPartition) -> bool:
         """Return whether the registration in the image names the loss of a log."""
         me = self._table.image.brokers.get(self._table.broker_id)

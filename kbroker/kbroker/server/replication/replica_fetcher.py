@@ -314,7 +314,11 @@ class ReplicaFetcher:
             leader = found.diverging_epoch
             known = log.end_offset_for_epoch(leader.leader_epoch)
             offset = truncation_offset(leader, known, log.log_end_offset)
-            if self._would_lose_records(replica, offset):
+            # Compaction can remove a whole epoch, which a leader that was copied later then lacks.
+            is_compacted = (
+                log.config.compaction is not None and leader.leader_epoch < log.last_record_epoch
+            )
+            if self._would_lose_records(replica, leader.end_offset if is_compacted else offset):
                 self._refuse_truncation(copy, offset)
                 return
             self._truncate(copy, offset)

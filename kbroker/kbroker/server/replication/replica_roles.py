@@ -178,6 +178,8 @@ class ReplicaRoles:
         self._unpaced_count = 0
         if not self._strays_checked:
             await self._put_strays_aside(image)
+            damaged = await run_on_disk(self._disk, self._logs.damaged_partitions)
+            self.faults.copying.update(damaged)
             self._strays_checked = True
         deleted = image.deleted_since(known)
         if deleted:
@@ -265,6 +267,8 @@ class ReplicaRoles:
                 if await self._lower_high_watermarks(ends):
                     faults.unusable.discard(key)
                     del faults.lost[key]
+            elif is_elected and len(image.brokers.keys() & state.replicas) > 1:
+                del faults.lost[key]  # it cannot serve: the next registration ends its leadership
             elif me not in state.isr and state.leader_id in image.brokers:
                 log = None if replica is None else self._remove(key)
                 if await self._while_room([key], partial(self._logs.retire_damaged, log=log)):

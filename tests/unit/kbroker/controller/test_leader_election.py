@@ -121,3 +121,16 @@ def test_a_full_disk_leaves_the_isr_only_if_its_minimum_remains() -> None:
     brokers = ALL | {1: ALL[1]._replace(is_full=True)}
     assert next_election(STATE, brokers, min_isr=2) == Election(2, (2, 3))
     assert next_election(STATE, brokers, min_isr=3) == Election(2, (1, 2, 3))
+
+
+def test_a_killed_member_with_a_longer_log_goes_before_an_eligible_replica() -> None:
+    state = STATE._replace(isr=(1,), isr_epochs=(11,), eligible=((2, 12),))
+    killed = registered_again(1, kill_epoch=90, log_end=LogEnd(4, 900))[1]
+    stopped = registered_again(2, log_end=LogEnd(4, 100))[2]
+    assert next_election(state, {1: killed, 2: stopped}) == Election(1, (1,))
+
+
+def test_a_log_whose_records_are_all_deleted_goes_before_an_older_copy() -> None:
+    copy = registered_again(1, kill_epoch=90, log_end=LogEnd(3, 100))[1]
+    current = registered_again(2, kill_epoch=90, log_end=LogEnd(-1, 200))[2]
+    assert next_election(STATE, {1: copy, 2: current}) == Election(2, (2,))

@@ -73,3 +73,12 @@ def test_recovery_keeps_the_log_around_a_damaged_batch(number):
     log = store.reopened().open()
     assert (log.log_end_offset, list(log.damage.places)) == (14, [2 * number])
     assert read(log, 0) == b"".join(BATCHES[:number])
+
+
+@pytest.mark.parametrize(("position", "mask"), [(5, 1), (7, 2), (10, 1), (11, 2), (13, 1), (26, 1)])
+def test_after_a_kill_no_sound_batch_is_cut_behind_a_damaged_header(position, mask):
+    store, log = stored()
+    append(log, *[batch(2 * each, 2) for each in range(7, 12)])
+    flip(store, log, 9, position, mask)
+    with pytest.raises(CorruptRecordError, match="valid batches follow"):
+        store.reopened().open(has_whole_writes=True)
