@@ -9,6 +9,7 @@ import json
 from contextlib import suppress
 from http.client import HTTPException
 from typing import Any, Final
+from urllib.error import HTTPError
 from urllib.request import urlopen
 
 import jwt
@@ -120,6 +121,8 @@ class TokenVerifier:
             self._keys = _usable_keys(json.loads(data.decode(encoding_of(data))))
         except (OSError, HTTPException) as error:
             self._problem = f"cannot be read: {error}"
+            if isinstance(error, HTTPError):
+                error.close()  # it holds the connection
         except (jwt.PyJWTError, ValueError, AttributeError, TypeError):
             self._problem = "has no JSON Web Key Set with a usable key"
         else:
