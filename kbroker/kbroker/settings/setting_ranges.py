@@ -55,7 +55,7 @@ RANGES: Final[dict[str, tuple[float, float]]] = {
     "fetch_max_bytes": (0, INT64_MAX),
     "log_cleaner_io_max_bytes_per_second": (0, float("inf")),
     "log_journal_bytes": (0, 2**30),
-    "log_reserve_bytes": (0, 2**32),
+    "log_reserve_bytes": (0, 2**28),
     "log_max_open_files": (0, 2**30),
     "max_partitions_per_topic": (MAX_NEW_PARTITIONS, INT32_MAX),
     "max_request_elements": (1, INT32_MAX),

@@ -97,7 +97,8 @@ async def test_health_names_the_unclean_election_after_all_data_is_lost(duolog: 
         cluster._broker_settings["broker_id"] = each.broker_id
         await cluster.restart(each)
     await until(lambda: all(len(each.brokers) == 3 for each in cluster.images()))
-    offline, advice = await problems(duolog)
+    found = await problems(duolog)
+    offline, advice = [each for each in found if "cannot prove" not in each]
     assert offline == "1 partition without a leader: t-0"
     assert await duolog(*advice.split("`")[1].split()[1:]) == "elected 1 new leader\n"
     await duolog("cluster", "health", "--wait", "30")

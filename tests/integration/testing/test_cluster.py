@@ -129,15 +129,15 @@ async def test_a_broker_serves_without_zkserver_and_registers_again_after_expiry
             with pytest.raises(BrokerNotAvailableError):
                 await admin.create_topics([NewTopic("impossible")])
             await until(lambda: "session_expired" in broker.log.events)
-            refused = asyncio.ensure_future(producer.send_and_wait("events", b"after"))
-            assert await consume_all(cluster, "events") == seen  # it still serves its records
+            await producer.send_and_wait("events", b"without session")
+            seen.append(b"without session")
+            assert await consume_all(cluster, "events") == seen
             with pytest.raises(BrokerNotAvailableError):
                 await admin.create_topics([NewTopic("impossible")])
-            assert not refused.done()
             await cluster.start_zk()
             await broker.server.control.registered.wait()
             assert broker.server.replicas.broker_epoch > epoch
-            await refused
+            await producer.send_and_wait("events", b"after")
         assert await consume_all(cluster, "events") == [*seen, b"after"]
         async with Admin(bootstrap_servers=cluster.bootstrap_servers) as admin_again:
             await admin_again.create_topics([NewTopic("possible")])

@@ -118,7 +118,7 @@ class LogManager:
         self.logs: dict[TopicPartition, Log] = {}
         self.files = FilePool(files, max_open_files or default_pool_size())
         self.workers = Workers.separate(new_worker) if new_worker else Workers.shared(disk)
-        self.space = DiskSpace(files, directory, reserve_bytes, self.workers.upkeep, log)
+        self.space = DiskSpace(files, directory, reserve_bytes, self.workers.search, log)
         self.files.make_room = self.space.make_room
         self._failures = failures = Failures(self.files, directory, log, halt)
         self.halt = failures.halt

@@ -77,6 +77,8 @@ class DiskSpace:
         if is_filled and self._seen_count == self._failures_count:
             self._has_reserve, self.refusal = True, None
             self._set_full(False)
+        elif self.is_full and not self._has_reserve:  # an earlier process has released it
+            self.refusal = f"the disk of {self._directory} is full"
 
     def _set_full(self, is_full: bool) -> None:
         if is_full == self.is_full:

@@ -303,7 +303,8 @@ async def test_all_settings_are_visible_except_secrets(tmp_path: Path) -> None:
     await world.with_disk(world.node.start)
     settings = values(world.command("configuration"))["settings"]
     for each in (ServerConfig, CoreConfig):
-        assert {field.name for field in dataclasses.fields(each)} <= settings.keys()
+        for field in dataclasses.fields(each):
+            assert (field.name in settings) == ("internal" not in field.metadata), field.name
     assert settings["super_digests"] == MASKED
     texts: list[str | None] = []
     answers: list[HttpResponse] = []

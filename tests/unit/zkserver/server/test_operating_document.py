@@ -55,7 +55,8 @@ def settings() -> Iterator[tuple[str, object, str]]:
         docs = field_docs(each)
         for field in dataclasses.fields(each):
             name = str(field.metadata.get("flag", field.name))
-            yield name, field.default, docs[field.name]
+            if "internal" not in field.metadata:
+                yield name, field.default, docs[field.name]
 
 
 def shown(default: object) -> str:
