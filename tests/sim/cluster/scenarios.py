@@ -240,6 +240,7 @@ async def expansion_is_delayed(scene: Scene) -> None:
     await _delay_expansion(scene)
     scene.cut(scene.machines(2), scene.machines(3))
     await scene.write()
+    await scene.world.sleep(0.5)  # the write of the ISR arrives before the faults end
 
 
 @scenario
