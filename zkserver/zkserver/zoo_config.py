@@ -96,7 +96,7 @@ class ZooSettings:
                 rule = "needs one password in ZOO_SERVER_PASSWORDS for each of ZOO_SERVER_USERS"
                 problems.require(len(names) == len(texts), written_name(name, value), HIDDEN, rule)
                 self.users |= dict(zip(names, texts, strict=False))
-            elif re.fullmatch(_TLS, bare):
+            elif value and re.fullmatch(_TLS, bare):
                 self._tls[bare] = value
             elif bare in _TICKS:
                 ticks[_TICKS[bare]] = _number(name, value)

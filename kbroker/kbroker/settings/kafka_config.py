@@ -89,10 +89,7 @@ class KafkaSettings:
     def _convert(self, name: str, value: str) -> None:
         if problem := problem_of(value):
             raise problem
-        protocols = self.given.get("listener.security.protocol.map") or self.given.get("listeners")
-        is_redundant = name == "security.protocol" and value.upper() in re.split(
-            r"[\s,:]", (protocols or "").upper()
-        )
+        is_redundant = name == "security.protocol" and value.upper() in self._used_protocols()
         if name == FILE_SETTING or name.startswith(SCRAM_USER):
             self.has_jaas = True
         elif (name, value.upper()) in _UNSET or is_redundant:
@@ -105,6 +102,15 @@ class KafkaSettings:
             self.fields[field_of(name)] = value.lower() if name == "ssl.client.auth" else value
         else:
             self._classify(name, name, value)
+
+    def _used_protocols(self) -> set[str]:
+        """Return the protocols of the listeners. The map often has others too."""
+        given = self.given
+        text = given.get("listener.security.protocol.map", "").upper()
+        protocols = dict(re.findall(r"([\w-]+)\s*:\s*(\w+)", text))
+        listeners = given.get("listeners") or given.get("advertised.listeners", "")
+        names = re.findall(r"([\w-]+)://", listeners.upper())
+        return {protocols.get(each, each) for each in names if each not in self._controllers}
 
     def _classify(self, shown: str, name: str, value: str) -> None:
         row = row_of(name)

@@ -174,6 +174,13 @@ def _check_listener(config: BrokerConfig, name: str, listener: ListenerSecurity)
 
         files = tls_files(config, listener)
         require(files.has_identity, "ssl_keystore_location", "", needed)
+        for field, text in (
+            ("ssl_keystore_location", "keystore_key"),
+            ("ssl_truststore_location", "truststore_certificates"),
+        ):
+            path, other = getattr(listener, field), text.replace("_", ".")
+            rule = f"cannot be combined with ssl.{other} at the listener {name}: remove one"
+            require(not (path and getattr(files.secrets, text)), field, path, rule)
         mode, rule = listener.ssl_client_auth, "must be one of none, requested, required"
         require(mode in ("none", "requested", "required"), "ssl_client_auth", mode, rule)
         if mode != "none":

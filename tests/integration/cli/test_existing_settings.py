@@ -169,6 +169,32 @@ def test_jaas_that_cannot_be_honoured_stops_the_start(tmp_path, listener, value,
     assert "hunter2" not in str(refused.value)
 
 
+@pytest.mark.parametrize("text", ["keystore.key", "truststore.certificates"])
+def test_a_pem_text_does_not_silently_replace_the_store_of_a_listener(text):
+    given = pairs(
+        f"log.dirs=/d listeners=SSL://localhost:1 ssl.client.auth=required ssl.{text}=hunter2 "
+        "listener.name.ssl.ssl.keystore.location=k listener.name.ssl.ssl.truststore.location=t"
+    )
+    with pytest.raises(ConfigError, match=f"cannot be combined with ssl.{text}") as refused:
+        KafkaSettings(given).load([], {})
+    assert "hunter2" not in str(refused.value)
+
+
+def test_a_security_protocol_that_no_listener_has_stops_the_start():
+    given = pairs(
+        "log.dirs=/d security.protocol=SSL listener.security.protocol.map=A:PLAINTEXT,B:SSL "
+        "ssl.keystore.location=k"
+    )
+    KafkaSettings(given | {"listeners": "B://localhost:1"}).load([], {})
+    with pytest.raises(ConfigError, match=r"security\.protocol"):
+        KafkaSettings(given | {"listeners": "A://localhost:1"}).load([], {})
+
+
+def test_empty_lines_for_tls_in_a_zoo_cfg_have_no_effect():
+    zoo = ZooSettings(pairs("clientport=1 secureclientport= ssl.keystore.location="))
+    assert zoo.without_effect == ["secureclientport", "ssl.keystore.location"]
+
+
 def test_one_start_reports_all_problems_under_the_names_that_the_user_wrote():
     environ = pairs(
         "KAFKA_SSL_CIPHER_SUITES=a KAFKA_NUM_PARTITIONS=b KAFKA_SSL_KEY_CREDENTIALS=missing "
