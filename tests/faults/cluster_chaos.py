@@ -54,7 +54,7 @@ from duolog.values import OffsetSpec
 from duolog_cluster.security.files import SecurityFiles
 from duolog_protocol.errors import Error
 from duolog_runtime.tasks import first_of
-from kbroker.storage.checkpoints import RECOVERY_POINT_FILE
+from kbroker.storage.checkpoints import HIGH_WATERMARK_FILE, RECOVERY_POINT_FILE
 from tests.checkers.broker_faults import RECORD_FAULTS, missed_faults
 from tests.checkers.broker_history import Commit, Delivery, History, LogRead, check
 from tests.harness.clusters import SIZE, BrokerCluster, Kbroker
@@ -420,13 +420,16 @@ class Round:
     # ---- planted faults ------------------------------------------------------------------------
 
     def _lose_records(self) -> None:
-        """Restart all brokers without the end of one partition."""
+        """Restart all brokers without the end of one partition and without checkpoints."""
         for broker in self._cluster.brokers:
             broker.kill()
         for broker in self._cluster.brokers:
             first, *others = sorted(broker.log_directory.glob("fsync-0/*.log"))
             os.truncate(first, first.stat().st_size // 2)
-            for each in (*others, broker.log_directory / RECOVERY_POINT_FILE):
+            checkpoints = [
+                broker.log_directory / e for e in (RECOVERY_POINT_FILE, HIGH_WATERMARK_FILE)
+            ]
+            for each in (*others, *checkpoints):
                 each.unlink(missing_ok=True)
             broker.start()
 
