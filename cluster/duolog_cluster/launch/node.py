@@ -69,8 +69,8 @@ class Node:
             require(os.path.isdir(zk.data_directory), "data", broker.data, rule)
         self.broker = replace(broker, zookeeper_connection_timeout_ms=_QUORUM_WAIT_MS)
         identity = os.path.join(zk.data_directory, "broker-identity")
-        # Voters with a plain controller listener and no ACLs are open to strangers in Kafka too.
-        is_secured = settings.protects_controllers if zk.servers else settings.is_secured
+        # Voters with a plain controller listener and no ACLs are open in Kafka too.
+        is_secured = settings.stores_secrets if zk.servers else settings.is_secured
         if is_secured(broker) or os.path.exists(identity):
             self._protect(zk, identity)
 

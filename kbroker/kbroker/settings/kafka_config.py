@@ -263,6 +263,12 @@ class KafkaSettings:
         is_open = used == {"PLAINTEXT"} and not config.authorizer_class_name
         return not is_open or self.protects_controllers(config)
 
+    def stores_secrets(self, config: BrokerConfig) -> bool:
+        """Return whether the znodes have keys of SCRAM users, or Kafka would protect them."""
+        listeners = listener_security(config).values()
+        has_scram = any(name.startswith("SCRAM") for each in listeners for name in each.mechanisms)
+        return has_scram or self.protects_controllers(config)
+
     def protects_controllers(self, config: BrokerConfig) -> bool:
         """Return whether Kafka would refuse a stranger who reaches a controller's listener."""
         pairs = split(config.listener_security_protocol_map.upper().replace(" ", ""))

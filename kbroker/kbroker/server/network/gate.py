@@ -103,7 +103,8 @@ class Gate:
 
         That is so unless the brokers have an identity there that is known to be theirs.
         """
-        is_known = listener.mechanisms and self.config.sasl_inter_broker_user
+        config = self.config
+        is_known = config.super_users or (listener.mechanisms and config.sasl_inter_broker_user)
         return not listener.authenticates or (listener == self._brokers_listener and not is_known)
 
     def on_loaded(self) -> None:
