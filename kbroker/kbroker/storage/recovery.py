@@ -407,7 +407,9 @@ class _Recovery:
                 joins = joins and position + header.size_bytes == size_bytes
             else:
                 joins = following[1].base_offset == header.next_offset
-            if not (joins and (offset < self.recovery_point or self.has_whole_writes)):
+            # The recovery point also follows the log start, which can be in an unsynced batch.
+            was_synced = self._holds_synced_data and header.next_offset <= self.recovery_point
+            if not (joins and (was_synced or self.has_whole_writes)):
                 return
             problem = f"the batch with offset {offset} is invalid"
             self.report.damage[offset] = CorruptRecordError(segment.path, position, problem)

@@ -87,7 +87,7 @@ def _parser() -> argparse.ArgumentParser:
     elect.add_argument(
         "--unclean",
         action="store_true",
-        help="instead, give partitions without a leader any running replica; this can lose "
+        help="instead, give partitions without a leader their longest log; this can lose "
         "acknowledged records",
     )
     elect.set_defaults(action=_elect_leaders)
