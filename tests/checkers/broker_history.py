@@ -149,6 +149,9 @@ def _check_log(log: LogRead) -> Iterator[str]:
     known = set()
     for producer, number, offset in log.sent:
         known.add((producer, number))
+        # librdkafka has no offset for a batch that the response to a later one acknowledges.
+        if offset == -1 and (producer, number) in at.values():
+            continue
         if offset is not None and at.get(offset) != (producer, number):
             yield (
                 f"record {number} of {producer} was acknowledged at offset {offset}, which has "
