@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, Self
 
+_STEP_BYTES: Final = 64 * 1024
 SIZE_BYTES: Final = 192 * 1024 * 1024
 BALLAST: Final = "ballast"
 
@@ -61,10 +62,14 @@ class SmallDisks:
     def fill(self, server_id: int, *, keep_bytes: int) -> None:
         """Fill the disk except for `keep_bytes`, rounded to whole pages."""
         at = self._at[server_id]
-        free = os.statvfs(at)
-        size = max(0, free.f_bavail * free.f_frsize - keep_bytes)
-        with (at / BALLAST).open("ab") as ballast, contextlib.suppress(OSError):
-            os.posix_fallocate(ballast.fileno(), os.fstat(ballast.fileno()).st_size, size)
+        for _ in range(100):  # a step fails whole if the server has written meanwhile
+            free = os.statvfs(at)
+            size = free.f_bavail * free.f_frsize - keep_bytes
+            if size <= 0:
+                return
+            with (at / BALLAST).open("ab") as ballast, contextlib.suppress(OSError):
+                step = size if size < _STEP_BYTES else size // 2
+                os.posix_fallocate(ballast.fileno(), os.fstat(ballast.fileno()).st_size, step)
 
     def free(self, server_id: int) -> None:
         """Free the space again."""

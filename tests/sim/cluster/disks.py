@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from duolog_cluster.sim.cluster import SimMember
 from duolog_protocol.batches.records import iter_headers
 from duolog_protocol.errors import DataDirectoryError, DiskFullError
+from kbroker.storage.checkpoints import CLEAN_SHUTDOWN_FILE
 
 if TYPE_CHECKING:
     from .stage import Stage
@@ -56,7 +57,7 @@ class Disks:
     def restore(self, broker: SimMember) -> None:
         """Kill a broker, and replace its directory by the last copy."""
         self._stage.note("older copy", broker.name)
-        has_stopped = broker.stopping.is_set() and not broker.is_running
+        has_stopped = broker.machine.disk.exists(f"/data/{CLEAN_SHUTDOWN_FILE}")
         is_hidden = self._put_back(broker).life is not None and not has_stopped
         self._stage.observer.on_data_lost(
             broker.settings["broker_id"], also_synced=True, is_hidden=is_hidden

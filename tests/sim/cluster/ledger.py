@@ -4,7 +4,7 @@ A batch is *committed* once it is below the high watermark of any replica.
 
     ReplicasAgree       all replicas have the same bytes below their high watermarks
     HighWatermarkInLog  log start offset <= high watermark <= log end offset
-    HighWatermarkRises  the high watermark of a running replica never falls
+    HighWatermarkRises  the high watermark of a running replica with records never falls
     StrongIsr           each member of the ISR in zkserver stores all committed records
     MinIsr              `min.insync.replicas` replicas store a record when it is committed
     LeaderComplete      the newest leader has all committed records, and reports no lower end
@@ -148,7 +148,8 @@ class Ledger:
             return
         self._stored[broker_id] = log.durable_end_offset if self.is_synced else log.log_end_offset
         compared = self._compared.get(replica, 0)
-        if high_watermark < compared:
+        # An empty follower goes back to the start of the batch in which the leader's log begins.
+        if high_watermark < compared and log.log_start_offset < log.log_end_offset:
             text = f"broker {broker_id} went from {compared} to {high_watermark}"
             raise self.violation("HighWatermarkRises", text)
         self._compared[replica] = high_watermark
