@@ -60,7 +60,7 @@ def test_scenario_has_no_violation(name: str) -> None:
     """kbroker has had bugs in these scenarios. `cluster_mutants` runs all scenarios."""
     scene = Scene()
     scene.play(SCENARIOS[name])
-    assert scene.marks["recovered"] == 1
+    assert scene.marks["recovered"] >= 1  # some scenarios also recover between their faults
 
 
 def test_the_election_of_a_replica_that_lost_its_tail_is_found() -> None:
