@@ -171,11 +171,13 @@ async def test_nothing_is_returned_from_a_partition_that_is_given_up(scene: Scen
         async with scene.consumer("t"):
             await until(lambda: len(consumer.assignment()) == 3)
         await until(lambda: len(consumer.assignment()) == 6)
+    half = listener.calls[2][1]  # the random member ids decide which half
+    assert half in ({0, 1, 2}, {3, 4, 5})
     assert listener.calls == [
         ("assigned", {0, 1, 2, 3, 4, 5}),
         ("revoked", {0, 1, 2, 3, 4, 5}),
-        ("assigned", {0, 1, 2}),
-        ("revoked", {0, 1, 2}),
+        ("assigned", half),
+        ("revoked", half),
         ("assigned", {0, 1, 2, 3, 4, 5}),
     ]
     assert await scene.committed() == {0: 1}
