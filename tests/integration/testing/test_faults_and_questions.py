@@ -366,7 +366,10 @@ def test_kept_data_gives_new_topics_new_ids(tmp_path):
 def test_chaos_restarts_a_broker_only_beside_others(brokers, fault):
     with BlockingCluster(brokers=brokers, topics=["t"], chaos=4) as cluster:
         assert send(cluster, "t", **{"enable.idempotence": True}) == [None]
-        assert cluster.chaos_faults() == [f"Produce 1 for 't' from 'rdkafka': {fault}"]
+        # The retries during a restart are requests too, and can meet further faults.
+        first, *later = cluster.chaos_faults()
+        assert first == f"Produce 1 for 't' from 'rdkafka': {fault}"
+        assert brokers > 1 or later == []
         assert values(cluster) == [b"x"]
 
 
