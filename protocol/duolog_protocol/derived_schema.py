@@ -1,21 +1,33 @@
 """Schemas of native messages, derived from the annotations of their classes.
 
-An `int` has up to 64 bits, a `str` up to 32 KiB, and a `tuple` is a list. Messages with attachments
-that must not be copied, such as record batches, declare their schema explicitly.
+An `int` has up to 64 bits, a `str` up to 32 KiB, and a `tuple` is a list. `Annotated` sets other
+limits: with a `FieldType` for a simple value, and with a `ListLimit` for a list.
 """
 
 from __future__ import annotations
 
+from functools import cached_property
 from types import NoneType, UnionType
-from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    NamedTuple,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
-from .apis import Api
+from .apis import Api, Q, R
 from .codec import (
     BOOL,
     FLOAT,
     INT64,
     FieldType,
     Schema,
+    array,
     data,
     long_list,
     since,
@@ -31,66 +43,92 @@ MAX_LIST_BYTES: Final = 64 * 1024 * 1024
 MAX_LIST_ENTRIES: Final = 1_000_000
 INLINE_COUNT: Final = 16
 """Maximum number of elements of a list that is encoded in the header."""
+_NUMBERS: Final = {bool: BOOL, int: INT64, float: FLOAT}
 
 
-class DerivedApi(Api[Any, Any]):
+class ListLimit(NamedTuple):
+    """The limits of a list."""
+
+    max_count: int = MAX_LIST_ENTRIES
+    inline_count: int = INLINE_COUNT
+    """A longer list is an attachment. With 0, every list is one, and is decoded to a `list`."""
+
+
+class Since(NamedTuple):
+    """First native version with a field that has a default, if it is not the API's latest."""
+
+    version: int
+
+
+class DerivedApi(Api[Q, R]):
     """An API whose schemas are derived on first use, so that a process starts sooner.
 
-    With `max_version` 1, version 0 lacks the fields that have a default.
+    Versions before `max_version` lack the fields that have a default.
     """
 
-    __slots__ = ("classes",)
-
     def __init__(
-        self, key: int, name: str, request: type[Any], response: type[Any], *, max_version: int = 0
+        self, key: int, name: str, request: type[Q], response: type[R], *, max_version: int = 0
     ) -> None:
         unset: Any = None
         super().__init__(key, name, unset, unset, max_version=max_version)
         del self.request, self.response
         self.classes = request, response
 
-    def __getattr__(self, name: str) -> Any:
-        """Fill the empty slots `request` and `response`."""
-        if name not in ("request", "response"):
-            raise AttributeError(name)
-        self.request, self.response = (schema_of(x, self.max_version) for x in self.classes)
-        return getattr(self, name)
+    @cached_property
+    def request(self) -> Schema[Q]:  # type: ignore[override]
+        """The schema of requests."""
+        return schema_of(self.classes[0], self.max_version)
+
+    @cached_property
+    def response(self) -> Schema[R]:  # type: ignore[override]
+        """The schema of responses."""
+        return schema_of(self.classes[1], self.max_version)
 
 
 def schema_of(cls: type[Any], defaults_since: int = 0) -> Schema[Any]:
     """Return the schema of a NamedTuple class. Raises TypeError for an unsupported annotation."""
-    fields = dict(zip(cls._fields, _fields(cls), strict=True))
-    for name, default in cls._field_defaults.items():
-        fields[name] = since(defaults_since, fields[name], default)
-    return Schema(cls, *fields.values())
+    fields = []
+    for name, annotation in get_type_hints(cls, include_extras=True).items():
+        field = _field(annotation)
+        if name in cls._field_defaults:
+            first = _note(annotation, Since) or Since(defaults_since)
+            field = since(first.version, field, cls._field_defaults[name])
+        fields.append(field)
+    return Schema(cls, *fields)
 
 
-def _fields(cls: type[Any]) -> list[FieldType]:
-    return [_field(each) for each in get_type_hints(cls).values()]
+def _note(annotation: Any, kind: type[M]) -> M | None:
+    return next((x for x in getattr(annotation, "__metadata__", ()) if isinstance(x, kind)), None)
 
 
-def _field(annotation: Any) -> FieldType:
-    nullable = False
+def _field(annotation: Any, *, nullable: bool = False) -> FieldType:
+    if (given := _note(annotation, FieldType)) is not None:
+        assert not nullable, f"{annotation}: the FieldType must allow null"
+        return given
+    limit = _note(annotation, ListLimit) or ListLimit()
+    if get_origin(annotation) is Annotated:
+        annotation = get_args(annotation)[0]
     if get_origin(annotation) in (UnionType, Union):
         annotation, other = get_args(annotation)
         if other is not NoneType:
             raise TypeError(f"{annotation} | {other} is not supported in a message")
+        if get_origin(annotation) is not tuple:
+            return _field(annotation, nullable=True)
         nullable = True
-    if annotation is bool and not nullable:
-        return BOOL
-    if annotation is int and not nullable:
-        return INT64
-    if annotation is float and not nullable:
-        return FLOAT
+    if annotation in _NUMBERS and not nullable:
+        return _NUMBERS[annotation]
     if annotation is str:
         return string(MAX_TEXT_BYTES, nullable=nullable)
     if annotation is bytes:
         return data(MAX_DATA_BYTES, nullable=nullable)
-    if get_origin(annotation) is tuple:
+    if get_origin(annotation) in (tuple, list):
         of = _field(get_args(annotation)[0])
+        if limit.max_count == limit.inline_count:
+            return array(of, limit.max_count, nullable=nullable)
         return long_list(
-            *(of, MAX_LIST_ENTRIES, MAX_LIST_BYTES), inline_count=INLINE_COUNT, nullable=nullable
+            of, limit.max_count, MAX_LIST_BYTES, inline_count=limit.inline_count, nullable=nullable
         )
     if isinstance(annotation, type) and hasattr(annotation, "_fields"):
-        return structure(annotation, *_fields(annotation), nullable=nullable)
+        hints = get_type_hints(annotation, include_extras=True)
+        return structure(annotation, *map(_field, hints.values()), nullable=nullable)
     raise TypeError(f"{annotation} is not supported in a message")

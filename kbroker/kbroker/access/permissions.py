@@ -1,7 +1,7 @@
-"""The permissions that each API requires. A broker does not start with an API that is not listed.
+"""The permissions that each API requires. A broker does not start with an API that has none.
 
-A `DeclaredApi` has its permissions in its declaration. The functions here are for the APIs whose
-rule is more than a list of `Needs`.
+An API has its permissions in its declaration. The functions here are for the APIs whose rule is
+more than a list of `Needs`.
 
 Source: Kafka `KafkaApis`, `ControllerApis`, `AuthHelper`.
 """
@@ -20,7 +20,14 @@ from duolog_protocol.broker import cluster_messages as cluster
 from duolog_protocol.broker import consumer_group_messages as consumers
 from duolog_protocol.broker import group_messages as group
 from duolog_protocol.broker import transaction_messages as txn
-from duolog_protocol.broker.acl_types import CLUSTER_NAME, AclResourceType, Needs
+from duolog_protocol.broker.acl_types import (
+    CLUSTER_NAME,
+    DESCRIBE_TOPICS,
+    READ_TOPICS,
+    WRITE_TRANSACTION,
+    AclResourceType,
+    Needs,
+)
 from duolog_protocol.broker.acl_types import AclOperation as Op
 from duolog_protocol.broker.catalog import DECLARED_APIS
 from duolog_protocol.broker.sasl_messages import SASL_APIS
@@ -41,10 +48,6 @@ TRANSACTION: Final = AclResourceType.TRANSACTIONAL_ID
 _TOPIC_DENIED: Final = DENIED[TOPIC][0]
 _UNKNOWN: Final = int(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 _FIRST_ADD_PARTITIONS_OF_BROKERS: Final = 4
-_READ_GROUP: Final = Needs(Op.READ, GROUP, "group_id")
-_WRITE_TRANSACTION: Final = Needs(Op.WRITE, TRANSACTION, "transactional_id")
-_READ_TOPICS: Final = Needs(Op.READ, TOPIC, each="partitions")
-_DESCRIBE_TOPICS: Final = Needs(Op.DESCRIBE, TOPIC, each="partitions")
 
 Step = Needs | Callable[[Check], None]
 
@@ -69,7 +72,7 @@ def _transactional_batches(check: Check) -> None:
     for each in check.request.partitions:
         try:
             if read_header(each.records).is_transactional:
-                check.apply(_WRITE_TRANSACTION)
+                check.apply(WRITE_TRANSACTION)
                 return
         except CorruptBatchError:
             continue
@@ -78,7 +81,7 @@ def _transactional_batches(check: Check) -> None:
 def _fetch(check: Check) -> None:
     request = check.request
     if request.replica_id < 0:
-        check.apply(_READ_TOPICS)
+        check.apply(READ_TOPICS)
         if check.request is not request:
             # A session would not repeat the denial, so the consumer must send full requests.
             if request.session_epoch > 0:
@@ -94,12 +97,12 @@ def _fetch(check: Check) -> None:
 
 def _epoch_ends(check: Check) -> None:
     if not check.rights.has(Op.CLUSTER_ACTION):
-        check.apply(_DESCRIBE_TOPICS)
+        check.apply(DESCRIBE_TOPICS)
 
 
 def _init_producer(check: Check) -> None:
     if check.request.transactional_id is not None:
-        check.apply(_WRITE_TRANSACTION)
+        check.apply(WRITE_TRANSACTION)
     elif not check.rights.has_some(Op.WRITE, TOPIC):
         check.require(Op.IDEMPOTENT_WRITE, advice=" or WRITE on a topic")
 
@@ -295,7 +298,7 @@ def _visible(check: Check, elements: Any, kind: int = TOPIC) -> tuple[Any, ...]:
 
 def _delete_offsets(check: Check) -> None:
     check.edits.append(lambda found: found._replace(partitions=()) if found.error_code else found)
-    check.apply(_READ_TOPICS)
+    check.apply(READ_TOPICS)
     check.response = None  # the coordinator reports an unknown group even without partitions
 
 
@@ -402,61 +405,37 @@ _APIS_OF_BROKERS: Final = {
 LOGIN_APIS: Final = frozenset([API_VERSIONS.key, *SASL_APIS])
 """APIs that need neither a login nor a permission."""
 
+_RULES: Final[dict[int, Step]] = {
+    broker.FETCH.key: _fetch,
+    broker.METADATA.key: _metadata,
+    broker.CREATE_TOPICS.key: _create_topics,
+    broker.DELETE_TOPICS.key: _delete_topics,
+    broker.INIT_PRODUCER_ID.key: _init_producer,
+    cluster.DESCRIBE_TOPIC_PARTITIONS.key: _topic_partitions,
+    admin.OFFSET_FOR_LEADER_EPOCH.key: _epoch_ends,
+    admin.DESCRIBE_RESOURCES.key: _settings(Op.DESCRIBE_CONFIGS),
+    admin.ALTER_CONFIGS.key: _settings(Op.ALTER_CONFIGS),
+    admin.CREATE_PARTITIONS.key: _create_partitions,
+    admin.DESCRIBE_CLUSTER.key: _describe_cluster,
+    group.FIND_COORDINATOR.key: _find_coordinator,
+    group.OFFSET_FETCH.key: _committed_offsets,
+    group.OFFSET_DELETE.key: _delete_offsets,
+    group.DESCRIBE_GROUPS.key: _group_operations,
+    consumers.CONSUMER_GROUP_HEARTBEAT.key: _consumer_subscription,
+    consumers.CONSUMER_GROUP_DESCRIBE.key: _consumer_groups,
+    group.LIST_GROUPS.key: _list_groups,
+    group.DELETE_GROUPS.key: _delete_groups,
+    txn.ADD_PARTITIONS_TO_TXN.key: _add_partitions,
+    txn.WRITE_TXN_MARKERS.key: _write_markers,
+    txn.DESCRIBE_TRANSACTIONS.key: _transaction_topics,
+    txn.LIST_TRANSACTIONS.key: _list_transactions,
+}
+"""The rules that need code. Each follows the `needs` of its API."""
+
 PERMISSIONS: Final[dict[int, tuple[Step, ...]]] = {
     **{key: api.needs for key, api in DECLARED_APIS.items()},
+    **{key: (*DECLARED_APIS[key].needs, rule) for key, rule in _RULES.items()},
     **SHARE_PERMISSIONS,
-    broker.PRODUCE.key: (_transactional_batches, Needs(Op.WRITE, TOPIC, each="partitions")),
-    broker.FETCH.key: (_fetch,),
-    broker.LIST_OFFSETS.key: (_DESCRIBE_TOPICS,),
-    broker.METADATA.key: (_metadata,),
-    broker.CREATE_TOPICS.key: (_create_topics,),
-    broker.DELETE_TOPICS.key: (_delete_topics,),
-    broker.INIT_PRODUCER_ID.key: (_init_producer,),
-    broker.DESCRIBE_CONFIGS.key: (
-        Needs(Op.DESCRIBE_CONFIGS, TOPIC, each="topics", results="results"),
-    ),
-    cluster.DESCRIBE_TOPIC_PARTITIONS.key: (_topic_partitions,),
-    admin.DELETE_RECORDS.key: (Needs(Op.DELETE, TOPIC, each="partitions"),),
-    admin.OFFSET_FOR_LEADER_EPOCH.key: (_epoch_ends,),
-    admin.DESCRIBE_RESOURCES.key: (_settings(Op.DESCRIBE_CONFIGS),),
-    admin.ALTER_CONFIGS.key: (_settings(Op.ALTER_CONFIGS),),
-    admin.DESCRIBE_LOG_DIRS.key: (Needs(Op.DESCRIBE),),
-    cluster.DESCRIBE_PROBLEMS.key: (Needs(Op.DESCRIBE),),
-    admin.CREATE_PARTITIONS.key: (_create_partitions,),
-    admin.ELECT_LEADERS.key: (Needs(Op.ALTER),),
-    admin.ALTER_REASSIGNMENTS.key: (Needs(Op.ALTER),),
-    admin.LIST_REASSIGNMENTS.key: (Needs(Op.DESCRIBE),),
-    admin.DESCRIBE_CLUSTER.key: (_describe_cluster,),
-    group.FIND_COORDINATOR.key: (_find_coordinator,),
-    group.JOIN_GROUP.key: (_READ_GROUP,),
-    group.SYNC_GROUP.key: (_READ_GROUP,),
-    group.HEARTBEAT.key: (_READ_GROUP,),
-    group.LEAVE_GROUP.key: (_READ_GROUP,),
-    group.OFFSET_COMMIT.key: (_READ_GROUP, _READ_TOPICS),
-    group.OFFSET_FETCH.key: (Needs(Op.DESCRIBE, GROUP, each="groups"), _committed_offsets),
-    group.OFFSET_DELETE.key: (Needs(Op.DELETE, GROUP, "group_id"), _delete_offsets),
-    group.DESCRIBE_GROUPS.key: (Needs(Op.DESCRIBE, GROUP, each="groups"), _group_operations),
-    group.DESCRIBE_REBALANCE.key: (Needs(Op.DESCRIBE, GROUP, "group_id"),),
-    consumers.CONSUMER_GROUP_HEARTBEAT.key: (
-        *consumers.CONSUMER_GROUP_HEARTBEAT.needs,
-        _consumer_subscription,
-    ),
-    consumers.CONSUMER_GROUP_DESCRIBE.key: (
-        *consumers.CONSUMER_GROUP_DESCRIBE.needs,
-        _consumer_groups,
-    ),
-    group.LIST_GROUPS.key: (_list_groups,),
-    group.DELETE_GROUPS.key: (_delete_groups,),
-    txn.ADD_PARTITIONS_TO_TXN.key: (_add_partitions,),
-    txn.ADD_OFFSETS_TO_TXN.key: (_WRITE_TRANSACTION, _READ_GROUP),
-    txn.END_TXN.key: (_WRITE_TRANSACTION,),
-    txn.WRITE_TXN_MARKERS.key: (_write_markers,),
-    txn.TXN_OFFSET_COMMIT.key: (_WRITE_TRANSACTION, _READ_GROUP, _READ_TOPICS),
-    txn.DESCRIBE_PRODUCERS.key: (_READ_TOPICS,),
-    txn.DESCRIBE_TRANSACTIONS.key: (
-        Needs(Op.DESCRIBE, TRANSACTION, each="transactional_ids", results="transactions"),
-        _transaction_topics,
-    ),
-    txn.LIST_TRANSACTIONS.key: (_list_transactions,),
+    broker.PRODUCE.key: (_transactional_batches, *broker.PRODUCE.needs),
 }
 """The steps of each API, in their order, by native API key."""

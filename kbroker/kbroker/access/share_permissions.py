@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from duolog_protocol.broker import share_messages as share
 from duolog_protocol.broker.acl_types import AclOperation as Op
-from duolog_protocol.broker.acl_types import AclResourceType, Needs
+from duolog_protocol.broker.acl_types import AclResourceType
 from duolog_protocol.errors import InvalidRequestError
 
 from .check import DENIED, Check
@@ -106,4 +106,4 @@ SHARE_PERMISSIONS: Final[dict[int, tuple[Any, ...]]] = {
             _changed_topics(lambda each: share.ForgottenTopic(each.topic, "", _CODE, _TEXT)),
         ),
     )
-} | {share.STORE_SHARE_STATE.key: (Needs(Op.CLUSTER_ACTION),)}
+}

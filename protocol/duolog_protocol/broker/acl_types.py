@@ -71,3 +71,11 @@ class Needs(NamedTuple):
     """
     results: str = ""
     """Field of the response with the results of the elements; empty means the name of `each`."""
+
+
+READ_GROUP: Final = Needs(AclOperation.READ, AclResourceType.GROUP, "group_id")
+WRITE_TRANSACTION: Final = Needs(
+    AclOperation.WRITE, AclResourceType.TRANSACTIONAL_ID, "transactional_id"
+)
+READ_TOPICS: Final = Needs(AclOperation.READ, AclResourceType.TOPIC, each="partitions")
+DESCRIBE_TOPICS: Final = Needs(AclOperation.DESCRIBE, AclResourceType.TOPIC, each="partitions")

@@ -10,7 +10,12 @@ from enum import IntEnum
 from typing import Final, NamedTuple
 
 from ..apis import AnyApi
-from ..derived_schema import DerivedApi
+from .acl_types import (
+    AclOperation,
+    AclResourceType,
+    Needs,
+)
+from .declaration import DeclaredApi, KafkaApi
 
 
 class ResourceType(IntEnum):
@@ -407,33 +412,279 @@ class DescribeLogDirsResponse(NamedTuple):
     log_dirs: tuple[LogDir, ...]
 
 
-DELETE_RECORDS: Final = DerivedApi(21, "DeleteRecords", DeleteRecordsRequest, DeleteRecordsResponse)
-OFFSET_FOR_LEADER_EPOCH: Final = DerivedApi(
-    23, "OffsetForLeaderEpoch", OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse
+def _refuse_delete_records(
+    request: DeleteRecordsRequest, code: int, _text: str
+) -> DeleteRecordsResponse:
+    return DeleteRecordsResponse(
+        tuple([DeletedRecords(each.topic, each.partition, -1, code) for each in request.partitions])
+    )
+
+
+DELETE_RECORDS: Final = DeclaredApi(
+    21,
+    "DeleteRecords",
+    DeleteRecordsRequest,
+    DeleteRecordsResponse,
+    kafka_versions=range(3),
+    flexible_from=2,
+    kafka_request="partitions [topic s, *[partition i, offset l]], timeout_ms i",
+    kafka_response="""
+        throttle_time_ms i, partitions [topic s, *[partition i, low_watermark l, error_code h]]
+    """,
+    needs=(Needs(AclOperation.DELETE, AclResourceType.TOPIC, each="partitions"),),
+    refusal=_refuse_delete_records,
 )
-DESCRIBE_LOG_DIRS: Final = DerivedApi(
-    35, "DescribeLogDirs", DescribeLogDirsRequest, DescribeLogDirsResponse
+
+
+def _refuse_offset_for_leader_epoch(
+    request: OffsetForLeaderEpochRequest, code: int, _text: str
+) -> OffsetForLeaderEpochResponse:
+    return OffsetForLeaderEpochResponse(
+        tuple([EpochEnd(each.topic, each.partition, code, -1, -1) for each in request.partitions])
+    )
+
+
+OFFSET_FOR_LEADER_EPOCH: Final = DeclaredApi(
+    23,
+    "OffsetForLeaderEpoch",
+    OffsetForLeaderEpochRequest,
+    OffsetForLeaderEpochResponse,
+    kafka_versions=range(5),
+    flexible_from=4,
+    kafka_request="""
+        replica_id i@3+=-2, partitions [topic s, *[partition i, current_leader_epoch i@2+=-1,
+        leader_epoch i]]
+    """,
+    kafka_response="""
+        throttle_time_ms i@2+, partitions [topic s, *[error_code h, partition i, leader_epoch i@1+,
+        end_offset l]]
+    """,
+    needs=(),
+    refusal=_refuse_offset_for_leader_epoch,
 )
-CREATE_PARTITIONS: Final = DerivedApi(
-    37, "CreatePartitions", CreatePartitionsRequest, CreatePartitionsResponse
+DESCRIBE_LOG_DIRS: Final = DeclaredApi(
+    35,
+    "DescribeLogDirs",
+    DescribeLogDirsRequest,
+    DescribeLogDirsResponse,
+    kafka_versions=range(6),
+    flexible_from=2,
+    kafka_request="partitions [topic s, *partition [i]]?",
+    kafka_response="""
+        throttle_time_ms i, error_code h@3+, log_dirs [error_code h, path s, partitions [topic s,
+        *[partition i, size_bytes l, offset_lag l, is_future z]], total_bytes l@4+,
+        usable_bytes l@4+, is_cordoned z@5+=False]
+    """,
+    needs=(Needs(AclOperation.DESCRIBE),),
+    refusal=lambda _, code, _text: DescribeLogDirsResponse(code, ()),
 )
-ELECT_LEADERS: Final = DerivedApi(43, "ElectLeaders", ElectLeadersRequest, ElectLeadersResponse)
-ALTER_CONFIGS: Final = DerivedApi(44, "AlterConfigs", AlterConfigsRequest, AlterConfigsResponse)
-ALTER_REASSIGNMENTS: Final = DerivedApi(
+
+
+def _refuse_create_partitions(
+    request: CreatePartitionsRequest, code: int, text: str
+) -> CreatePartitionsResponse:
+    return CreatePartitionsResponse(
+        tuple([TopicResult(each.topic, code, text) for each in request.topics])
+    )
+
+
+CREATE_PARTITIONS: Final = DeclaredApi(
+    37,
+    "CreatePartitions",
+    CreatePartitionsRequest,
+    CreatePartitionsResponse,
+    kafka_versions=range(4),
+    flexible_from=2,
+    kafka_request="""
+        topics [topic s, partition_count i, assignments [replicas [i]]?], timeout_ms i,
+        validate_only z
+    """,
+    kafka_response="throttle_time_ms i, topics [topic s, error_code h, error_message s?]",
+    needs=(),
+    refusal=_refuse_create_partitions,
+)
+
+
+def _refuse_elect_leaders(
+    request: ElectLeadersRequest, code: int, text: str
+) -> ElectLeadersResponse:
+    return ElectLeadersResponse(
+        code,
+        tuple([ElectionResult(*each, code, text) for each in request.partitions or ()]),
+    )
+
+
+ELECT_LEADERS: Final = DeclaredApi(
+    43,
+    "ElectLeaders",
+    ElectLeadersRequest,
+    ElectLeadersResponse,
+    kafka_versions=range(3),
+    flexible_from=2,
+    kafka_request="election_type b@1+=0, partitions [topic s, *partition [i]]?, timeout_ms i",
+    kafka_response="""
+        throttle_time_ms i, error_code h@1+, partitions [topic s, *[partition i, error_code h,
+        error_message s?]]
+    """,
+    needs=(Needs(AclOperation.ALTER),),
+    refusal=_refuse_elect_leaders,
+)
+
+
+def _refuse_alter_configs(
+    request: AlterConfigsRequest, code: int, text: str
+) -> AlterConfigsResponse:
+    return AlterConfigsResponse(
+        tuple(
+            [
+                AlterConfigsResult(code, text, each.resource_type, each.name)
+                for each in request.resources
+            ]
+        )
+    )
+
+
+ALTER_CONFIGS: Final = DeclaredApi(
+    44,
+    "AlterConfigs",
+    AlterConfigsRequest,
+    AlterConfigsResponse,
+    serves=(
+        KafkaApi(
+            33,
+            "AlterConfigs",
+            versions=range(3),
+            flexible_from=2,
+            request="""
+                resources [resource_type b, name s, changes [name s, operation =0, value s?]],
+                validate_only z, is_replacing true
+            """,
+            response="""
+                throttle_time_ms i, resources [error_code h, error_message s?, resource_type b, name
+                s]
+            """,
+        ),
+        KafkaApi(
+            44,
+            "IncrementalAlterConfigs",
+            versions=range(2),
+            flexible_from=1,
+            request="""
+                resources [resource_type b, name s, changes [name s, operation b, value s?]],
+                validate_only z, is_replacing =False
+            """,
+            response="""
+                throttle_time_ms i, resources [error_code h, error_message s?, resource_type b, name
+                s]
+            """,
+        ),
+    ),
+    needs=(),
+    refusal=_refuse_alter_configs,
+)
+ALTER_REASSIGNMENTS: Final = DeclaredApi(
     45,
     "AlterPartitionReassignments",
     AlterReassignmentsRequest,
     AlterReassignmentsResponse,
     max_version=1,
+    kafka_versions=range(2),
+    flexible_from=0,
+    kafka_request="""
+        timeout_ms i, allow_replication_factor_change z@1+=True, partitions [topic s, *[partition i,
+        replicas [i]?]]
+    """,
+    kafka_response="""
+        throttle_time_ms i, allow_replication_factor_change z@1+, error_code h, error_message s?,
+        partitions [topic s, *[partition i, error_code h, error_message s?]]
+    """,
+    needs=(Needs(AclOperation.ALTER),),
+    refusal=lambda request, code, text: AlterReassignmentsResponse(
+        code,
+        text,
+        tuple(
+            [ElectionResult(each.topic, each.partition, code, text) for each in request.partitions]
+        ),
+    ),
 )
-LIST_REASSIGNMENTS: Final = DerivedApi(
-    46, "ListPartitionReassignments", ListReassignmentsRequest, ListReassignmentsResponse
+LIST_REASSIGNMENTS: Final = DeclaredApi(
+    46,
+    "ListPartitionReassignments",
+    ListReassignmentsRequest,
+    ListReassignmentsResponse,
+    kafka_versions=range(1),
+    flexible_from=0,
+    kafka_request="timeout_ms i, partitions [topic s, *partition [i]]?",
+    kafka_response="""
+        throttle_time_ms i, error_code h, error_message s?, partitions [topic s, *[partition i,
+        replicas [i], adding_replicas [i], removing_replicas [i]]]
+    """,
+    needs=(Needs(AclOperation.DESCRIBE),),
+    refusal=lambda request, code, text: ListReassignmentsResponse(
+        code,
+        text,
+        tuple([Reassignment(t, n, (), (), ()) for t, n in request.partitions or ()]),
+    ),
 )
-DESCRIBE_CLUSTER: Final = DerivedApi(
-    60, "DescribeCluster", DescribeClusterRequest, DescribeClusterResponse
+DESCRIBE_CLUSTER: Final = DeclaredApi(
+    60,
+    "DescribeCluster",
+    DescribeClusterRequest,
+    DescribeClusterResponse,
+    kafka_versions=range(3),
+    flexible_from=0,
+    kafka_request="""
+        include_authorized_operations z, endpoint_type b@1+=1, include_fenced_brokers z@2+
+    """,
+    kafka_response="""
+        throttle_time_ms i, error_code h, error_message s?, endpoint_type b@1+, cluster_id s,
+        controller_id i, brokers [broker_id i, host s, port i, rack s?, is_fenced z@2+=False],
+        authorized_operations i
+    """,
+    needs=(),
+    refusal=lambda request, code, text: DescribeClusterResponse(
+        code, text, request.endpoint_type, "", -1, ()
+    ),
 )
-DESCRIBE_RESOURCES: Final = DerivedApi(
-    1032, "DescribeResources", DescribeResourcesRequest, DescribeResourcesResponse
+
+
+def _refuse_describe_resources(
+    request: DescribeResourcesRequest, code: int, text: str
+) -> DescribeResourcesResponse:
+    return DescribeResourcesResponse(
+        tuple(
+            [
+                DescribedResource(code, text, each.resource_type, each.name, ())
+                for each in request.resources
+            ]
+        )
+    )
+
+
+DESCRIBE_RESOURCES: Final = DeclaredApi(
+    1032,
+    "DescribeResources",
+    DescribeResourcesRequest,
+    DescribeResourcesResponse,
+    serves=(
+        KafkaApi(
+            32,
+            "DescribeConfigs",
+            versions=range(5),
+            flexible_from=4,
+            request="""
+                resources [resource_type b, name s, keys [s]?], include_synonyms z@1+=False,
+                include_documentation z@3+=False
+            """,
+            response="""
+                throttle_time_ms i, resources [error_code h, error_message s?, resource_type b, name
+                s, configs [name s, value s?, is_read_only z, source z@0, source b@1+, is_sensitive
+                z, synonyms [name s, value s?, source b]@1+, config_type b@3+, documentation s?@3+]]
+            """,
+        ),
+    ),
+    needs=(),
+    refusal=_refuse_describe_resources,
 )
 
 ADMIN_APIS: Final[dict[int, AnyApi]] = {

@@ -7,27 +7,31 @@ envelope concerns the whole request.
 """
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
-from ..apis import API_VERSIONS, AnyApi, Api
+from ..apis import API_VERSIONS, AnyApi
 from ..codec import (
-    BOOL,
     INT8,
     INT16,
     INT32,
-    INT64,
     MAX_ARRAY_COUNT,
-    FieldType,
     Piece,
-    Schema,
     array,
     long_list,
     records,
-    since,
     string,
     structure,
 )
+from ..derived_schema import ListLimit, Since
+from ..error_codes import KafkaErrorCode
 from ..types import TopicPartition
+from .acl_types import (
+    DESCRIBE_TOPICS,
+    AclOperation,
+    AclResourceType,
+    Needs,
+)
+from .declaration import DeclaredApi
 
 MAX_FRAME_BYTES: Final = 100 * 1024 * 1024
 """Default of the maximum size of a request (`socket.request.max.bytes`)."""
@@ -48,38 +52,50 @@ LATEST_TIMESTAMP: Final = -1
 EARLIEST_TIMESTAMP: Final = -2
 MAX_TIMESTAMP: Final = -3
 
+_Int8 = Annotated[int, INT8]
+_Int16 = Annotated[int, INT16]
+_Int32 = Annotated[int, INT32]
 # The bound is above MAX_TOPIC_NAME_BYTES, so that a topic name that is too long gets the error
 # INVALID_TOPIC_EXCEPTION and not a closed connection.
-_TOPIC: Final = string(1024)
-_NAME: Final = string(0x7FFF)
+_Topic = Annotated[str, string(1024)]
+_Id = Annotated[str, string(64)]
+_ShortName = Annotated[str, string(256)]
+_Name = Annotated[str, string(0x7FFF)]
 """As long as a string in Kafka's protocol."""
-_TEXT: Final = string(0x7FFF, nullable=True)
-_BATCHES: Final = records(MAX_RESPONSE_BYTES)
-
-
-def _short_or_long_list(of: FieldType, max_count: int) -> FieldType:
-    """A list that is usually short: inline up to `INLINE_COUNT` elements, else an attachment."""
-    return long_list(of, max_count, MAX_LIST_BYTES, inline_count=INLINE_COUNT)
+_Text = Annotated[str | None, string(0x7FFF, nullable=True)]
+_Batches = Annotated[Piece, records(MAX_RESPONSE_BYTES)]
+_BrokerIds = Annotated[tuple[int, ...], array(INT32)]
+_PARTITIONS: Final = ListLimit(MAX_PARTITIONS_PER_REQUEST)
+_FORGOTTEN: Final = long_list(
+    structure(TopicPartition, string(1024), INT32),
+    MAX_PARTITIONS_PER_REQUEST,
+    MAX_LIST_BYTES,
+    inline_count=INLINE_COUNT,
+)
+_FEW: Final = ListLimit(128)
+_FEW_ATTACHED: Final = ListLimit(128, inline_count=0)
+_ATTACHED: Final = ListLimit(inline_count=0)
+_RARELY_LONG: Final = ListLimit(inline_count=MAX_ARRAY_COUNT)
 
 
 class ProducePartition(NamedTuple):
     """The record batch for one partition."""
 
-    topic: str
-    partition: int
-    records: Piece
+    topic: _Topic
+    partition: _Int32
+    records: _Batches
     """Exactly one RecordBatch v2, opaque."""
 
 
 class ProduceRequest(NamedTuple):
     """Append records. With `acks` 0 the broker sends no response."""
 
-    transactional_id: str | None
-    acks: int
+    transactional_id: _Text
+    acks: _Int16
     """0, 1 or -1 (all in-sync replicas)."""
-    timeout_ms: int
+    timeout_ms: _Int32
     """Maximum time to wait for the acknowledgements of replicas."""
-    partitions: tuple[ProducePartition, ...]
+    partitions: Annotated[tuple[ProducePartition, ...], _PARTITIONS]
     is_transaction_v2: bool = False
     """The request also adds its partitions to the transaction (KIP-890)."""
 
@@ -87,61 +103,61 @@ class ProduceRequest(NamedTuple):
 class ProducePartitionResponse(NamedTuple):
     """The offset at which the batch of one partition was appended, or an error."""
 
-    topic: str
-    partition: int
-    error_code: int
-    error_message: str | None
-    base_offset: int
+    topic: _Topic
+    partition: _Int32
+    error_code: _Int16
+    error_message: _Text
+    base_offset: int = -1
     """-1 if an error is reported."""
-    log_append_time_ms: int
+    log_append_time_ms: int = -1
     """-1 unless the topic uses LogAppendTime."""
-    log_start_offset: int
-    leader_id: int
+    log_start_offset: int = -1
+    leader_id: _Int32 = -1
     """With NOT_LEADER_OR_FOLLOWER the leader that this broker knows (KIP-951), otherwise -1."""
-    leader_epoch: int
+    leader_epoch: _Int32 = -1
 
 
 class ProduceResponse(NamedTuple):
     """One entry for each partition of the request, in the same order."""
 
-    partitions: tuple[ProducePartitionResponse, ...]
+    partitions: Annotated[tuple[ProducePartitionResponse, ...], _PARTITIONS]
 
 
 class FetchPartition(NamedTuple):
     """The position to read from in one partition."""
 
-    topic: str
-    partition: int
-    current_leader_epoch: int
+    topic: _Topic
+    partition: _Int32
+    current_leader_epoch: _Int32
     """-1 skips the check of the leader epoch."""
     fetch_offset: int
-    last_fetched_epoch: int
+    last_fetched_epoch: _Int32
     """-1 skips the check for log divergence."""
     log_start_offset: int
     """The start offset of a follower's log; -1 from a consumer."""
-    partition_max_bytes: int
+    partition_max_bytes: _Int32
 
 
 class FetchRequest(NamedTuple):
     """Read record batches. The broker answers once it has `min_bytes` or after `max_wait_ms`."""
 
-    replica_id: int
+    replica_id: _Int32
     """-1 means a consumer."""
     replica_epoch: int
-    max_wait_ms: int
-    min_bytes: int
-    max_bytes: int
-    isolation_level: int
+    max_wait_ms: _Int32
+    min_bytes: _Int32
+    max_bytes: _Int32
+    isolation_level: _Int8
     """0 read_uncommitted, 1 read_committed."""
-    session_id: int
+    session_id: _Int32
     """0 means no fetch session (KIP-227). A consumer's session belongs to its connection."""
-    session_epoch: int
+    session_epoch: _Int32
     """Number of the request in its session; 0 begins one, -1 means no session."""
-    rack_id: str
-    partitions: tuple[FetchPartition, ...]
-    topic_ids: tuple[str, ...] = ()
+    rack_id: _Name
+    partitions: Annotated[tuple[FetchPartition, ...], _PARTITIONS]
+    topic_ids: Annotated[tuple[Annotated[str, string(22)], ...], _PARTITIONS, Since(1)] = ()
     """From a follower: the topic id of each entry of `partitions` (KIP-516)."""
-    forgotten: tuple[TopicPartition, ...] = ()
+    forgotten: Annotated[tuple[TopicPartition, ...], _FORGOTTEN] = ()
     """From a consumer: the partitions that leave its session."""
 
 
@@ -155,25 +171,25 @@ class AbortedTransaction(NamedTuple):
 class EpochEndOffset(NamedTuple):
     """The end offset of the latest leader epoch that both logs may have in common (KIP-595)."""
 
-    leader_epoch: int
+    leader_epoch: _Int32
     end_offset: int
 
 
 class FetchPartitionResponse(NamedTuple):
     """The result of reading one partition."""
 
-    topic: str
-    partition: int
-    error_code: int
-    high_watermark: int
-    last_stable_offset: int
-    log_start_offset: int
-    aborted_transactions: tuple[AbortedTransaction, ...]
-    preferred_read_replica: int
-    diverging_epoch: EpochEndOffset | None
-    leader_id: int
-    leader_epoch: int
-    records: Piece
+    topic: _Topic
+    partition: _Int32
+    error_code: _Int16
+    high_watermark: int = -1
+    last_stable_offset: int = -1
+    log_start_offset: int = -1
+    aborted_transactions: Annotated[tuple[AbortedTransaction, ...], _RARELY_LONG] = ()
+    preferred_read_replica: _Int32 = -1
+    diverging_epoch: EpochEndOffset | None = None
+    leader_id: _Int32 = -1
+    leader_epoch: _Int32 = -1
+    records: _Batches = b""
     """Complete batches, of which the first may begin before the fetch offset; the last may be
     truncated."""
 
@@ -184,16 +200,16 @@ class FetchResponse(NamedTuple):
     In a session, one entry for each partition with changes.
     """
 
-    session_id: int
-    partitions: tuple[FetchPartitionResponse, ...]
+    session_id: _Int32
+    partitions: Annotated[tuple[FetchPartitionResponse, ...], _PARTITIONS]
 
 
 class ListOffsetsPartition(NamedTuple):
     """The timestamp to look up in one partition."""
 
-    topic: str
-    partition: int
-    current_leader_epoch: int
+    topic: _Topic
+    partition: _Int32
+    current_leader_epoch: _Int32
     timestamp_ms: int
     """-1 is the log end, -2 the log start, -3 the record with the largest timestamp. Any other
     value selects the first record with this timestamp or a later one."""
@@ -202,32 +218,32 @@ class ListOffsetsPartition(NamedTuple):
 class ListOffsetsRequest(NamedTuple):
     """Look up offsets by timestamp."""
 
-    replica_id: int
-    isolation_level: int
-    partitions: tuple[ListOffsetsPartition, ...]
+    replica_id: _Int32
+    isolation_level: _Int8
+    partitions: Annotated[tuple[ListOffsetsPartition, ...], _PARTITIONS]
 
 
 class ListOffsetsPartitionResponse(NamedTuple):
     """The offset that was found; -1 if no record is late enough."""
 
-    topic: str
-    partition: int
-    error_code: int
+    topic: _Topic
+    partition: _Int32
+    error_code: _Int16
     timestamp_ms: int
     offset: int
-    leader_epoch: int
+    leader_epoch: _Int32
 
 
 class ListOffsetsResponse(NamedTuple):
     """One entry for each partition of the request, in the same order."""
 
-    partitions: tuple[ListOffsetsPartitionResponse, ...]
+    partitions: Annotated[tuple[ListOffsetsPartitionResponse, ...], _PARTITIONS]
 
 
 class MetadataRequest(NamedTuple):
     """Request the brokers, the topics and the partition leaders; `topics` None means all topics."""
 
-    topics: tuple[str, ...] | None
+    topics: Annotated[tuple[_Topic, ...] | None, ListLimit(MAX_TOPICS_PER_REQUEST)]
     allow_auto_topic_creation: bool
     include_topic_authorized_operations: bool
 
@@ -235,18 +251,18 @@ class MetadataRequest(NamedTuple):
 class BrokerMetadata(NamedTuple):
     """A live broker."""
 
-    node_id: int
-    host: str
-    port: int
-    rack: str | None
+    node_id: _Int32
+    host: _ShortName
+    port: _Int32
+    rack: _Text
 
 
 class TopicMetadata(NamedTuple):
     """A topic. Its partitions are in `MetadataResponse.partitions`."""
 
-    error_code: int
-    name: str
-    topic_id: str
+    error_code: _Int16
+    name: _Topic
+    topic_id: _Id
     """The base64url form of the 16 bytes: 22 characters."""
     is_internal: bool
 
@@ -254,333 +270,360 @@ class TopicMetadata(NamedTuple):
 class PartitionMetadata(NamedTuple):
     """A partition of the topic at index `topic_index` of `MetadataResponse.topics`."""
 
-    topic_index: int
-    error_code: int
-    partition: int
-    leader_id: int
-    leader_epoch: int
-    replicas: tuple[int, ...]
-    isr: tuple[int, ...]
-    offline_replicas: tuple[int, ...]
+    topic_index: _Int32
+    error_code: _Int16
+    partition: _Int32
+    leader_id: _Int32
+    leader_epoch: _Int32
+    replicas: _BrokerIds
+    isr: _BrokerIds
+    offline_replicas: _BrokerIds
 
 
 class MetadataResponse(NamedTuple):
     """The cluster state that this broker knows."""
 
-    cluster_id: str
-    controller_id: int
+    cluster_id: _Id
+    controller_id: _Int32
     """-1 if the broker knows no controller."""
-    brokers: list[BrokerMetadata]
-    topics: list[TopicMetadata]
-    partitions: list[PartitionMetadata]
+    brokers: Annotated[list[BrokerMetadata], _ATTACHED]
+    topics: Annotated[list[TopicMetadata], _ATTACHED]
+    partitions: Annotated[list[PartitionMetadata], _ATTACHED]
 
 
 class ReplicaAssignment(NamedTuple):
     """The brokers that hold a partition; the first one is the preferred leader."""
 
-    partition: int
-    replicas: tuple[int, ...]
+    partition: _Int32
+    replicas: _BrokerIds
 
 
 class TopicConfig(NamedTuple):
     """A topic setting. The value None removes the setting."""
 
-    name: str
-    value: str | None
+    name: _ShortName
+    value: _Text
 
 
 class NewTopicRequest(NamedTuple):
     """A topic to create."""
 
-    name: str
-    num_partitions: int
+    name: _Topic
+    num_partitions: _Int32
     """-1 selects the broker's default, or the number of `assignments` if there are any."""
-    replication_factor: int
+    replication_factor: _Int16
     """-1 selects the broker's default, or the number of replicas in `assignments` if there are any.
     """
-    assignments: tuple[ReplicaAssignment, ...]
-    configs: tuple[TopicConfig, ...]
+    assignments: Annotated[tuple[ReplicaAssignment, ...], _RARELY_LONG]
+    configs: Annotated[tuple[TopicConfig, ...], ListLimit(128, inline_count=128)]
 
 
 class CreateTopicsRequest(NamedTuple):
     """Create topics. Each topic succeeds or fails independently."""
 
-    topics: list[NewTopicRequest]
-    timeout_ms: int
+    topics: Annotated[list[NewTopicRequest], _FEW_ATTACHED]
+    timeout_ms: _Int32
     validate_only: bool
 
 
 class CreateTopicResponse(NamedTuple):
     """The result for one topic."""
 
-    name: str
-    topic_id: str
-    error_code: int
-    error_message: str | None
-    num_partitions: int
-    replication_factor: int
+    name: _Topic
+    topic_id: _Id
+    error_code: _Int16
+    error_message: _Text
+    num_partitions: _Int32
+    replication_factor: _Int16
 
 
 class CreateTopicsResponse(NamedTuple):
     """One entry for each topic of the request, in the same order."""
 
-    topics: tuple[CreateTopicResponse, ...]
+    topics: Annotated[tuple[CreateTopicResponse, ...], _FEW]
 
 
 class DeleteTopicsRequest(NamedTuple):
     """Delete topics. Each topic succeeds or fails independently."""
 
-    names: tuple[str, ...]
-    timeout_ms: int
+    names: Annotated[tuple[_Topic, ...], _FEW]
+    timeout_ms: _Int32
 
 
 class DeleteTopicResponse(NamedTuple):
     """The result for one topic."""
 
-    name: str
-    topic_id: str
-    error_code: int
-    error_message: str | None
+    name: _Topic
+    topic_id: _Id
+    error_code: _Int16
+    error_message: _Text
 
 
 class DeleteTopicsResponse(NamedTuple):
     """One entry for each topic of the request, in the same order."""
 
-    topics: tuple[DeleteTopicResponse, ...]
+    topics: Annotated[tuple[DeleteTopicResponse, ...], _FEW]
 
 
 class InitProducerIdRequest(NamedTuple):
     """Request a producer id."""
 
-    transactional_id: str | None
-    transaction_timeout_ms: int
+    transactional_id: _Text
+    transaction_timeout_ms: _Int32
     producer_id: int
     """-1, or the producer's current id to get the same id with a higher epoch (KIP-360)."""
-    producer_epoch: int
+    producer_epoch: _Int16
 
 
 class InitProducerIdResponse(NamedTuple):
     """The producer id and its epoch."""
 
     producer_id: int
-    producer_epoch: int
+    producer_epoch: _Int16
 
 
 class DescribeConfigsRequest(NamedTuple):
     """Request all settings of topics."""
 
-    topics: tuple[str, ...]
+    topics: Annotated[tuple[_Topic, ...], _FEW]
 
 
 class ConfigEntry(NamedTuple):
     """The effective value of a setting."""
 
-    name: str
-    value: str
+    name: _ShortName
+    value: _Name
     is_default: bool
-    documentation: str
+    documentation: _Name
 
 
 class DescribeConfigsResult(NamedTuple):
     """The settings of one topic."""
 
-    topic: str
-    error_code: int
-    error_message: str | None
-    entries: tuple[ConfigEntry, ...]
+    topic: _Topic
+    error_code: _Int16
+    error_message: _Text
+    entries: Annotated[tuple[ConfigEntry, ...], ListLimit(MAX_ARRAY_COUNT, MAX_ARRAY_COUNT)]
 
 
 class DescribeConfigsResponse(NamedTuple):
     """One entry for each topic of the request, in the same order."""
 
-    results: list[DescribeConfigsResult]
+    results: Annotated[list[DescribeConfigsResult], _FEW_ATTACHED]
 
 
-_BROKER_IDS: Final = array(INT32)
+def _refuse_produce(request: ProduceRequest, code: int, text: str) -> ProduceResponse:
+    return ProduceResponse(
+        tuple(
+            [
+                ProducePartitionResponse(each.topic, each.partition, code, text)
+                for each in request.partitions
+            ]
+        )
+    )
 
-PRODUCE: Final = Api(
+
+PRODUCE: Final = DeclaredApi(
     0,
     "Produce",
-    Schema(
-        ProduceRequest,
-        _TEXT,
-        INT16,
-        INT32,
-        _short_or_long_list(
-            structure(ProducePartition, _TOPIC, INT32, _BATCHES), MAX_PARTITIONS_PER_REQUEST
-        ),
-        since(1, BOOL, False),
-    ),
-    Schema(
-        ProduceResponse,
-        _short_or_long_list(
-            structure(
-                ProducePartitionResponse,
-                *(_TOPIC, INT32, INT16, _TEXT, INT64, INT64, INT64, INT32, INT32),
-            ),
-            MAX_PARTITIONS_PER_REQUEST,
-        ),
-    ),
+    ProduceRequest,
+    ProduceResponse,
     max_version=1,
+    kafka_versions=range(14),
+    flexible_from=9,
+    kafka_request="""
+        transactional_id s?@3+=None, acks h, timeout_ms i, partitions [topic s@0-12, topic t@13+,
+        *[partition i, records r?]], is_transaction_v2 true@12+=False
+    """,
+    kafka_response="""
+        partitions [topic s@0-12, topic t@13+, *[partition i, error_code h, base_offset l,
+        log_append_time_ms l@2+, log_start_offset l@5+, record_errors [batch_index i,
+        message s?]@8+, error_message s?@8+, {leader_id i, leader_epoch i}@10+#0]],
+        throttle_time_ms i@1+
+    """,
+    needs=(Needs(AclOperation.WRITE, AclResourceType.TOPIC, each="partitions"),),
+    refusal=_refuse_produce,
 )
-FETCH: Final = Api(
+
+
+def _refuse_fetch(request: FetchRequest, code: int, _text: str) -> FetchResponse:
+    if code in {
+        KafkaErrorCode.FETCH_SESSION_ID_NOT_FOUND,
+        KafkaErrorCode.INVALID_FETCH_SESSION_EPOCH,
+    }:
+        return FetchResponse(0, ())
+    return FetchResponse(
+        0,
+        tuple(
+            [
+                FetchPartitionResponse(each.topic, each.partition, code)
+                for each in request.partitions
+            ]
+        ),
+    )
+
+
+FETCH: Final = DeclaredApi(
     1,
     "Fetch",
-    Schema(
-        FetchRequest,
-        *(INT32, INT64, INT32, INT32, INT32, INT8, INT32, INT32, _NAME),
-        _short_or_long_list(
-            structure(FetchPartition, _TOPIC, INT32, INT32, INT64, INT32, INT64, INT32),
-            MAX_PARTITIONS_PER_REQUEST,
-        ),
-        since(1, _short_or_long_list(string(22), MAX_PARTITIONS_PER_REQUEST), ()),
-        since(
-            2,
-            _short_or_long_list(
-                structure(TopicPartition, _TOPIC, INT32), MAX_PARTITIONS_PER_REQUEST
-            ),
-            (),
-        ),
-    ),
-    Schema(
-        FetchResponse,
-        INT32,
-        _short_or_long_list(
-            structure(
-                FetchPartitionResponse,
-                *(_TOPIC, INT32, INT16, INT64, INT64, INT64),
-                long_list(
-                    structure(AbortedTransaction, INT64, INT64),
-                    *(MAX_LIST_ENTRIES, MAX_LIST_BYTES),
-                    inline_count=MAX_ARRAY_COUNT,
-                ),
-                INT32,
-                structure(EpochEndOffset, INT32, INT64, nullable=True),
-                *(INT32, INT32),
-                _BATCHES,
-            ),
-            MAX_PARTITIONS_PER_REQUEST,
-        ),
-    ),
+    FetchRequest,
+    FetchResponse,
     max_version=2,
+    kafka_versions=range(19),
+    flexible_from=12,
+    kafka_request="""
+        replica_id i@0-14, max_wait_ms i, min_bytes i, max_bytes i@3+=2147483647,
+        isolation_level b@4+=0, session_id i@7+=0, session_epoch i@7+=-1, partitions [topic s@0-12,
+        topic t@13+, *[partition i, current_leader_epoch i@9+=-1, fetch_offset l,
+        last_fetched_epoch i@12+=-1, log_start_offset l@5+=-1, partition_max_bytes i]],
+        forgotten [topic s@0-12, topic t@13+, *partition [i]]@7+=(), rack_id s@11+="",
+        topic_ids =(), {replica_id i=-1, replica_epoch l=-1}@15+#1
+    """,
+    kafka_response="""
+        throttle_time_ms i@1+, error_code h@7+, session_id i@7+, partitions [topic s@0-12,
+        topic t@13+, *[partition i, error_code h, high_watermark l, last_stable_offset l@4+,
+        log_start_offset l@5+, diverging_epoch {leader_epoch i, end_offset l}@12+#0, {leader_id i,
+        leader_epoch i}@12+#1, aborted_transactions [producer_id l, first_offset l]@4+,
+        preferred_read_replica i@11+, records r]]
+    """,
+    needs=(),
+    refusal=_refuse_fetch,
 )
-LIST_OFFSETS: Final = Api(
+
+
+def _refuse_list_offsets(request: ListOffsetsRequest, code: int, _text: str) -> ListOffsetsResponse:
+    return ListOffsetsResponse(
+        tuple(
+            [
+                ListOffsetsPartitionResponse(each.topic, each.partition, code, -1, -1, -1)
+                for each in request.partitions
+            ]
+        )
+    )
+
+
+LIST_OFFSETS: Final = DeclaredApi(
     2,
     "ListOffsets",
-    Schema(
-        ListOffsetsRequest,
-        INT32,
-        INT8,
-        _short_or_long_list(
-            structure(ListOffsetsPartition, _TOPIC, INT32, INT32, INT64),
-            MAX_PARTITIONS_PER_REQUEST,
-        ),
-    ),
-    Schema(
-        ListOffsetsResponse,
-        _short_or_long_list(
-            structure(ListOffsetsPartitionResponse, _TOPIC, INT32, INT16, INT64, INT64, INT32),
-            MAX_PARTITIONS_PER_REQUEST,
-        ),
-    ),
+    ListOffsetsRequest,
+    ListOffsetsResponse,
+    kafka_versions=range(12),
+    flexible_from=6,
+    kafka_request="""
+        replica_id i, isolation_level b@2+=0, partitions [topic s, *[partition i,
+        current_leader_epoch i@4+=-1, timestamp_ms l, max_offsets i@0]], timeout_ms i@10+
+    """,
+    kafka_response="""
+        throttle_time_ms i@2+, partitions [topic s, *[partition i, error_code h, offset [l]@0,
+        timestamp_ms l@1+, offset l@1+, leader_epoch i@4+]]
+    """,
+    needs=(DESCRIBE_TOPICS,),
+    refusal=_refuse_list_offsets,
 )
-METADATA: Final = Api(
+
+
+def _refuse_metadata(request: MetadataRequest, code: int, _text: str) -> MetadataResponse:
+    topics = [TopicMetadata(code, name, "", False) for name in request.topics or ()]
+    return MetadataResponse("", -1, [], topics, [])
+
+
+METADATA: Final = DeclaredApi(
     3,
     "Metadata",
-    Schema(
-        MetadataRequest,
-        long_list(
-            *(_TOPIC, MAX_TOPICS_PER_REQUEST, MAX_LIST_BYTES),
-            inline_count=INLINE_COUNT,
-            nullable=True,
-        ),
-        BOOL,
-        BOOL,
-    ),
-    Schema(
-        MetadataResponse,
-        string(64),
-        INT32,
-        long_list(
-            structure(BrokerMetadata, INT32, string(256), INT32, _TEXT),
-            MAX_LIST_ENTRIES,
-            MAX_LIST_BYTES,
-        ),
-        long_list(
-            structure(TopicMetadata, INT16, _TOPIC, string(64), BOOL),
-            MAX_LIST_ENTRIES,
-            MAX_LIST_BYTES,
-        ),
-        long_list(
-            structure(
-                PartitionMetadata,
-                *(INT32, INT16, INT32, INT32, INT32, _BROKER_IDS, _BROKER_IDS, _BROKER_IDS),
-            ),
-            MAX_LIST_ENTRIES,
-            MAX_LIST_BYTES,
-        ),
-    ),
+    MetadataRequest,
+    MetadataResponse,
+    kafka_versions=range(14),
+    flexible_from=9,
+    kafka_request="""
+        topics [s]?@0-8, topics [topic_id u@10+="", name s?]?@9+,
+        allow_auto_topic_creation z@4+=True, include_cluster_authorized_operations z@8-10=False,
+        include_topic_authorized_operations z@8+=False
+    """,
+    kafka_response="""
+        throttle_time_ms i@3+, brokers [node_id i, host s, port i, rack s?@1+], cluster_id s?@2+,
+        controller_id i@1+, topics [error_code h, name s?, topic_id u@10+, is_internal z@1+,
+        partitions [error_code h, partition i, leader_id i, leader_epoch i@7+, replicas [i],
+        isr [i], offline_replicas [i]@5+], authorized_operations i@8+],
+        cluster_authorized_operations i@8-10, error_code h@13+
+    """,
+    needs=(),
+    refusal=_refuse_metadata,
 )
-CREATE_TOPICS: Final = Api(
+
+
+def _refuse_create_topics(
+    request: CreateTopicsRequest, code: int, text: str
+) -> CreateTopicsResponse:
+    return CreateTopicsResponse(
+        tuple([CreateTopicResponse(topic.name, "", code, text, -1, -1) for topic in request.topics])
+    )
+
+
+CREATE_TOPICS: Final = DeclaredApi(
     19,
     "CreateTopics",
-    Schema(
-        CreateTopicsRequest,
-        long_list(
-            structure(
-                NewTopicRequest,
-                _TOPIC,
-                INT32,
-                INT16,
-                long_list(
-                    structure(ReplicaAssignment, INT32, _BROKER_IDS),
-                    *(MAX_LIST_ENTRIES, MAX_LIST_BYTES),
-                    inline_count=MAX_ARRAY_COUNT,
-                ),
-                array(structure(TopicConfig, string(256), _TEXT), 128),
-            ),
-            *(128, MAX_LIST_BYTES),
-        ),
-        INT32,
-        BOOL,
-    ),
-    Schema(
-        CreateTopicsResponse,
-        _short_or_long_list(
-            structure(CreateTopicResponse, _TOPIC, string(64), INT16, _TEXT, INT32, INT16), 128
-        ),
-    ),
+    CreateTopicsRequest,
+    CreateTopicsResponse,
+    kafka_versions=range(8),
+    flexible_from=5,
+    kafka_request="""
+        topics [name s, num_partitions i, replication_factor h, assignments [partition i,
+        replicas [i]], configs [name s, value s?]], timeout_ms i, validate_only z@1+=False
+    """,
+    kafka_response="""
+        throttle_time_ms i@2+, topics [name s, topic_id u@7+, error_code h, error_message s?@1+,
+        num_partitions i@5+, replication_factor h@5+, configs [name s, value s?, is_read_only z,
+        source b, is_sensitive z]?@5+, config_error_code h@5+#0]
+    """,
+    needs=(),
+    refusal=_refuse_create_topics,
 )
-DELETE_TOPICS: Final = Api(
+
+
+def _refuse_delete_topics(
+    request: DeleteTopicsRequest, code: int, text: str
+) -> DeleteTopicsResponse:
+    return DeleteTopicsResponse(
+        tuple([DeleteTopicResponse(name, "", code, text) for name in request.names])
+    )
+
+
+DELETE_TOPICS: Final = DeclaredApi(
     20,
     "DeleteTopics",
-    Schema(DeleteTopicsRequest, _short_or_long_list(_TOPIC, 128), INT32),
-    Schema(
-        DeleteTopicsResponse,
-        _short_or_long_list(structure(DeleteTopicResponse, _TOPIC, string(64), INT16, _TEXT), 128),
-    ),
+    DeleteTopicsRequest,
+    DeleteTopicsResponse,
+    kafka_versions=range(7),
+    flexible_from=4,
+    kafka_request="topics [name s?, topic_id u]@6+, topics [s]@0-5, timeout_ms i",
+    kafka_response="""
+        throttle_time_ms i@1+, topics [name s?, topic_id u@6+, error_code h, error_message s?@5+]
+    """,
+    needs=(),
+    refusal=_refuse_delete_topics,
 )
-INIT_PRODUCER_ID: Final = Api(
+INIT_PRODUCER_ID: Final = DeclaredApi(
     22,
     "InitProducerId",
-    Schema(InitProducerIdRequest, _TEXT, INT32, INT64, INT16),
-    Schema(InitProducerIdResponse, INT64, INT16),
+    InitProducerIdRequest,
+    InitProducerIdResponse,
+    kafka_versions=range(6),
+    flexible_from=2,
+    kafka_request="""
+        transactional_id s?, transaction_timeout_ms i, producer_id l@3+=-1, producer_epoch h@3+=-1
+    """,
+    kafka_response="throttle_time_ms i, error_code h, producer_id l, producer_epoch h",
+    needs=(),
+    refusal=lambda *_: InitProducerIdResponse(-1, -1),
 )
-DESCRIBE_CONFIGS: Final = Api(
+DESCRIBE_CONFIGS: Final = DeclaredApi(
     32,
     "DescribeConfigs",
-    Schema(DescribeConfigsRequest, _short_or_long_list(_TOPIC, 128)),
-    Schema(
-        DescribeConfigsResponse,
-        long_list(
-            structure(
-                DescribeConfigsResult,
-                _TOPIC,
-                INT16,
-                _TEXT,
-                array(structure(ConfigEntry, string(256), _NAME, BOOL, _NAME)),
-            ),
-            *(128, MAX_LIST_BYTES),
+    DescribeConfigsRequest,
+    DescribeConfigsResponse,
+    needs=(
+        Needs(
+            AclOperation.DESCRIBE_CONFIGS, AclResourceType.TOPIC, each="topics", results="results"
         ),
     ),
 )

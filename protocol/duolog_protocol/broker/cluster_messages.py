@@ -9,8 +9,10 @@ from collections.abc import Callable
 from typing import Annotated, Final, NamedTuple
 
 from ..apis import AnyApi
-from ..derived_schema import DerivedApi
-from .acl_types import AclOperation, Needs
+from .acl_types import (
+    AclOperation,
+    Needs,
+)
 from .declaration import DeclaredApi, Int8, Int16, Int32, Uuid
 
 # ---- DescribeTopicPartitions -------------------------------------------------------------------
@@ -161,8 +163,12 @@ class DescribeProblemsResponse(NamedTuple):
     problems: tuple[Problem, ...]
 
 
-DESCRIBE_PROBLEMS: Final = DerivedApi(
-    2035, "DescribeProblems", DescribeProblemsRequest, DescribeProblemsResponse
+DESCRIBE_PROBLEMS: Final = DeclaredApi(
+    2035,
+    "DescribeProblems",
+    DescribeProblemsRequest,
+    DescribeProblemsResponse,
+    needs=(Needs(AclOperation.DESCRIBE),),
 )
 DESCRIBE_TOPIC_PARTITIONS: Final = DeclaredApi(
     *(75, "DescribeTopicPartitions"),

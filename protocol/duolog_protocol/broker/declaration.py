@@ -1,13 +1,18 @@
 """Declares an API of kbroker once, for both protocols.
 
-The classes of the request and the response have Kafka's fields in Kafka's order. Their annotations
-give both the layout in Kafka's protocol and the msgpack schema. `Annotated[Int8, "@1+=3"]` adds
-versions and a default in the notation of `kafka.layout`; the msgpack form has all fields.
+The annotations of the request and the response give the msgpack schema, which has all fields. If
+the classes have Kafka's fields in Kafka's order, they also give Kafka's layout: `Annotated[Int8,
+"@1+=3"]` adds versions and a default in the notation of `kafka.notation`. Otherwise the declaration
+has the layout as text. The versions include those that Kafka 4 has dropped.
+
+Source: Kafka `clients/src/main/resources/common/message/*.json`,
+`AbstractRequest.getErrorResponse`.
 """
 
 from collections.abc import Callable
-from typing import Annotated, Any
+from typing import Annotated, Final, NamedTuple
 
+from ..apis import Q, R
 from ..derived_schema import DerivedApi
 from .acl_types import Needs
 
@@ -21,32 +26,58 @@ TopicById = Annotated[str, "t"]
 Records = Annotated[bytes, "r"]
 """Record batches. Kafka's codec does not copy them, and also accepts a memoryview."""
 
+NEVER: Final = 1 << 15
+"""The `flexible_from` of an API without flexible versions."""
 
-class DeclaredApi(DerivedApi):
-    """An API with everything that the broker needs to know, except its handler.
 
-    In Kafka's protocol, the codec puts `throttle_time_ms` before the response if `has_throttle`.
-    """
+class KafkaApi(NamedTuple):
+    """An API in Kafka's protocol."""
 
-    __slots__ = ("flexible_from", "has_throttle", "kafka_versions", "needs", "refusal")
+    key: int
+    name: str
+    versions: range
+    flexible_from: int
+    """First version with compact lengths and tagged fields (KIP-482)."""
+    request: str
+    """The layout; empty if it follows from the class. A field that only the class has gets a
+    constant value: `operation =0`."""
+    response: str
+
+
+class DeclaredApi(DerivedApi[Q, R]):
+    """An API with everything that the broker needs to know, except its handler."""
 
     def __init__(
         self,
         key: int,
         name: str,
-        request: type[Any],
-        response: type[Any],
+        request: type[Q],
+        response: type[R],
         *,
-        kafka_versions: range,
-        flexible_from: int,
-        needs: tuple[Needs, ...],
-        refusal: Callable[[Any, int, str], Any],
+        max_version: int = 0,
+        kafka_versions: range = range(0),
+        flexible_from: int = NEVER,
+        kafka_request: str = "",
+        kafka_response: str = "",
         has_throttle: bool = True,
+        serves: tuple[KafkaApi, ...] = (),
+        needs: tuple[Needs, ...],
+        refusal: Callable[[Q, int, str], R] | None = None,
     ) -> None:
-        """`refusal` returns the response for (request, error code, text)."""
-        super().__init__(key, name, request, response)
+        """Declare an API. Without `kafka_versions` and `serves`, only native clients have it.
+
+        `serves` lists the APIs of Kafka that have another key or name. With `has_throttle`, a
+        layout that follows from the response's class begins with `throttle_time_ms`.
+        `kbroker.access.permissions` adds to `needs` the rules that need code. `refusal` returns the
+        response that reports (request, error code, text) for the whole request, because Kafka has
+        no general error response; the codec writes the code if the class has no such field.
+        """
+        super().__init__(key, name, request, response, max_version=max_version)
         self.kafka_versions = kafka_versions
         self.flexible_from = flexible_from
+        self.has_throttle = has_throttle
+        own = KafkaApi(key, name, kafka_versions, flexible_from, kafka_request, kafka_response)
+        self.serves = (own, *serves) if kafka_versions else serves
         self.needs = needs
         self.refusal = refusal
-        self.has_throttle = has_throttle
+        assert refusal or not self.serves, f"{name} needs a refusal for Kafka's clients"

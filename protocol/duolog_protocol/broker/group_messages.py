@@ -6,10 +6,18 @@ these messages. `error_code` fields are `KafkaErrorCode`s.
 """
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
-from typing import Final, NamedTuple
+from collections.abc import Iterable
+from typing import Any, Final, NamedTuple
 
 from ..apis import AnyApi
-from ..derived_schema import DerivedApi
+from .acl_types import (
+    READ_GROUP,
+    READ_TOPICS,
+    AclOperation,
+    AclResourceType,
+    Needs,
+)
+from .declaration import NEVER, DeclaredApi
 
 GROUP_KEY_TYPE: Final = 0
 TRANSACTION_KEY_TYPE: Final = 1
@@ -373,23 +381,236 @@ class DescribeRebalanceResponse(NamedTuple):
     time_ms: int
 
 
-OFFSET_COMMIT: Final = DerivedApi(8, "OffsetCommit", OffsetCommitRequest, OffsetCommitResponse)
-OFFSET_FETCH: Final = DerivedApi(9, "OffsetFetch", OffsetFetchRequest, OffsetFetchResponse)
-FIND_COORDINATOR: Final = DerivedApi(
-    10, "FindCoordinator", FindCoordinatorRequest, FindCoordinatorResponse
+def partition_results(partitions: Iterable[Any], code: int) -> tuple[PartitionResult, ...]:
+    """Return the same result for each of the partitions of a request."""
+    return tuple([PartitionResult(each.topic, each.partition, code) for each in partitions])
+
+
+OFFSET_COMMIT: Final = DeclaredApi(
+    8,
+    "OffsetCommit",
+    OffsetCommitRequest,
+    OffsetCommitResponse,
+    kafka_versions=range(11),
+    flexible_from=8,
+    kafka_request="""
+        group_id s, generation_id i@1+=-1, member_id s@1+="", group_instance_id s?@7+=None,
+        retention_ms l@2-4=-1, partitions [topic s@0-9, topic t@10+, *[partition i, offset l,
+        leader_epoch i@6+=-1, commit_timestamp_ms l@1, metadata s?]]
+    """,
+    kafka_response="""
+        throttle_time_ms i@3+, partitions [topic s@0-9, topic t@10+, *[partition i, error_code h]]
+    """,
+    needs=(READ_GROUP, READ_TOPICS),
+    refusal=lambda request, code, _text: OffsetCommitResponse(
+        partition_results(request.partitions, code)
+    ),
 )
-JOIN_GROUP: Final = DerivedApi(11, "JoinGroup", JoinGroupRequest, JoinGroupResponse)
-HEARTBEAT: Final = DerivedApi(12, "Heartbeat", HeartbeatRequest, HeartbeatResponse)
-LEAVE_GROUP: Final = DerivedApi(13, "LeaveGroup", LeaveGroupRequest, LeaveGroupResponse)
-SYNC_GROUP: Final = DerivedApi(14, "SyncGroup", SyncGroupRequest, SyncGroupResponse)
-DESCRIBE_GROUPS: Final = DerivedApi(
-    15, "DescribeGroups", DescribeGroupsRequest, DescribeGroupsResponse
+
+
+def _refuse_offset_fetch(request: OffsetFetchRequest, code: int, _text: str) -> OffsetFetchResponse:
+    return OffsetFetchResponse(
+        tuple([OffsetFetchGroupResponse(each.group_id, code, ()) for each in request.groups])
+    )
+
+
+OFFSET_FETCH: Final = DeclaredApi(
+    9,
+    "OffsetFetch",
+    OffsetFetchRequest,
+    OffsetFetchResponse,
+    kafka_versions=range(11),
+    flexible_from=6,
+    kafka_request="""
+        groups <group_id s, member_id =None, member_epoch =-1, partitions [topic s,
+        *partition [i]]?>@0-7, groups [group_id s, member_id s?@9+=None, member_epoch i@9+=-1,
+        partitions [topic s@0-9, topic t@10+, *partition [i]]?]@8+, require_stable z@7+=False
+    """,
+    kafka_response="""
+        throttle_time_ms i@3+, groups <partitions [topic s, *[partition i, offset l,
+        leader_epoch i@5+, metadata s?, error_code h]], error_code h@2+>@0-7, groups [group_id s,
+        partitions [topic s@0-9, topic t@10+, *[partition i, offset l, leader_epoch i, metadata s?,
+        error_code h]], error_code h]@8+
+    """,
+    needs=(Needs(AclOperation.DESCRIBE, AclResourceType.GROUP, each="groups"),),
+    refusal=_refuse_offset_fetch,
 )
-LIST_GROUPS: Final = DerivedApi(16, "ListGroups", ListGroupsRequest, ListGroupsResponse)
-DELETE_GROUPS: Final = DerivedApi(42, "DeleteGroups", DeleteGroupsRequest, DeleteGroupsResponse)
-OFFSET_DELETE: Final = DerivedApi(47, "OffsetDelete", OffsetDeleteRequest, OffsetDeleteResponse)
-DESCRIBE_REBALANCE: Final = DerivedApi(
-    2015, "DescribeRebalance", DescribeRebalanceRequest, DescribeRebalanceResponse
+
+
+def _refuse_find_coordinator(
+    request: FindCoordinatorRequest, code: int, text: str
+) -> FindCoordinatorResponse:
+    return FindCoordinatorResponse(
+        tuple([Coordinator(key, -1, "", -1, code, text) for key in request.keys])
+    )
+
+
+FIND_COORDINATOR: Final = DeclaredApi(
+    10,
+    "FindCoordinator",
+    FindCoordinatorRequest,
+    FindCoordinatorResponse,
+    kafka_versions=range(7),
+    flexible_from=3,
+    kafka_request="keys <s>@0-3, key_type b@1+=0, keys [s]@4+",
+    kafka_response="""
+        throttle_time_ms i@1+, coordinators <error_code h, error_message s?@1+, node_id i, host s,
+        port i>@0-3, coordinators [key s, node_id i, host s, port i, error_code h,
+        error_message s?]@4+
+    """,
+    needs=(),
+    refusal=_refuse_find_coordinator,
+)
+JOIN_GROUP: Final = DeclaredApi(
+    11,
+    "JoinGroup",
+    JoinGroupRequest,
+    JoinGroupResponse,
+    kafka_versions=range(10),
+    flexible_from=6,
+    kafka_request="""
+        group_id s, session_timeout_ms i, rebalance_timeout_ms i@1+=-1, member_id s,
+        group_instance_id s?@5+=None, protocol_type s, protocols [name s, metadata y],
+        reason s?@8+=None, is_member_id_required true@4+=False, can_skip_assignment true@9+=False
+    """,
+    kafka_response="""
+        throttle_time_ms i@2+, error_code h, generation_id i, protocol_type s?@7+, protocol_name s?,
+        leader s, skip_assignment z@9+, member_id s, members [member_id s, group_instance_id s?@5+,
+        metadata y]
+    """,
+    needs=(READ_GROUP,),
+    refusal=lambda _, code, _text: JoinGroupResponse(code, -1, None, None, "", False, "", ()),
+)
+HEARTBEAT: Final = DeclaredApi(
+    12,
+    "Heartbeat",
+    HeartbeatRequest,
+    HeartbeatResponse,
+    kafka_versions=range(5),
+    flexible_from=4,
+    kafka_request="group_id s, generation_id i, member_id s, group_instance_id s?@3+=None",
+    kafka_response="throttle_time_ms i@1+, error_code h",
+    needs=(READ_GROUP,),
+    refusal=lambda _, code, _text: HeartbeatResponse(code),
+)
+LEAVE_GROUP: Final = DeclaredApi(
+    13,
+    "LeaveGroup",
+    LeaveGroupRequest,
+    LeaveGroupResponse,
+    kafka_versions=range(6),
+    flexible_from=4,
+    kafka_request="""
+        group_id s, members <member_id s, group_instance_id =None, reason =None>@0-2,
+        members [member_id s, group_instance_id s?, reason s?@5+=None]@3+
+    """,
+    kafka_response="""
+        throttle_time_ms i@1+, error_code h, members [member_id s, group_instance_id s?,
+        error_code h]@3+
+    """,
+    needs=(READ_GROUP,),
+    refusal=lambda _, code, _text: LeaveGroupResponse(code, ()),
+)
+SYNC_GROUP: Final = DeclaredApi(
+    14,
+    "SyncGroup",
+    SyncGroupRequest,
+    SyncGroupResponse,
+    kafka_versions=range(6),
+    flexible_from=4,
+    kafka_request="""
+        group_id s, generation_id i, member_id s, group_instance_id s?@3+=None,
+        protocol_type s?@5+=None, protocol_name s?@5+=None, assignments [member_id s, assignment y]
+    """,
+    kafka_response="""
+        throttle_time_ms i@1+, error_code h, protocol_type s?@5+, protocol_name s?@5+, assignment y
+    """,
+    needs=(READ_GROUP,),
+    refusal=lambda _, code, _text: SyncGroupResponse(code, None, None, b""),
+)
+
+
+def _refuse_describe_groups(
+    request: DescribeGroupsRequest, code: int, text: str
+) -> DescribeGroupsResponse:
+    return DescribeGroupsResponse(
+        tuple([DescribedGroup(code, text, name, "", "", "", ()) for name in request.groups])
+    )
+
+
+DESCRIBE_GROUPS: Final = DeclaredApi(
+    15,
+    "DescribeGroups",
+    DescribeGroupsRequest,
+    DescribeGroupsResponse,
+    kafka_versions=range(7),
+    flexible_from=5,
+    kafka_request="groups [s], include_authorized_operations z@3+=False",
+    kafka_response="""
+        throttle_time_ms i@1+, groups [error_code h, error_message s?@6+, group_id s, state s,
+        protocol_type s, protocol_name s, members [member_id s, group_instance_id s?@4+,
+        client_id s, client_host s, metadata y, assignment y], authorized_operations i@3+]
+    """,
+    needs=(Needs(AclOperation.DESCRIBE, AclResourceType.GROUP, each="groups"),),
+    refusal=_refuse_describe_groups,
+)
+LIST_GROUPS: Final = DeclaredApi(
+    16,
+    "ListGroups",
+    ListGroupsRequest,
+    ListGroupsResponse,
+    kafka_versions=range(6),
+    flexible_from=3,
+    kafka_request="states [s]@4+=(), types [s]@5+=()",
+    kafka_response="""
+        throttle_time_ms i@1+, error_code h, groups [group_id s, protocol_type s, state s@4+,
+        group_type s@5+]
+    """,
+    needs=(),
+    refusal=lambda _, code, _text: ListGroupsResponse(code, ()),
+)
+
+
+def _refuse_delete_groups(
+    request: DeleteGroupsRequest, code: int, _text: str
+) -> DeleteGroupsResponse:
+    return DeleteGroupsResponse(tuple([DeletedGroup(name, code) for name in request.groups]))
+
+
+DELETE_GROUPS: Final = DeclaredApi(
+    42,
+    "DeleteGroups",
+    DeleteGroupsRequest,
+    DeleteGroupsResponse,
+    kafka_versions=range(4),
+    flexible_from=2,
+    kafka_request="groups [s]",
+    kafka_response="""
+        throttle_time_ms i, groups [group_id s, error_code h, error_message s?@3+=None]
+    """,
+    needs=(),
+    refusal=_refuse_delete_groups,
+)
+OFFSET_DELETE: Final = DeclaredApi(
+    47,
+    "OffsetDelete",
+    OffsetDeleteRequest,
+    OffsetDeleteResponse,
+    kafka_versions=range(1),
+    flexible_from=NEVER,
+    kafka_request="group_id s, partitions [topic s, *[partition i]]",
+    kafka_response="""
+        error_code h, throttle_time_ms i, partitions [topic s, *[partition i, error_code h]]
+    """,
+    needs=(Needs(AclOperation.DELETE, AclResourceType.GROUP, "group_id"),),
+    refusal=lambda _, code, _text: OffsetDeleteResponse(code, ()),
+)
+DESCRIBE_REBALANCE: Final = DeclaredApi(
+    2015,
+    "DescribeRebalance",
+    DescribeRebalanceRequest,
+    DescribeRebalanceResponse,
+    needs=(Needs(AclOperation.DESCRIBE, AclResourceType.GROUP, "group_id"),),
 )
 
 GROUP_APIS: Final[dict[int, AnyApi]] = {

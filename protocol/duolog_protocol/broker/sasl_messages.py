@@ -7,7 +7,7 @@ SaslAuthenticate message contains one token of that mechanism.
 from typing import Final, NamedTuple
 
 from ..apis import AnyApi
-from ..derived_schema import DerivedApi
+from .declaration import NEVER, DeclaredApi
 
 
 class SaslHandshakeRequest(NamedTuple):
@@ -40,10 +40,28 @@ class SaslAuthenticateResponse(NamedTuple):
     """Time after which the client must authenticate again (KIP-368); 0 means never."""
 
 
-SASL_HANDSHAKE: Final[AnyApi] = DerivedApi(
-    17, "SaslHandshake", SaslHandshakeRequest, SaslHandshakeResponse
+SASL_HANDSHAKE: Final = DeclaredApi(
+    17,
+    "SaslHandshake",
+    SaslHandshakeRequest,
+    SaslHandshakeResponse,
+    kafka_versions=range(2),
+    flexible_from=NEVER,
+    kafka_request="mechanism s",
+    kafka_response="error_code h, mechanisms [s]",
+    needs=(),
+    refusal=lambda _, code, _text: SaslHandshakeResponse(code, ()),
 )
-SASL_AUTHENTICATE: Final[AnyApi] = DerivedApi(
-    36, "SaslAuthenticate", SaslAuthenticateRequest, SaslAuthenticateResponse
+SASL_AUTHENTICATE: Final = DeclaredApi(
+    36,
+    "SaslAuthenticate",
+    SaslAuthenticateRequest,
+    SaslAuthenticateResponse,
+    kafka_versions=range(3),
+    flexible_from=2,
+    kafka_request="token y",
+    kafka_response="error_code h, error_message s?, token y, session_lifetime_ms l@1+",
+    needs=(),
+    refusal=lambda _, code, text: SaslAuthenticateResponse(code, text, b"", 0),
 )
 SASL_APIS: Final[dict[int, AnyApi]] = {api.key: api for api in (SASL_HANDSHAKE, SASL_AUTHENTICATE)}

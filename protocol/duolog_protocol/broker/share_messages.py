@@ -6,7 +6,6 @@ Source: KIP-932, KIP-1206 (acquire mode), KIP-1222 (renew), KIP-1226 (lag).
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from typing import Annotated, Any, Final, NamedTuple
 
-from ..derived_schema import DerivedApi
 from .acl_types import AclOperation, AclResourceType, Needs
 from .declaration import DeclaredApi, Int8, Int16, Int32, Records, Uuid
 
@@ -497,8 +496,12 @@ class StoreShareStateResponse(NamedTuple):
     progress: ShareProgress | None = None
 
 
-STORE_SHARE_STATE: Final = DerivedApi(
-    2030, "StoreShareState", StoreShareStateRequest, StoreShareStateResponse
+STORE_SHARE_STATE: Final = DeclaredApi(
+    2030,
+    "StoreShareState",
+    StoreShareStateRequest,
+    StoreShareStateResponse,
+    needs=(Needs(AclOperation.CLUSTER_ACTION),),
 )
 
 SHARE_APIS: Final[dict[int, Any]] = {

@@ -9,8 +9,21 @@ here each partition names its topic. `error_code` fields are `KafkaErrorCode`s. 
 from typing import Final, NamedTuple
 
 from ..apis import AnyApi
-from ..derived_schema import DerivedApi
-from .group_messages import OffsetCommitPartition, PartitionResult, TopicPartitionName
+from .acl_types import (
+    READ_GROUP,
+    READ_TOPICS,
+    WRITE_TRANSACTION,
+    AclOperation,
+    AclResourceType,
+    Needs,
+)
+from .declaration import DeclaredApi
+from .group_messages import (
+    OffsetCommitPartition,
+    PartitionResult,
+    TopicPartitionName,
+    partition_results,
+)
 
 
 class TransactionPartitions(NamedTuple):
@@ -227,27 +240,192 @@ class ListTransactionsResponse(NamedTuple):
     transactions: tuple[ListedTransaction, ...]
 
 
-ADD_PARTITIONS_TO_TXN: Final = DerivedApi(
-    24, "AddPartitionsToTxn", AddPartitionsToTxnRequest, AddPartitionsToTxnResponse
+def _refuse_add_partitions_to_txn(
+    request: AddPartitionsToTxnRequest, code: int, _text: str
+) -> AddPartitionsToTxnResponse:
+    results = [
+        TransactionPartitionResults(each.transactional_id, partition_results(each.partitions, code))
+        for each in request.transactions
+    ]
+    return AddPartitionsToTxnResponse(code, tuple(results))
+
+
+ADD_PARTITIONS_TO_TXN: Final = DeclaredApi(
+    24,
+    "AddPartitionsToTxn",
+    AddPartitionsToTxnRequest,
+    AddPartitionsToTxnResponse,
+    kafka_versions=range(6),
+    flexible_from=3,
+    kafka_request="""
+        transactions <transactional_id s, producer_id l, producer_epoch h, verify_only =False,
+        partitions [topic s, *partition [i]]>@0-3, transactions [transactional_id s, producer_id l,
+        producer_epoch h, verify_only z, partitions [topic s, *partition [i]]]@4+
+    """,
+    kafka_response="""
+        throttle_time_ms i, error_code h@4+, transactions [transactional_id s, partitions [topic s,
+        *[partition i, error_code h]]]@4+, transactions <partitions [topic s, *[partition i,
+        error_code h]]>@0-3
+    """,
+    needs=(),
+    refusal=_refuse_add_partitions_to_txn,
 )
-ADD_OFFSETS_TO_TXN: Final = DerivedApi(
-    25, "AddOffsetsToTxn", AddOffsetsToTxnRequest, AddOffsetsToTxnResponse
+ADD_OFFSETS_TO_TXN: Final = DeclaredApi(
+    25,
+    "AddOffsetsToTxn",
+    AddOffsetsToTxnRequest,
+    AddOffsetsToTxnResponse,
+    kafka_versions=range(5),
+    flexible_from=3,
+    kafka_request="transactional_id s, producer_id l, producer_epoch h, group_id s",
+    kafka_response="throttle_time_ms i, error_code h",
+    needs=(WRITE_TRANSACTION, READ_GROUP),
+    refusal=lambda _, code, _text: AddOffsetsToTxnResponse(code),
 )
-END_TXN: Final = DerivedApi(26, "EndTxn", EndTxnRequest, EndTxnResponse, max_version=1)
-WRITE_TXN_MARKERS: Final = DerivedApi(
-    27, "WriteTxnMarkers", WriteTxnMarkersRequest, WriteTxnMarkersResponse, max_version=1
+END_TXN: Final = DeclaredApi(
+    26,
+    "EndTxn",
+    EndTxnRequest,
+    EndTxnResponse,
+    max_version=1,
+    kafka_versions=range(6),
+    flexible_from=3,
+    kafka_request="""
+        transactional_id s, producer_id l, producer_epoch h, is_committed z,
+        is_transaction_v2 true@5+=False
+    """,
+    kafka_response="throttle_time_ms i, error_code h, producer_id l@5+, producer_epoch h@5+",
+    needs=(WRITE_TRANSACTION,),
+    refusal=lambda _, code, _text: EndTxnResponse(code),
 )
-TXN_OFFSET_COMMIT: Final = DerivedApi(
-    28, "TxnOffsetCommit", TxnOffsetCommitRequest, TxnOffsetCommitResponse, max_version=1
+
+
+def _refuse_write_txn_markers(
+    request: WriteTxnMarkersRequest, code: int, _text: str
+) -> WriteTxnMarkersResponse:
+    results = [
+        TxnMarkerResult(each.producer_id, partition_results(each.partitions, code))
+        for each in request.markers
+    ]
+    return WriteTxnMarkersResponse(tuple(results))
+
+
+WRITE_TXN_MARKERS: Final = DeclaredApi(
+    27,
+    "WriteTxnMarkers",
+    WriteTxnMarkersRequest,
+    WriteTxnMarkersResponse,
+    max_version=1,
+    kafka_versions=range(3),
+    flexible_from=1,
+    kafka_request="""
+        markers [producer_id l, producer_epoch h, is_committed z, partitions [topic s,
+        *partition [i]], coordinator_epoch i, transaction_version b@2+=0]
+    """,
+    kafka_response="markers [producer_id l, partitions [topic s, *[partition i, error_code h]]]",
+    needs=(),
+    refusal=_refuse_write_txn_markers,
 )
-DESCRIBE_PRODUCERS: Final = DerivedApi(
-    61, "DescribeProducers", DescribeProducersRequest, DescribeProducersResponse
+TXN_OFFSET_COMMIT: Final = DeclaredApi(
+    28,
+    "TxnOffsetCommit",
+    TxnOffsetCommitRequest,
+    TxnOffsetCommitResponse,
+    max_version=1,
+    kafka_versions=range(7),
+    flexible_from=3,
+    kafka_request="""
+        transactional_id s, group_id s, producer_id l, producer_epoch h, generation_id i@3+=-1,
+        member_id s@3+="", group_instance_id s?@3+=None, partitions [topic s@0-5, topic t@6+,
+        *[partition i, offset l, leader_epoch i@2+=-1, metadata s?]],
+        is_transaction_v2 true@5+=False
+    """,
+    kafka_response="""
+        throttle_time_ms i, partitions [topic s@0-5, topic t@6+, *[partition i, error_code h]]
+    """,
+    needs=(WRITE_TRANSACTION, READ_GROUP, READ_TOPICS),
+    refusal=lambda request, code, _text: TxnOffsetCommitResponse(
+        partition_results(request.partitions, code)
+    ),
 )
-DESCRIBE_TRANSACTIONS: Final = DerivedApi(
-    65, "DescribeTransactions", DescribeTransactionsRequest, DescribeTransactionsResponse
+
+
+def _refuse_describe_producers(
+    request: DescribeProducersRequest, code: int, text: str
+) -> DescribeProducersResponse:
+    return DescribeProducersResponse(
+        tuple([PartitionProducers(*each, code, text, ()) for each in request.partitions])
+    )
+
+
+DESCRIBE_PRODUCERS: Final = DeclaredApi(
+    61,
+    "DescribeProducers",
+    DescribeProducersRequest,
+    DescribeProducersResponse,
+    kafka_versions=range(1),
+    flexible_from=0,
+    kafka_request="partitions [topic s, *partition [i]]",
+    kafka_response="""
+        throttle_time_ms i, partitions [topic s, *[partition i, error_code h, error_message s?,
+        producers [producer_id l, producer_epoch i, last_sequence i, last_timestamp_ms l,
+        coordinator_epoch i, transaction_start_offset l]]]
+    """,
+    needs=(READ_TOPICS,),
+    refusal=_refuse_describe_producers,
 )
-LIST_TRANSACTIONS: Final = DerivedApi(
-    66, "ListTransactions", ListTransactionsRequest, ListTransactionsResponse, max_version=1
+
+
+def _refuse_describe_transactions(
+    request: DescribeTransactionsRequest, code: int, _text: str
+) -> DescribeTransactionsResponse:
+    return DescribeTransactionsResponse(
+        tuple(
+            [
+                DescribedTransaction(code, each, "", 0, -1, -1, -1, ())
+                for each in request.transactional_ids
+            ]
+        )
+    )
+
+
+DESCRIBE_TRANSACTIONS: Final = DeclaredApi(
+    65,
+    "DescribeTransactions",
+    DescribeTransactionsRequest,
+    DescribeTransactionsResponse,
+    kafka_versions=range(1),
+    flexible_from=0,
+    kafka_request="transactional_ids [s]",
+    kafka_response="""
+        throttle_time_ms i, transactions [error_code h, transactional_id s, state s, timeout_ms i,
+        start_time_ms l, producer_id l, producer_epoch h, partitions [topic s, *partition [i]]]
+    """,
+    needs=(
+        Needs(
+            AclOperation.DESCRIBE,
+            AclResourceType.TRANSACTIONAL_ID,
+            each="transactional_ids",
+            results="transactions",
+        ),
+    ),
+    refusal=_refuse_describe_transactions,
+)
+LIST_TRANSACTIONS: Final = DeclaredApi(
+    66,
+    "ListTransactions",
+    ListTransactionsRequest,
+    ListTransactionsResponse,
+    max_version=1,
+    kafka_versions=range(3),
+    flexible_from=0,
+    kafka_request="states [s], producer_ids [l], min_duration_ms l@1+=-1, id_pattern s?@2+=None",
+    kafka_response="""
+        throttle_time_ms i, error_code h, unknown_states [s], transactions [transactional_id s,
+        producer_id l, state s]
+    """,
+    needs=(),
+    refusal=lambda _, code, _text: ListTransactionsResponse(code, (), ()),
 )
 
 TRANSACTION_APIS: Final[dict[int, AnyApi]] = {

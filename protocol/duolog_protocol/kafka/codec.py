@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from ..apis import API_VERSIONS, ApiVersionRange
 from ..broker.broker_messages import FETCH, INIT_PRODUCER_ID, PRODUCE
-from ..broker.catalog import ALL_APIS, DECLARED_APIS
+from ..broker.catalog import ALL_APIS
 from ..broker.group_messages import OffsetCommitResponse
 from ..broker.sasl_messages import (
     SASL_AUTHENTICATE,
@@ -268,8 +268,7 @@ class KafkaCodec:
 
 def refusal(key: int, request: Any, code: int, text: str) -> Any:
     """Return the native response that reports an error for everything in a native request."""
-    declared = DECLARED_APIS.get(key)
-    return (ERROR_RESPONSES[key] if declared is None else declared.refusal)(request, code, text)
+    return ERROR_RESPONSES[key](request, code, text)
 
 
 _PLANS: Final[dict[tuple[int, int, int], Plan]] = {}

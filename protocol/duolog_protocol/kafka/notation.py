@@ -1,4 +1,4 @@
-"""Parser for the notation that describes Kafka's messages in `layouts`.
+"""Parser for the notation that describes Kafka's messages in the declarations of APIs.
 
     message = field *("," field)
     field   = name type ["?"] ["@" versions] ["#" tag] ["=" default]
@@ -78,8 +78,8 @@ def _type_of(annotation: Any) -> str:
         return _LETTERS[annotation]
     origin, arguments = get_origin(annotation), get_args(annotation)
     if origin is Annotated:
-        notes = "".join(arguments[1:])
-        return notes if notes[0].isalpha() else _type_of(arguments[0]) + notes
+        notes = "".join([each for each in arguments[1:] if isinstance(each, str)])
+        return notes if notes[:1].isalpha() else _type_of(arguments[0]) + notes
     if origin in (UnionType, Union):
         return f"{_type_of(arguments[0])}?"
     if hasattr(annotation, "_fields"):
