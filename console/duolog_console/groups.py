@@ -12,10 +12,10 @@ from duolog.admin import any_group
 from duolog.admin.transactions import OPEN_STATES
 from duolog.brokers.coordinator_calls import Coordinators
 from duolog.values import OffsetSpec
+from duolog_cluster.operations.samples import Group, Offsets, read_offsets
 from duolog_protocol.broker import group_messages as gm
 
 from .calls import Call, Handler
-from .samples import Group, Offsets, read_offsets
 
 
 async def _groups(call: Call) -> Any:

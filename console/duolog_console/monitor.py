@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Final
@@ -18,20 +18,22 @@ from typing import Final
 from duolog import AuthorizationError, Error
 from duolog.values import ClusterDescription, ConfigValue, LogDirDescription, OffsetSpec
 from duolog_cluster.operations.cluster_state import read_problems, reason_of
-from duolog_protocol.broker.cluster_messages import Problem
-from duolog_registry.brokers import Brokers
-from duolog_registry.schemas import Json
-
-from .samples import (
+from duolog_cluster.operations.samples import (
     ANSWER_SECONDS,
     Group,
     Layout,
     Offsets,
+    growth_of,
+    lags_of,
     read_groups,
     read_layout,
     read_offsets,
     read_settings,
 )
+from duolog_protocol.broker.cluster_messages import Problem
+from duolog_registry.brokers import Brokers
+from duolog_registry.schemas import Json
+
 from .timeline import Event, ensemble_events, layout_events
 
 _PULSE_SECONDS: Final = 0.3
@@ -104,8 +106,7 @@ class Monitor:
 
     def lags(self, group: Group) -> Offsets:
         """Return the lag of each partition for which a group has an offset."""
-        ends = self.ends
-        return {tp: max(ends[tp] - at, 0) for tp, at in group.offsets.items() if tp in ends}
+        return lags_of(group.offsets, self.ends)
 
     async def refresh(self) -> None:
         """Read everything now, so that a user sees the effect of a change."""
@@ -180,9 +181,7 @@ class Monitor:
         self.ends = {tp: self.ends[tp] for tp in partitions if tp in self.ends} | ends
         seconds = time.monotonic() - self._counted_at
         if not self.failure and seconds > 0.5:
-            added: Counter[str] = Counter()
-            for tp, end in ends.items():
-                added[tp.topic] += max(end - self._counted.get(tp, end), 0)
+            added = growth_of(ends, self._counted)
             if self._counted_at:
                 rates = {name: added[name] / seconds for name in topics}
                 total = sum(rate for name, rate in rates.items() if not topics[name].is_internal)

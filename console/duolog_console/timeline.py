@@ -6,9 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from duolog_cluster.operations.cluster_state import counted
+from duolog_cluster.operations.samples import Layout
 from duolog_registry.schemas import Json
-
-from .samples import Layout
 
 Event = tuple[str, str]
 """The tone (good, bad, warn or info) and the text."""

@@ -11,12 +11,12 @@ from aiohttp import web
 from duolog import NewTopic, Producer, TopicPartition
 from duolog.core.cluster_metadata import TopicInfo
 from duolog.values import OffsetSpec
+from duolog_cluster.operations.samples import read_offsets
 from duolog_registry.schemas import Json
 
 from .calls import INT32_MAX, Call, Handler
 from .monitor import Monitor
 from .rendering import bytes_of
-from .samples import read_offsets
 from .scan import PARTITIONS_PER_STEP, Query, Scan, Unread
 
 _PAGE: Final = 50

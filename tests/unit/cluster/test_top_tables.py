@@ -14,7 +14,8 @@ from duolog.values import (
     ReplicaDescription,
     TopicDescription,
 )
-from duolog_cluster.cli.admin.top_tables import TOPICS, Sample, Table, tables, text_of
+from duolog_cluster.cli.admin.top_tables import TOPICS, Table, tables, text_of
+from duolog_cluster.operations.samples import Sample
 
 ZERO, ONE = TopicPartition("events", 0), TopicPartition("events", 1)
 INTERNAL = TopicPartition("__consumer_offsets", 0)

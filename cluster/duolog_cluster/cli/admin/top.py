@@ -17,24 +17,19 @@ from rich.console import Console
 from rich.live import Live
 from rich.text import Text
 
-from duolog import Admin, Error, GroupIdNotFoundError, TopicPartition
-from duolog.admin import any_group
-from duolog.values import GroupListing, OffsetSpec
-from duolog_protocol.errors import ConfigError, UnknownTopicOrPartitionError
+from duolog import Admin, Error
+from duolog_protocol.errors import ConfigError
 
+from ...operations.samples import Sample, take_sample
 from ..common import add_bootstrap, parser, run_async
 from ..common.credentials import client_arguments
 from ..common.notices import say
 from ..common.waiting import connected
-from .top_tables import Sample, tables, text_of
+from .top_tables import tables, text_of
 
 MIN_INTERVAL_S: Final = 0.2
 ONCE_S: Final = 1.0
 """Time over which `--once` measures the rates."""
-ANSWER_S: Final = 3.0
-"""Time without an answer after which a notice is shown."""
-PARALLEL_REQUESTS: Final = 8
-_ATTEMPTS: Final = 3
 
 
 def run(words: Sequence[str]) -> int:
@@ -84,49 +79,6 @@ async def _top(options: argparse.Namespace) -> None:
             await _print_repeatedly(options, admin)
         else:
             await _refresh(options, admin, console)
-
-
-async def take_sample(admin: Admin) -> Sample:
-    """Ask the brokers for everything that the tables show. Raises Error."""
-    for _ in range(_ATTEMPTS - 1):
-        try:
-            return await _take_sample(admin)
-        except (UnknownTopicOrPartitionError, GroupIdNotFoundError):
-            continue  # deleted since it was listed
-    return await _take_sample(admin)
-
-
-async def _take_sample(admin: Admin) -> Sample:
-    cluster = await admin.describe_cluster(timeout=ANSWER_S)
-    names = await admin.list_topics(timeout=ANSWER_S)
-    topics = await admin.describe_topics(names, timeout=ANSWER_S) if names else []
-    led = [
-        TopicPartition(topic.name, each.partition)
-        for topic in topics
-        for each in topic.partitions
-        if each.leader_id >= 0
-    ]
-    limit = asyncio.Semaphore(PARALLEL_REQUESTS)
-
-    async def offsets(which: int) -> dict[TopicPartition, int]:
-        found = await admin.list_offsets(dict.fromkeys(led, which), timeout=ANSWER_S) if led else {}
-        return {tp: each.offset for tp, each in found.items()}
-
-    async def committed(group: GroupListing) -> dict[TopicPartition, int]:
-        is_share = group.group_type == any_group.SHARE
-        async with limit:
-            return await any_group.positions(admin, group.group_id, ANSWER_S, is_share=is_share)
-
-    log_dirs = await admin.describe_log_dirs(timeout=ANSWER_S)
-    listed = await admin.list_consumer_groups(timeout=ANSWER_S)
-    groups = await any_group.describe_listed(admin, listed, ANSWER_S)
-    # The ends are read last, so that no committed offset is beyond them.
-    read = await asyncio.gather(*map(committed, listed))
-    starts = await offsets(OffsetSpec.EARLIEST)
-    ends = await offsets(OffsetSpec.LATEST)
-    time_s = asyncio.get_running_loop().time()
-    by_group = {each.group_id: found for each, found in zip(listed, read, strict=True)}
-    return Sample(time_s, cluster, topics, starts, ends, log_dirs, groups, by_group)
 
 
 async def _print_repeatedly(options: argparse.Namespace, admin: Admin) -> None:

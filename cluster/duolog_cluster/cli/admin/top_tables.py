@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
@@ -10,12 +10,8 @@ from rich.cells import cell_len, set_cell_size
 from rich.filesize import decimal
 
 from duolog import TopicPartition
-from duolog.values import (
-    ClusterDescription,
-    GroupDescription,
-    LogDirDescription,
-    TopicDescription,
-)
+
+from ...operations.samples import Sample, growth_of, lags_of
 
 MIN_NAME_WIDTH: Final = 12
 TEXTS: Final = ("address", "group", "kind", "role", "state", "topic")
@@ -23,22 +19,6 @@ TEXTS: Final = ("address", "group", "kind", "role", "state", "topic")
 _GAP: Final = "  "
 Rows = list[dict[str, Any]]
 """Rows of a table by the names of its columns, which are also the keys in JSON."""
-
-
-class Sample(NamedTuple):
-    """The state of the cluster at one moment."""
-
-    time_s: float
-    """Monotonic time."""
-    cluster: ClusterDescription
-    topics: Sequence[TopicDescription]
-    starts: dict[TopicPartition, int]
-    """Offset of the first record of each partition that has a leader."""
-    ends: dict[TopicPartition, int]
-    log_dirs: dict[int, tuple[LogDirDescription, ...]]
-    groups: Sequence[GroupDescription]
-    committed: dict[str, dict[TopicPartition, int]]
-    """Committed offsets of each group."""
 
 
 class Column(NamedTuple):
@@ -155,9 +135,9 @@ def _groups(sample: Sample, before: Sample | None) -> Rows:
         committed = sample.committed.get(group.group_id, {})
         known = None if before is None else before.committed.get(group.group_id)
         rates = _rates(sample, before, committed, known)
-        lags: defaultdict[str, int] = defaultdict(int)
-        for tp, offset in committed.items():
-            lags[tp.topic] += max(sample.ends.get(tp, offset) - offset, 0)
+        lags = dict.fromkeys([tp.topic for tp in committed], 0)
+        for tp, behind in lags_of(committed, sample.ends).items():
+            lags[tp.topic] += behind
         for topic, lag in lags.items() or [(None, None)]:
             rows.append(
                 {
@@ -179,15 +159,10 @@ def _rates(
     offsets: dict[TopicPartition, int],
     earlier: dict[TopicPartition, int] | None,
 ) -> Counter[str] | None:
-    """Return by how much the offsets of each topic grow per second.
-
-    An offset that has decreased, because a topic was created again, counts as unchanged.
-    """
+    """Return by how much the offsets of each topic grow per second."""
     if before is None or earlier is None:
         return None
-    growth: Counter[str] = Counter()
-    for tp, offset in offsets.items():
-        growth[tp.topic] += max(offset - earlier.get(tp, offset), 0)
+    growth = growth_of(offsets, earlier)
     seconds = sample.time_s - before.time_s
     return Counter({topic: round(count / seconds) for topic, count in growth.items()})
 
