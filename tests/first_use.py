@@ -26,7 +26,9 @@ from pathlib import Path
 
 from duolog import Producer, ZkClient
 from duolog_cluster.testing.blocking import BlockingCluster
-from tests.integration.cli.test_installation import ROOT, readme_test, run
+from tests.integration.cli.installation_support import readme_test, run
+
+from .harness import ROOT
 
 COUNT = 100
 MAX_SECONDS = 10

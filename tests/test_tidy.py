@@ -282,6 +282,15 @@ def test_no_unfinished_code_is_marked() -> None:
             assert found is None, f"{path.relative_to(ROOT)}: {found and found[0]}"
 
 
+def test_tests_import_no_other_test_and_no_benchmark() -> None:
+    """Shared parts belong in `tests/harness`, or in a module `*_support.py` beside the tests."""
+    for path in tracked():
+        if path.suffix == ".py" and path.relative_to(ROOT).parts[0] in ("tests", "bench"):
+            for name in imports(path):
+                assert not re.search(r"(^|\.)test_", name), f"{path.relative_to(ROOT)}: {name}"
+                assert not is_below(name, "bench") or path.is_relative_to(ROOT / "bench"), path
+
+
 def test_tests_do_not_sleep() -> None:
     # `asyncio.sleep(0)` is allowed: it only lets other tasks run.
     nap = re.compile(r"\btime\.sleep\b|\basyncio\.sleep\b(?!\(0\))")

@@ -14,7 +14,7 @@ from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import Error
 from tests.harness.waits import until
 
-from .test_command import Shell
+from .shell_support import Shell
 
 pytestmark = pytest.mark.one_loop
 

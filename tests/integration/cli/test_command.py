@@ -6,13 +6,11 @@ Tests that need a separate process (Ctrl-C, a terminal) are in `test_processes` 
 from __future__ import annotations
 
 import asyncio
-import io
 import json
 import socket
 import sys
-from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import pytest
 
@@ -22,69 +20,9 @@ from duolog.values import ConsumerRecord
 from duolog_cluster.__main__ import main
 from duolog_cluster.cli.common import table
 from duolog_cluster.cli.records.consume import formatter
-from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import ConfigError
 
-
-class Done(NamedTuple):
-    """The result of a command."""
-
-    code: int
-    out: str
-    errors: str
-
-
-def without_notices(errors: str) -> str:
-    """Return stderr without the notices of a command that had to wait on a busy machine."""
-    lines = errors.splitlines(keepends=True)
-    return "".join([each for each in lines if not each.startswith("duolog: waiting for ")])
-
-
-class Shell:
-    """Runs commands against one cluster."""
-
-    def __init__(
-        self,
-        cluster: Cluster,
-        capsys: pytest.CaptureFixture[str],
-        monkeypatch: pytest.MonkeyPatch,
-        scratch: Path,
-    ) -> None:
-        self.cluster = cluster
-        self.scratch = scratch
-        self._capsys = capsys
-        self._monkeypatch = monkeypatch
-
-    async def try_(self, *words: str, given: bytes = b"") -> Done:
-        source = self.scratch / "stdin"
-        source.write_bytes(given)
-        with source.open("rb") as stream:
-            self._monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(stream))
-            self._capsys.readouterr()
-            code = await asyncio.to_thread(main, words)
-        out, errors = self._capsys.readouterr()
-        return Done(code, out, without_notices(errors))
-
-    async def __call__(self, *words: str, given: bytes = b"") -> str:
-        done = await self.try_(*words, given=given)
-        assert done.code == 0, (words, done)
-        return done.out
-
-    async def fails(self, *words: str, given: bytes = b"") -> str:
-        done = await self.try_(*words, given=given)
-        assert done.code == 1, (words, done)
-        assert done.errors.startswith("duolog: ") and done.errors.count("\n") == 1, done
-        return done.errors
-
-
-@pytest.fixture
-async def duolog(
-    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> AsyncIterator[Shell]:
-    async with Cluster(broker_settings={"auto_create_topics_enable": False}) as cluster:
-        monkeypatch.setenv("DUOLOG_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
-        monkeypatch.setenv("DUOLOG_ZOOKEEPER", cluster.zookeeper)
-        yield Shell(cluster, capsys, monkeypatch, tmp_path)
+from .shell_support import Shell
 
 
 async def records(duolog: Shell, topic: str, count: int) -> list[ConsumerRecord]:

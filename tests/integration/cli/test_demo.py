@@ -13,9 +13,6 @@ import pytest
 from duolog_cluster import demo
 from duolog_cluster.demo import Sequences
 from duolog_cluster.testing.cluster import Cluster
-from tests.integration.cli.test_processes import source_roots
-
-__all__ = ["source_roots"]
 
 
 def sequences() -> Sequences:

@@ -21,12 +21,10 @@ from kbroker.settings.kafka_settings import markdown, row_of
 from kbroker.settings.security_config import listener_security
 from zkserver.zoo_config import ZooSettings
 
+from .process_support import pairs
+
 ROOT = Path(__file__).resolve().parents[3]
 THREE = "node.id=0 controller.quorum.voters=2@localhost:3,0@localhost:1,1@localhost:2"
-
-
-def pairs(text):
-    return dict(each.split("=", 1) for each in text.split())
 
 
 def node_of(text, data):

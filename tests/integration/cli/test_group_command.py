@@ -15,9 +15,8 @@ from duolog_protocol.errors import ConfigError
 from kbroker.server.metrics.endpoint import labels
 from kbroker.server.metrics.shares import share_rows
 
-from .test_command import Shell, duolog
+from .shell_support import Shell
 
-__all__ = ["duolog"]
 FIRST_MS = 1_700_000_000_000
 
 

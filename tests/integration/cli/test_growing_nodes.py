@@ -14,8 +14,8 @@ from duolog_protocol.errors import ConfigError
 from kbroker.settings.kafka_config import KafkaSettings
 from tests.harness.processes import free_ports
 from tests.harness.waits import until
-from tests.integration.cli.test_existing_settings import pairs
-from tests.integration.cli.test_run_and_server import started
+
+from .process_support import in_background, pairs
 
 pytestmark = pytest.mark.one_loop
 
@@ -37,7 +37,7 @@ async def warnings_of(*nodes):
 
 def server(data, text, *more, **variables):
     words = [f"--override={each}" for each in text.split()]
-    return started(
+    return in_background(
         "duolog", "server", "--data", str(data), "--port", "0", *words, *more, **variables
     )
 

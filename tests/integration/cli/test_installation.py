@@ -6,15 +6,16 @@ The wheel is built from the source distribution, so this tests both.
 from __future__ import annotations
 
 import os
-import re
-import subprocess
 import sys
 import tarfile
 from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[3]
+from tests.harness import ROOT
+
+from .installation_support import readme_test, run
+
 TEST = """
 import kbroker
 from confluent_kafka import Producer
@@ -26,27 +27,6 @@ def test_the_installed_plugin_starts_the_installed_broker(duolog_cluster):
     producer.produce("orders", b"x")
     assert producer.flush(20) == 0
 """
-
-
-def readme_test() -> str:
-    """Return the test file that the README shows."""
-    text = (ROOT / "README.md").read_text()
-    (found,) = re.findall(r"```python\n(# test_shop.py.*?)```", text, re.DOTALL)
-    return found
-
-
-def run(*words: str | Path, directory: Path, environment: dict[str, str] | None = None) -> str:
-    done = subprocess.run(
-        [str(word) for word in words],
-        cwd=directory,
-        env=environment,
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=120,
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
 
 
 @pytest.fixture(scope="module")

@@ -13,10 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cli.test_processes import source_roots
-from tests.integration.cli.test_up import SECONDS, is_alive, ready, started
-
-__all__ = ["source_roots"]
+from .process_support import SECONDS, is_alive, ready, started
 
 INTERRUPTED_IMPORT = """
 import os, signal, sys

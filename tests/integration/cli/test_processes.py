@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import signal
 import socket
 import subprocess
@@ -15,15 +14,6 @@ import pytest
 
 from duolog import Admin, NewTopic, Producer
 from duolog_cluster.launch.processes import Daemon, Pair, kbroker, zkserver
-
-ROOTS = ["protocol", "runtime", "client", "zkserver", "kbroker", "cluster"]
-ROOT = Path(__file__).resolve().parents[3]
-
-
-@pytest.fixture(autouse=True)
-def source_roots(monkeypatch: pytest.MonkeyPatch) -> None:
-    path = os.pathsep.join(str(ROOT / each) for each in ROOTS)
-    monkeypatch.setenv("PYTHONPATH", path)
 
 
 @pytest.fixture

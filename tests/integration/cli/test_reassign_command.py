@@ -11,7 +11,7 @@ from duolog_cluster.cli.admin.reassignment_plan import balanced, plan_text, read
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import Error
 from tests.harness.waits import until
-from tests.integration.kbroker.test_replication import values_in
+from tests.integration.kbroker.support import values_in
 
 KEY = TopicPartition("t", 0)
 

@@ -5,12 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import json
-import os
-import re
 import signal
-import subprocess
-import sys
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -21,25 +16,17 @@ from duolog_cluster.cli.servers import fault, kafka_tools
 from duolog_cluster.testing.blocking import BlockingCluster
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import NoAuthError
+from tests.harness.documents import blocks
+
+from .process_support import in_background
 
 ROOT = Path(__file__).resolve().parents[3]
-PATH = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-
-
-@contextmanager
-def started(*command, **variables):
-    environ = os.environ | variables | {"PATH": PATH}
-    with subprocess.Popen(command, env=environ, stdout=subprocess.PIPE, text=True) as process:
-        try:
-            yield process
-        finally:
-            process.terminate()
 
 
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 7), (signal.SIGKILL, -9)])
 def test_run_leaves_nothing_after_a_signal(tmp_path, number, status):
     script = "trap 'exit 7' TERM; tail -f /dev/null & echo $KAFKA_BOOTSTRAP_SERVERS; wait"
-    with started("duolog", "run", "--", "sh", "-c", script, TMPDIR=str(tmp_path)) as run:
+    with in_background("duolog", "run", "--", "sh", "-c", script, TMPDIR=str(tmp_path)) as run:
         assert run.stdout.readline().startswith("127.0.0.1:")
         run.send_signal(number)
         run.communicate(timeout=30)  # the output ends with the last process
@@ -48,10 +35,8 @@ def test_run_leaves_nothing_after_a_signal(tmp_path, number, status):
 
 @pytest.mark.long
 def test_the_example_of_faults_runs():
-    (script,) = re.findall(
-        r"```sh\n(.*?)```", (ROOT / "docs/test/any-language.md").read_text(), re.S
-    )
-    with started("sh", "-c", script) as run:
+    (script,) = blocks((ROOT / "docs/test/any-language.md").read_text(), "sh")
+    with in_background("sh", "-c", script) as run:
         assert (run.communicate(timeout=90)[0], run.returncode) == ("before\nafter\n", 0)
 
 
@@ -71,7 +56,7 @@ async def test_the_image_keeps_its_records_and_closes_its_znodes(tmp_path, capsy
         "KAFKA_SUPER_USERS": "User:ANONYMOUS",
     }
     for offset, (number, status) in enumerate([(signal.SIGKILL, -9), (signal.SIGTERM, 0)]):
-        with started("duolog", "server", "--image", **variables) as server:
+        with in_background("duolog", "server", "--image", **variables) as server:
             ready = json.loads(server.stdout.readline())
             address = f"127.0.0.1:{ready['port']}"
             async with (
@@ -103,7 +88,7 @@ async def skip_without_ipv6():
 async def test_a_listener_on_localhost_serves_ipv6(tmp_path):
     await skip_without_ipv6()
     options = "--data", str(tmp_path), "--override", "listeners=PLAINTEXT://localhost:0"
-    with started("duolog", "server", *options) as server:
+    with in_background("duolog", "server", *options) as server:
         port = json.loads(server.stdout.readline())["port"]
         _, writer = await asyncio.open_connection("::1", port)
         assert writer.get_extra_info("peername")[:2] == ("::1", port)
@@ -115,7 +100,7 @@ async def test_a_listener_on_localhost_serves_ipv6(tmp_path):
 async def test_up_takes_topics_and_settings_and_serves_ipv6():
     await skip_without_ipv6()
     options = "--topic", "orders:3", "--override", "log.retention.hours=1"
-    with started("duolog", "up", "--port", "0", "--json", *options) as up:
+    with in_background("duolog", "up", "--port", "0", "--json", *options) as up:
         ready = json.loads(up.stdout.readline().replace("127.0.0.1", "[::1]"))
         async with (
             Admin(bootstrap_servers=ready["bootstrap_servers"]) as admin,
@@ -152,7 +137,7 @@ def test_faults_and_guessed_spellings_work_in_a_shell():
         duolog --help 2>&1 | true
     """
     options = "--faults", "--topic", "t:retention.ms=60000", "--num-partitions", "3"
-    with started("duolog", "run", *options, "sh", "-ec", script) as run:
+    with in_background("duolog", "run", *options, "sh", "-ec", script) as run:
         assert run.communicate(timeout=90)[0].splitlines() == [
             "t exists",
             "trace=7 a",
@@ -166,7 +151,7 @@ def test_faults_and_guessed_spellings_work_in_a_shell():
 @pytest.mark.long
 def test_chaos_names_its_faults_when_the_command_fails(capfd):
     script = "echo a | duolog produce t && duolog consume t -e && false"
-    with started("duolog", "run", "--topic", "t", "--chaos", "2", "sh", "-c", script) as run:
+    with in_background("duolog", "run", "--topic", "t", "--chaos", "2", "sh", "-c", script) as run:
         assert (run.communicate(timeout=90)[0], run.returncode) == ("a\n", 1)
     printed = capfd.readouterr().err
     assert "--chaos=2 repeats them" in printed and "Produce 1 for 't'" in printed

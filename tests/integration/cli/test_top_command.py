@@ -15,9 +15,7 @@ import termios
 from duolog import Producer
 from tests.harness.waits import until
 
-from .test_command import Shell, duolog
-
-__all__ = ["duolog"]
+from .shell_support import Shell
 
 
 async def test_tables_are_printed_once(duolog: Shell) -> None:

@@ -9,9 +9,7 @@ import pytest
 from duolog import Producer, ProducerFencedError
 from duolog_cluster.__main__ import main
 
-from .test_command import Shell, duolog
-
-__all__ = ["duolog"]
+from .shell_support import Shell
 
 
 async def test_a_transaction_that_blocks_readers_is_found_and_aborted(duolog: Shell) -> None:

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import signal
 import socket
 import subprocess
-import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from multiprocessing.connection import wait
 from pathlib import Path
 from typing import Any
@@ -21,47 +18,9 @@ from duolog import Admin, ConfigError, Consumer, Producer, ZkClient
 from duolog.values import PartitionDescription
 from duolog_cluster.launch.processes import Pair
 from duolog_cluster.operations.zk_words import state_of
-from tests.integration.cli.test_command import without_notices
-from tests.integration.cli.test_processes import source_roots
 
-__all__ = ["source_roots"]
-
-SECONDS = 60
-
-
-@contextmanager
-def started(*words: str, temporary: Path | None = None) -> Iterator[subprocess.Popen[str]]:
-    """Start a `duolog` process, and kill it at the end if it still runs."""
-    environment = dict(os.environ)
-    if temporary is not None:
-        environment["TMPDIR"] = str(temporary)
-    process = subprocess.Popen(
-        [sys.executable, "-m", "duolog_cluster", *words],
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        env=environment,
-    )
-    try:
-        yield process
-    finally:
-        if process.poll() is None:
-            process.kill()
-        process.communicate()
-
-
-def is_alive(pid: int) -> bool:
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return False
-    return True
-
-
-def first_line(process: subprocess.Popen[str]) -> str:
-    assert process.stdout is not None
-    return process.stdout.readline()
+from .process_support import SECONDS, first_line, is_alive, ready, started
+from .shell_support import without_notices
 
 
 def next_report(process: subprocess.Popen[str]) -> str:
@@ -71,12 +30,6 @@ def next_report(process: subprocess.Popen[str]) -> str:
         if without_notices(line):
             return line
     return ""
-
-
-def ready(process: subprocess.Popen[str]) -> Any:
-    line = first_line(process)
-    assert line, process.communicate(timeout=SECONDS)
-    return json.loads(line)
 
 
 async def send(servers: str, value: bytes) -> int:

@@ -13,12 +13,10 @@ from collections.abc import Collection, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from tests.harness.documents import blocks, commands
+
 SECONDS = 90
 PROGRAMS = {"zkserver": "zkserver", "kbroker": "kbroker", "duolog": "duolog_cluster"}
-
-
-def blocks(document: Path, kind: str) -> list[str]:
-    return re.findall(rf"```{kind}\n(.*?)```", document.read_text(), re.DOTALL)
 
 
 def free_prefix(taken: Collection[str]) -> str:
@@ -40,7 +38,7 @@ class Machine:
     def __init__(self, directory: Path, document: Path, prefixes: Sequence[str]) -> None:
         """`prefixes` are the first digits of the document's ports. One digit or `$` follows."""
         self.directory = directory
-        self._document = document
+        self._document = document.read_text()
         self.prefixes: dict[str, str] = {}
         for each in prefixes:
             self.prefixes[each] = free_prefix(self.prefixes.values())
@@ -62,7 +60,7 @@ class Machine:
             if "/" not in name:
                 (self.directory / name).write_text(self.here(text))
         text = "".join(blocks(self._document, "console"))
-        examples = re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", text, re.MULTILINE)
+        examples = commands(text)
         for command, expected in examples:
             printed = self.run(command).rstrip("\n")
             printed += "\n" * bool(printed)

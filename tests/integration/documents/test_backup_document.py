@@ -7,11 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cli.test_processes import source_roots
-
 from .machine import Machine
-
-__all__ = ["source_roots"]
 
 DOCUMENT = Path(__file__).resolve().parents[3] / "docs/operate/backup.md"
 

@@ -15,8 +15,9 @@ import pytest
 from duolog_cluster.testing.cluster import Cluster, Member
 from duolog_runtime.config import load_config
 from kbroker.config import BrokerConfig
+from tests.harness.documents import blocks, commands
 from tests.harness.waits import until
-from tests.integration.cli.test_command import Shell
+from tests.integration.cli.shell_support import Shell
 
 TEXT = (Path(__file__).resolve().parents[3] / "docs/operate/kbroker-cluster.md").read_text()
 
@@ -51,7 +52,7 @@ class Containers(Cluster):
 async def test_the_commands_print_what_the_document_shows(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    examples = re.findall(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", TEXT, re.MULTILINE)
+    examples = commands(TEXT)
     assert len(examples) >= 15
     monkeypatch.chdir(tmp_path)
     async with Containers(brokers=3) as cluster:
@@ -77,6 +78,6 @@ async def test_the_commands_print_what_the_document_shows(
 
 
 def test_the_settings_for_several_machines_are_valid() -> None:
-    (text,) = re.findall(r"```toml\n(.*?)```", TEXT, re.DOTALL)
+    (text,) = blocks(TEXT, "toml")
     (config,) = load_config((BrokerConfig,), ["--config", "x"], {}, "KBROKER_", lambda _: text)
     assert [each.host for each in config.advertised().values()] == ["kafka1.example"]

@@ -4,25 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import re
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from duolog import Admin, Consumer, ZkClient
 from duolog_cluster.testing.cluster import Cluster
-
-ROOT = Path(__file__).resolve().parents[3]
-
-
-def programs_of(document: str) -> list[dict[str, Any]]:
-    """The names that each Python program of a document defines."""
-    found: list[dict[str, Any]] = []
-    for program in re.findall(r"```python\n(.*?)```", (ROOT / document).read_text(), re.DOTALL):
-        names: dict[str, Any] = {"__name__": "example"}
-        exec(compile(program, document, "exec"), names)
-        found.append(names)
-    return found
+from tests.harness import ROOT
+from tests.harness.documents import blocks, programs_of
 
 
 async def test_the_examples_of_consumer_groups_run(capsys: pytest.CaptureFixture[str]) -> None:
@@ -92,7 +81,7 @@ def test_the_example_for_kafka_programs_runs(capsys: pytest.CaptureFixture[str])
 
 async def test_the_examples_of_the_recipes_run() -> None:
     text = (ROOT / "docs/use/zk-recipes.md").read_text()
-    programs = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    programs = blocks(text, "python")
     assert len(programs) == 7
     for program in programs:
         (name,) = re.findall(r"^async def (\w+)\(zk", program, re.MULTILINE)
@@ -108,7 +97,7 @@ async def test_the_examples_of_the_recipes_run() -> None:
 
 def test_the_examples_of_the_simulation_run() -> None:
     text = (ROOT / "docs/test/simulation.md").read_text()
-    programs = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    programs = blocks(text, "python")
     assert len(programs) == 3
     for program in programs:
         exec(compile(program, "simulation.md", "exec"), {"__name__": "simulation"})

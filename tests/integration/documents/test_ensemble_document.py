@@ -8,13 +8,10 @@ from pathlib import Path
 import pytest
 
 from duolog_runtime.config import load_config
-from tests.integration.cli.test_processes import source_roots
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
 
 from .machine import Machine, blocks
-
-__all__ = ["source_roots"]
 
 ROOT = Path(__file__).resolve().parents[3]
 DOCUMENT = ROOT / "docs/operate/zkserver-ensemble.md"

@@ -1,7 +1,6 @@
 """The programs in `examples` print what their README shows."""
 
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from duolog_cluster.testing.blocking import BlockingCluster
+from tests.harness.documents import commands
 from tests.harness.waits import until
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -35,7 +35,7 @@ def shell(command):
 
 def run_section(title):
     section = TEXT.split(f"## {title}\n")[1].split("\n## ")[0]
-    examples = re.findall(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", section, re.MULTILINE)
+    examples = commands(section)
     assert examples
     for command, expected in examples:
         assert shell(command) == expected, command

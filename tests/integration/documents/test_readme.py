@@ -8,8 +8,8 @@ import re
 import pytest
 
 from duolog_cluster.testing.cluster import Cluster
-
-from .test_documents import ROOT, programs_of
+from tests.harness import ROOT
+from tests.harness.documents import programs_of
 
 
 async def test_the_programs_run(capsys: pytest.CaptureFixture[str]) -> None:

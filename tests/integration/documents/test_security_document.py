@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 import shlex
 import subprocess
 import sys
@@ -16,8 +15,8 @@ from duolog import read_client_config
 from duolog_cluster.__main__ import main
 from duolog_cluster.launch.processes import Pair
 from duolog_cluster.testing.blocking import BlockingCluster
-
-from .test_documents import ROOT, programs_of
+from tests.harness import ROOT
+from tests.harness.documents import commands, programs_of
 
 GUIDE = "docs/operate/security.md"
 
@@ -51,10 +50,8 @@ def duolog(up, monkeypatch, capsys):
 
 
 def test_the_commands_and_the_program_of_the_guide_run(up, duolog):
-    (session,) = re.findall(r"(?s)```console\n(.*?)```", (ROOT / GUIDE).read_text())
-    for step in session.split("$ duolog ")[1:]:
-        line, _, expected = step.partition("\n")
-        assert duolog(line) == expected
+    for line, expected in commands((ROOT / GUIDE).read_text()):
+        assert duolog(line.removeprefix("duolog ")) == expected
     program = programs_of(GUIDE)[0]["topics_of_alice"]
     assert asyncio.run(program(up["bootstrap_servers"], "secret")) == ["orders"]
 

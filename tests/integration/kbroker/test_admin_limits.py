@@ -9,9 +9,9 @@ from duolog_protocol.broker.admin_messages import NewPartitions
 from duolog_protocol.broker.broker_messages import NewTopicRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.server.control.admin_queue import Job
-from tests.integration.kbroker.test_kafka_responses import create
-from tests.integration.kbroker.test_malformed_requests import connection
 from tests.unit.protocol.kafka.oracle import Codec
+
+from .support import connection, create
 
 pytestmark = pytest.mark.one_loop
 

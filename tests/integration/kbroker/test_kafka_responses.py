@@ -11,9 +11,10 @@ from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.broker.admin_messages import ConfigSource
 from duolog_protocol.error_codes import KafkaErrorCode
-from tests.integration.kbroker.test_malformed_requests import connection
-from tests.unit.kbroker.server.network.test_kafka_connections import Client, produce
+from tests.unit.kbroker.server.network.kafka_support import Client, produce
 from tests.unit.protocol.kafka.oracle import Codec
+
+from .support import connection, create
 
 FAR_AHEAD_MS = 1 << 50
 
@@ -22,21 +23,6 @@ FAR_AHEAD_MS = 1 << 50
 async def client() -> AsyncIterator[Client]:
     async with Cluster() as cluster, connection(cluster) as found:
         yield found
-
-
-async def create(
-    client: Client, name: str, *, version: int = 7, validate_only: bool = False, **configs: str
-) -> dict[str, Any]:
-    topic = {
-        "Name": name,
-        "NumPartitions": 3,
-        "ReplicationFactor": -1,
-        "Assignments": [],
-        "Configs": [{"Name": k.replace("_", "."), "Value": v} for k, v in configs.items()],
-    }
-    body = {"Topics": [topic], "timeoutMs": 10_000, "validateOnly": validate_only}
-    (made,) = (await client.ask(Codec(19, version), body))["Topics"]
-    return made  # type: ignore[no-any-return]
 
 
 async def test_a_created_topic_is_described(client: Client) -> None:

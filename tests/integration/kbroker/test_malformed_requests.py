@@ -18,7 +18,7 @@ from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.server.network.limited_log import MAX_LINES
 from tests.harness.waits import until
-from tests.unit.kbroker.server.network.test_kafka_connections import (
+from tests.unit.kbroker.server.network.kafka_support import (
     API_VERSIONS,
     FETCH,
     HELLO,
@@ -31,6 +31,8 @@ from tests.unit.kbroker.server.network.test_kafka_connections import (
     values,
 )
 from tests.unit.protocol.kafka.oracle import Codec, is_flexible, sample_request, varint
+
+from .support import connection
 
 MAX_BYTES = 2_000_000
 SETTINGS = {
@@ -48,15 +50,6 @@ CUTS, CHANGES, LENGTHS = 3, 3, 3
 async def cluster() -> AsyncIterator[Cluster]:
     async with asyncio.timeout(100), Cluster(broker_settings=SETTINGS) as found:
         yield found
-
-
-@asynccontextmanager
-async def connection(cluster: Cluster) -> AsyncIterator[Client]:
-    client = Client(*await asyncio.open_connection("127.0.0.1", cluster.brokers[0].port))
-    try:
-        yield client
-    finally:
-        client.writer.transport.abort()
 
 
 async def response_to(cluster: Cluster, data: bytes) -> bytes:

@@ -8,10 +8,12 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition
+from duolog import Admin, NewTopic, Producer, TopicPartition
 from duolog_cluster.testing.cluster import Cluster, Member
 from kbroker.controller.metadata_image import PartitionImage
 from tests.harness.waits import until
+
+from .support import values_in
 
 SETTINGS = {"zookeeper_session_timeout_ms": 40_000, "min_insync_replicas": 2}
 """No session expires in these tests, and no record is acknowledged by one broker alone."""
@@ -41,15 +43,6 @@ def leader_of(cluster: Cluster) -> Member:
 
 async def until_all_in_sync(cluster: Cluster) -> None:
     await until(lambda: all(len((state(each) or ((),) * 5)[3]) == 3 for each in cluster.brokers))
-
-
-async def values_in(cluster: Cluster, count: int) -> list[bytes | None]:
-    async with Consumer(
-        bootstrap_servers=cluster.bootstrap_servers, auto_offset_reset="earliest"
-    ) as consumer:
-        consumer.assign([TopicPartition("t", 0)])
-        async with asyncio.timeout(30):
-            return [(await anext(consumer)).value for _ in range(count)]
 
 
 async def test_killed_leaders_lose_nothing_and_return_into_the_isr(cluster: Cluster) -> None:

@@ -19,8 +19,7 @@ from duolog_protocol.batches.records import iter_headers
 from duolog_protocol.batches.varints import encode_varint
 from tests.harness.waits import until
 from tests.unit.kbroker.storage.compaction_support import keyed
-from tests.unit.protocol.batches.test_old_message_sets import MAGIC_1
-from tests.unit.protocol.batches.test_record_decoding import around
+from tests.unit.protocol.batches.batch_samples import MAGIC_1, around
 
 pytestmark = pytest.mark.one_loop
 RELEASED = Path(__file__).parents[2] / "data" / "kbroker-24301de" / "table-0"

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import os
 import re
 import struct
 from collections.abc import AsyncIterator
@@ -25,16 +24,8 @@ from tests.harness.tls_files import client_context, copy_tls_files
 from zkserver.config import FOUR_LETTER_WORDS, ServerConfig
 from zkserver.server.commands import COMMANDS
 
-ROOTS = ["protocol", "runtime", "client", "zkserver", "kbroker", "cluster"]
-ROOT = Path(__file__).resolve().parents[3]
 ALL = ["--http-port", "0", "--four-letter-words", "*"]
 NOT_ALLOWED = "{} is not executed because it is not in the whitelist.\n"
-
-
-@pytest.fixture(autouse=True)
-def source_roots(monkeypatch: pytest.MonkeyPatch) -> None:
-    path = os.pathsep.join(str(ROOT / each) for each in ROOTS)
-    monkeypatch.setenv("PYTHONPATH", path)
 
 
 @contextlib.asynccontextmanager

@@ -18,17 +18,11 @@ from duolog import ZkClient
 from duolog_cluster.launch.processes import zkserver
 from duolog_protocol.errors import SessionExpiredError
 from duolog_protocol.types import epoch_of
+from tests.harness.documents import blocks, commands
 from tests.unit.zkserver import zookeeper_support as golden
 from tests.unit.zkserver.tools_support import make_directory, run
 
-ROOTS = ["protocol", "runtime", "client", "zkserver", "kbroker", "cluster"]
 ROOT = Path(__file__).resolve().parents[3]
-
-
-@pytest.fixture(autouse=True)
-def source_roots(monkeypatch: pytest.MonkeyPatch) -> None:
-    path = os.pathsep.join(str(ROOT / each) for each in ROOTS)
-    monkeypatch.setenv("PYTHONPATH", path)
 
 
 @pytest.mark.parametrize("scenario", ["plain", "sessions", "types", "acls", "ensemble"])
@@ -123,8 +117,8 @@ def test_the_examples_of_the_document(tmp_path: Path) -> None:
     shim.chmod(0o755)
     document = (ROOT / "docs/operate/zkserver-tools.md").read_text()
     count = 0
-    for block in re.findall(r"```console\n(.*?)```", document, re.DOTALL):
-        for command, expected in re.findall(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", block, re.MULTILINE):
+    for block in blocks(document, "console"):
+        for command, expected in commands(block):
             done = subprocess.run(
                 ["sh", "-c", command],
                 cwd=tmp_path,

@@ -12,10 +12,7 @@ from duolog_cluster.launch.processes import DaemonFailedError, ZkEnsemble, zkser
 from duolog_cluster.launch.zk_members import free_ports, members_in
 from duolog_cluster.operations.zk_words import Reach
 from duolog_protocol.errors import ConfigError
-from tests.integration.cli.test_processes import source_roots
 from tests.unit.zkserver.tools_support import run
-
-__all__ = ["source_roots"]
 
 SECONDS = 90
 

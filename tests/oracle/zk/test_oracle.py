@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
@@ -19,18 +18,11 @@ from .pair import Pair, batches
 from .programs import ALONE
 from .recorder import record_server
 
-ROOT = Path(__file__).resolve().parents[3]
-ROOTS = ("protocol", "runtime", "client", "zkserver", "kbroker", "cluster")
 PROGRAMS = 6
 needs_apache = pytest.mark.skipif(
     apache_support.problem() is not None,
     reason=apache_support.problem() or "Apache ZooKeeper is installed",
 )
-
-
-@pytest.fixture(autouse=True)
-def source_roots(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("PYTHONPATH", os.pathsep.join(str(ROOT / each) for each in ROOTS))
 
 
 @needs_apache

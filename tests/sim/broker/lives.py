@@ -31,8 +31,9 @@ from kbroker.controller.metadata_image import (
 from kbroker.partitions.purgatory import Purgatory
 from kbroker.partitions.topic_config import TopicConfig
 from kbroker.server.logs.log_cleaner import LogCleaner
-from kbroker.server.logs.log_manager import FAILED_SYNC_FILE, LogManager
+from kbroker.server.logs.log_manager import FAILED_SYNC_FILE
 from kbroker.server.replication.replica_manager import ReplicaManager
+from tests.harness.log_managers import log_manager
 from tests.sim.violation import Violation
 
 from .disk_lanes import DiskLanes
@@ -140,11 +141,10 @@ class BrokerLives(ABC):
         self.purgatory = Purgatory(1_000)
         self.log = RecordingLogger()
         self.halted: list[StorageError] = []
-        self.logs = LogManager(
+        self.logs = log_manager(
             self.disk,
             DIRECTORY,
             self.work,
-            defer=lambda callback: callback(),
             clock=self.clock,
             rng=random.Random(f"{self.seed} manager {self.epoch}"),
             log=self.log,

@@ -50,10 +50,10 @@ from kbroker.partitions.partition import IsrChange
 from kbroker.partitions.purgatory import Purgatory
 from kbroker.partitions.topic_config import TopicConfig
 from kbroker.server.apis.data_apis import DataApis
-from kbroker.server.logs.log_manager import LogManager
 from kbroker.server.replication.replica import Replica
 from kbroker.server.replication.replica_fetcher import FetchLimits, ReplicaFetcher
 from kbroker.server.replication.replica_manager import ReplicaManager
+from tests.harness.log_managers import log_manager
 from tests.sim.violation import Violation
 
 from .disk_lanes import DiskLanes
@@ -124,11 +124,10 @@ class Machine:
         self.changes: dict[TopicPartition, tuple[Replica, IsrChange]] = {}
         self.connections: dict[int, Connection] = {}
         self.fetchers: dict[int, ReplicaFetcher] = {}
-        self.logs = LogManager(
+        self.logs = log_manager(
             self.files,
             "/data",
             self.work,
-            defer=lambda callback: callback(),
             clock=self.clock,
             rng=random.Random(self.world.rng.random()),
             log=self.log,

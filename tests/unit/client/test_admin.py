@@ -24,8 +24,8 @@ from duolog_protocol.errors import (
 )
 from duolog_protocol.types import TopicPartition
 from tests.unit.client.fake_broker import Call, FakeCluster
-from tests.unit.client.test_consumer import fill
-from tests.unit.client.test_producer import QUICK
+
+from .records_support import QUICK, fill
 
 
 @pytest.fixture

@@ -11,7 +11,6 @@ import pytest
 from duolog.consumer import Consumer
 from duolog.core.delivery_errors import NoOffsetForPartitionError, RecordDecodeError
 from duolog.values import ConsumerRecord, OffsetAndTimestamp
-from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.broker import broker_messages as m
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import (
@@ -26,8 +25,9 @@ from duolog_protocol.errors import (
 )
 from duolog_protocol.types import TopicPartition
 from tests.harness.waits import until
-from tests.unit.client.fake_broker import Call, FakeCluster, FakePartition
-from tests.unit.client.test_producer import QUICK
+from tests.unit.client.fake_broker import Call, FakeCluster
+
+from .records_support import QUICK, fill
 
 T0 = TopicPartition("t", 0)
 
@@ -44,14 +44,6 @@ def consumer(cluster: FakeCluster, *topics: str, **settings: Any) -> Consumer:
     servers = f"127.0.0.1:{cluster.nodes[1].port}"
     settings = {**QUICK, "auto_offset_reset": "earliest", "fetch_max_wait_ms": 5_000, **settings}
     return Consumer(*topics, bootstrap_servers=servers, **settings)
-
-
-def fill(log: FakePartition, *values: bytes, first_ms: int = 1_000) -> None:
-    """Append one batch per value, with timestamps 1 ms apart."""
-    for value in values:
-        builder = BatchBuilder()
-        builder.append(first_ms + log.end_offset, b"k", value)
-        log.append(builder.build())
 
 
 def numbers(start: int, end: int) -> list[bytes]:

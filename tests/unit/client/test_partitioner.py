@@ -16,7 +16,7 @@ from duolog.core.zk_contenders import (
     sequence_of,
 )
 
-from .test_recipes import eventually, no_children
+from .recipes_support import eventually, no_children
 from .zk_support import Zk
 
 ITEMS = {"a", "b", "c", "d", "e"}

@@ -26,12 +26,7 @@ from duolog_protocol.errors import (
 from tests.harness.waits import until
 from tests.unit.client.fake_broker import Call, FakeCluster
 
-QUICK: dict[str, Any] = {
-    "retry_backoff_ms": 1,
-    "retry_backoff_max_ms": 5,
-    "reconnect_backoff_ms": 1,
-    "reconnect_backoff_max_ms": 5,
-}
+from .records_support import QUICK
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from duolog_protocol.apis import AnyApi
 from duolog_protocol.zk import zk_messages as zkm
 from tests.harness.waits import until
 
-from .test_recipes import KINDS, at_every_step, eventually, no_children
+from .recipes_support import KINDS, at_every_step, eventually, no_children
 from .zk_support import FaultyConnect, Zk, fault_at, no_faults
 
 

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime, timedelta
-from typing import Any
 
 import pytest
 
@@ -27,29 +25,8 @@ from duolog_protocol.apis import AnyApi
 from duolog_protocol.errors import ConnectionLostError, LockTimeoutError
 from duolog_protocol.zk import zk_messages as zkm
 
-from .zk_support import FaultyConnect, Zk, fault_at, no_faults
-
-KINDS = ["before", "after"]
-
-
-async def eventually(condition: Callable[[], Awaitable[bool]]) -> None:
-    while not await condition():  # noqa: ASYNC110
-        await asyncio.sleep(0)
-
-
-async def at_every_step(
-    server: Zk, kind: str, work: Callable[[ZkClient, int], Awaitable[Any]]
-) -> int:
-    """Call `work` repeatedly, with the connection broken at request 0, then 1, and so on."""
-    for step in range(200):
-        faults = FaultyConnect(fault_at(step, kind))
-        zk = await server.client(connect=faults)
-        await work(zk, step)
-        await zk.close()
-        if len(faults.sent) <= step:
-            return step
-    raise AssertionError("the faults never ended")
-
+from .recipes_support import KINDS, at_every_step, eventually, no_children
+from .zk_support import FaultyConnect, Zk, no_faults
 
 # ---- semaphore ---------------------------------------------------------------------------------
 
@@ -119,11 +96,6 @@ async def test_a_connection_lost_at_any_request_leaves_exactly_one_lease(kind: s
             await eventually(lambda: no_children(other, "/s-__lock__"))
 
         assert await at_every_step(server, kind, work) > 5
-
-
-async def no_children(zk: ZkClient, path: str) -> bool:
-    await zk.sync()
-    return await zk.get_children(path) == []
 
 
 async def test_cancelling_acquire_at_any_await_leaves_no_lease() -> None:

@@ -16,14 +16,16 @@ import pytest
 
 from duolog import NewTopic, TopicPartition, ZkClient
 from duolog_cluster.sim import NetworkFaults, SimCluster, SimMember, SimWorld
-from duolog_protocol.errors import ConnectionClosedError, Error, ReconfigDisabledError
+from duolog_protocol.errors import Error, ReconfigDisabledError
 from duolog_protocol.zk.txns import LEVEL_LAST
 from zkserver.server import zk_server
 from zkserver.zab.peer_config import PeerConfig
 
+from .sim_support import count_up, trouble
+
 ROOT = Path(__file__).resolve().parents[3]
 PRINT_HASHES = """
-from tests.unit.cluster.test_sim_cluster import trouble
+from tests.unit.cluster.sim_support import trouble
 from duolog_cluster.sim import SimWorld
 for seed in range(3):
     with SimWorld(seed) as world:
@@ -35,56 +37,6 @@ for seed in range(3):
 SUPER = ("digest", "super:secret")
 _DIGEST = base64.b64encode(hashlib.sha1(b"super:secret").digest()).decode()
 WITH_SUPER = {"super_digests": (f"super:{_DIGEST}",)}
-
-
-async def count_up(zk: ZkClient, acknowledged: list[int]) -> None:
-    """Write increasing numbers until cancelled. A write without a reply is not acknowledged."""
-    number = 0
-    while True:
-        number += 1
-        try:
-            await zk.set("/count", b"%d" % number, timeout=5.0)
-        except ConnectionClosedError:
-            return
-        except Error:
-            continue
-        acknowledged.append(number)
-
-
-async def trouble(world: SimWorld) -> None:
-    """Inject one fault after the other into the leader while a client writes."""
-    rng = world.rng
-    async with SimCluster(world, zk=3) as cluster, cluster.zk_client() as zk:
-        await zk.create("/count", b"0")
-        acknowledged: list[int] = []
-        writer = asyncio.create_task(count_up(zk, acknowledged))
-        for what in rng.sample(("kill", "power", "pause", "isolate", "disk"), 3):
-            await world.sleep(rng.uniform(0, 0.2))
-            leader = await cluster.until_zk_leader()
-            before = len(acknowledged)
-            match what:
-                case "kill":
-                    cluster.kill(leader)
-                case "power":
-                    cluster.lose_power(leader, lose_unsynced=rng.random() < 0.5)
-                case "pause":
-                    cluster.pause(leader)
-                case "isolate":
-                    cluster.isolate(leader)
-                case "disk":
-                    cluster.fill_disk(leader)
-            await world.sleep(rng.uniform(0, 3))
-            cluster.heal()
-            cluster.resume(leader)
-            cluster.free_disk(leader)
-            if not leader.is_running:
-                cluster.start(leader)
-            await cluster.until_zk_serves()
-            await cluster.until(lambda before=before: len(acknowledged) > before)
-        writer.cancel()
-        await zk.sync("/")
-        data, stat = await zk.get("/count")
-        assert int(data) >= acknowledged[-1] and stat.version >= len(acknowledged)
 
 
 @pytest.mark.parametrize("seed", range(12))

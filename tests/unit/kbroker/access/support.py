@@ -12,7 +12,23 @@ from duolog_protocol.errors import broker_error
 from duolog_runtime.broker_login import log_in
 from duolog_runtime.connection import connect
 from duolog_runtime.sasl_client import password_mechanism
-from tests.unit.protocol.kafka.oracle import Codec
+from tests.unit.protocol.kafka.oracle import Codec, covers
+
+VALUES = {
+    "ReplicaId": -1,
+    "SessionEpoch": -1,
+    "Acks": -1,
+    "ResourceType": 2,
+    "EndpointType": 1,
+    "TimeoutMs": 5000,
+    "timeoutMs": 5000,
+    "DurationFilter": -1,
+    "TransactionalIdPattern": None,
+    "IncludeClusterAuthorizedOperations": True,
+    "ForgottenTopicsData": [],
+    "AcknowledgementBatches": [],
+    **{name: [] for name in ("StatesFilter", "TypesFilter", "StateFilters", "ProducerIdFilters")},
+}
 
 
 def acl(text, user="alice", host="*"):
@@ -116,3 +132,25 @@ async def secured(directory, brokers=1, clock=None, **settings):
                 link.abort()
         assert "-secret" not in repr([each.log.records for each in cluster.brokers])
         assert not world.logged("request_failed", "error")
+
+
+async def set_quotas(world, entity, **values):
+    changes = [(key, value or 0, value is None) for key, value in values.items()]
+    request = m.AlterClientQuotasRequest([(list(entity.items()), changes)], False)
+    assert (await ask(world.admin, m.ALTER_CLIENT_QUOTAS, request)).entries[0].error_code == 0
+
+
+def body_of(fields, version, values):
+    def value_of(field, kind):
+        if kind.startswith("[]"):
+            return [value_of(field, kind[2:] or "{}")]
+        if kind == "{}":
+            return body_of(field["fields"], version, values)
+        simple = {"string": "x", "bytes": b"", "records": b"", "uuid": bytes(16), "bool": False}
+        return simple.get(kind, 0)
+
+    return {
+        each["name"]: values.get(each["name"], value_of(each, each["type"]))
+        for each in fields
+        if covers(each["versions"], version)
+    }

@@ -17,8 +17,7 @@ from kbroker.server.control.access_store import AccessStore
 from tests.harness.waits import until
 from tests.unit.protocol.kafka.oracle import MESSAGES, leaves
 
-from .support import acl, ask, new_topics, secured
-from .test_every_api import VALUES, body_of
+from .support import VALUES, acl, ask, body_of, new_topics, secured, set_quotas
 
 pytestmark = pytest.mark.one_loop
 ALL_TOPICS = kb.MetadataRequest(None, False, False)
@@ -41,12 +40,6 @@ def fetch(*topics):
 async def ask_kafka(link, key, version, **values):
     body = body_of(MESSAGES[key]["request"], version, VALUES | values)
     return await link.ask(key, version, **body)
-
-
-async def set_quotas(world, entity, **values):
-    changes = [(key, value or 0, value is None) for key, value in values.items()]
-    request = m.AlterClientQuotasRequest([(list(entity.items()), changes)], False)
-    assert (await ask(world.admin, m.ALTER_CLIENT_QUOTAS, request)).entries[0].error_code == 0
 
 
 async def visible(link):

@@ -16,9 +16,9 @@ from duolog_protocol.kafka.wire import topic_id_bytes
 from kbroker.access.permissions import PERMISSIONS
 from kbroker.server.network.api_table import Apis
 from tests.harness.waits import until
-from tests.unit.protocol.kafka.oracle import MESSAGES, Codec, covers, leaves
+from tests.unit.protocol.kafka.oracle import MESSAGES, Codec, leaves
 
-from .support import acl, ask, new_topics, secured
+from .support import VALUES, acl, ask, body_of, new_topics, secured
 
 pytestmark = pytest.mark.one_loop
 
@@ -62,39 +62,8 @@ FILTERED = {
     "DescribeCluster": "clusterauthorizedoperations",
 }
 """APIs that can answer without an error, with the fields that they then omit."""
-VALUES = {
-    "ReplicaId": -1,
-    "SessionEpoch": -1,
-    "Acks": -1,
-    "ResourceType": 2,
-    "EndpointType": 1,
-    "TimeoutMs": 5000,
-    "timeoutMs": 5000,
-    "DurationFilter": -1,
-    "TransactionalIdPattern": None,
-    "IncludeClusterAuthorizedOperations": True,
-    "ForgottenTopicsData": [],
-    "AcknowledgementBatches": [],
-    **{name: [] for name in ("StatesFilter", "TypesFilter", "StateFilters", "ProducerIdFilters")},
-}
 DENIALS = {29, 30, 31, 53}
 CODEC = KafkaCodec(ALL_APIS, lambda _id: "x")
-
-
-def body_of(fields, version, values):
-    def value_of(field, kind):
-        if kind.startswith("[]"):
-            return [value_of(field, kind[2:] or "{}")]
-        if kind == "{}":
-            return body_of(field["fields"], version, values)
-        simple = {"string": "x", "bytes": b"", "records": b"", "uuid": bytes(16), "bool": False}
-        return simple.get(kind, 0)
-
-    return {
-        each["name"]: values.get(each["name"], value_of(each, each["type"]))
-        for each in fields
-        if covers(each["versions"], version)
-    }
 
 
 def forms(api, topic_id="", **changed):

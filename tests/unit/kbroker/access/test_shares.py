@@ -8,8 +8,7 @@ from duolog_protocol.broker import group_messages as group
 from duolog_protocol.broker import share_messages as m
 from duolog_protocol.errors import InvalidRequestError
 
-from .support import acl, ask, new_topics, secured
-from .test_enforcement import set_quotas
+from .support import acl, ask, new_topics, secured, set_quotas
 
 pytestmark = pytest.mark.one_loop
 GROUP = acl("ALLOW ALL GROUP g")

@@ -6,7 +6,13 @@ import random
 from typing import NamedTuple
 
 from duolog_protocol.batches.compression import Codec
-from duolog_protocol.batches.records import BatchBuilder
+from duolog_protocol.batches.records import BatchBuilder, encode_batch_header
+
+MAGIC_0 = bytes.fromhex("0000000000000000 00000011 feb01dbf 00 00 ffffffff 00000003 313233")
+MAGIC_1 = bytes.fromhex(
+    "0000000000000000 00000019 478628c2 01 00 0000015e1867abae ffffffff 00000003 313233"
+)
+"""The value 123 without a key, as brokers of Kafka 0.10 and 0.11 have returned it."""
 
 START_MS = 1_700_000_000_000
 
@@ -59,3 +65,18 @@ def random_samples(rng: random.Random) -> list[Sample]:
                 key, value = rng.randbytes(rng.randrange(9)), rng.randbytes(rng.randrange(99))
             found.append(Sample(timestamp, key, value, headers))
     return found
+
+
+def around(records: bytes, count: int, codec: Codec = Codec.NONE, **fields: int) -> bytes:
+    """Return a batch that contains `records`, which may be invalid, with a correct CRC."""
+    values = {
+        "attributes": int(codec),
+        "last_offset_delta": max(count - 1, 0),
+        "base_timestamp": START_MS,
+        "max_timestamp": START_MS,
+        "producer_id": -1,
+        "producer_epoch": -1,
+        "base_sequence": -1,
+        "records_count": count,
+    }
+    return encode_batch_header(records, **values | fields)

@@ -21,11 +21,7 @@ from duolog_protocol.batches.records import (
 from duolog_protocol.errors import InvalidRecordError, UnsupportedCompressionTypeError
 from tests.unit.protocol.batches.batch_samples import START_MS, Sample, build
 
-MAGIC_0 = bytes.fromhex("0000000000000000 00000011 feb01dbf 00 00 ffffffff 00000003 313233")
-MAGIC_1 = bytes.fromhex(
-    "0000000000000000 00000019 478628c2 01 00 0000015e1867abae ffffffff 00000003 313233"
-)
-"""The value 123 without a key, as brokers of Kafka 0.10 and 0.11 have returned it."""
+from .batch_samples import MAGIC_0, MAGIC_1
 
 
 @pytest.mark.parametrize(

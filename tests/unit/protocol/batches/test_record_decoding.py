@@ -23,7 +23,6 @@ from duolog_protocol.batches.records import (
     HEADER_BYTES,
     MAX_RECORDS_PER_BATCH,
     CorruptBatchError,
-    encode_batch_header,
     read_header,
 )
 from duolog_protocol.batches.varints import encode_varint
@@ -36,27 +35,14 @@ from tests.unit.protocol.batches.batch_samples import (
     random_samples,
 )
 
+from .batch_samples import around
+
 GOLDEN = Path(__file__).resolve().parents[4] / "tests/golden/batches.txt"
 
 
 def samples_of(columns: Columns) -> list[Sample]:
     rows = zip(columns.timestamps, columns.keys, columns.values, columns.headers, strict=True)
     return [Sample(*row) for row in rows]
-
-
-def around(records: bytes, count: int, codec: Codec = Codec.NONE, **fields: int) -> bytes:
-    """Return a batch that contains `records`, which may be invalid, with a correct CRC."""
-    values = {
-        "attributes": int(codec),
-        "last_offset_delta": max(count - 1, 0),
-        "base_timestamp": START_MS,
-        "max_timestamp": START_MS,
-        "producer_id": -1,
-        "producer_epoch": -1,
-        "base_sequence": -1,
-        "records_count": count,
-    }
-    return encode_batch_header(records, **values | fields)
 
 
 def record(body: bytes) -> bytes:

@@ -20,8 +20,8 @@ from duolog_protocol.batches.records import (
 )
 from duolog_protocol.errors import InvalidRecordError, InvalidTimestampError
 from tests.unit.protocol.batches.batch_samples import GOLDEN_RECORDS, START_MS, build
-from tests.unit.protocol.batches.test_old_message_sets import MAGIC_1
-from tests.unit.protocol.batches.test_record_decoding import around
+
+from .batch_samples import MAGIC_1, around
 
 
 def batch_of(*records: tuple[int, bytes | None], codec: Codec = Codec.NONE) -> bytearray:

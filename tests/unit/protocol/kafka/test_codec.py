@@ -20,44 +20,16 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DecodeError, FrameTooLargeError
 from duolog_protocol.kafka.codec import KafkaCall, KafkaCodec
 from duolog_protocol.kafka.stream import MAX_FIRST_FRAME_BYTES, new_kafka_decoder
-from tests.unit.protocol.batches.test_old_message_sets import MAGIC_0, MAGIC_1
+from tests.unit.protocol.batches.batch_samples import MAGIC_0, MAGIC_1
 
-from .oracle import Codec
+from .codec_support import RAW_ID, TOPIC_ID, fetch_body, fetched, read, reply
 
-TOPIC_ID = "AAAAAAAAAAAAAAAAAAAABw"
-RAW_ID = (7).to_bytes(16, "big")
 GONE_ID = (8).to_bytes(16, "big")
 
 
 @pytest.fixture
 def codec() -> KafkaCodec:
     return KafkaCodec({*broker.BROKER_APIS, 9, 13, 1032}, {TOPIC_ID: "orders"}.get)
-
-
-def read(codec: KafkaCodec, key: int, version: int, body: dict[str, Any]) -> Any:
-    frame = Codec(key, version).request(11, "test", body)
-    return codec.read((frame, 0, len(frame)))
-
-
-def reply(key: int, version: int, pieces: list[Any]) -> dict[str, Any]:
-    correlation_id, body = Codec(key, version).response(b"".join(pieces))
-    assert correlation_id == 11
-    return body
-
-
-def fetch_body(*topics: dict[str, Any], **changes: Any) -> dict[str, Any]:
-    partition = {"Partition": 0, "CurrentLeaderEpoch": -1, "FetchOffset": 3}
-    partition |= {"LastFetchedEpoch": -1, "LogStartOffset": -1, "PartitionMaxBytes": 100}
-    body = {"ReplicaId": -1, "MaxWaitMs": 5, "MinBytes": 1, "MaxBytes": 1000, "IsolationLevel": 0}
-    body |= {"SessionId": 0, "SessionEpoch": 0, "ForgottenTopicsData": [], "RackId": ""}
-    body["Topics"] = [{**topic, "Partitions": [partition]} for topic in topics]
-    return body | changes
-
-
-def fetched(topic: str, error_code: int, records: bytes) -> broker.FetchPartitionResponse:
-    return broker.FetchPartitionResponse(
-        *(topic, 0, error_code, 9, 9, 0, (), -1, None, -1, -1, records)
-    )
 
 
 def test_api_versions_lists_what_is_served(codec: KafkaCodec) -> None:

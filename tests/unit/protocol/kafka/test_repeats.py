@@ -8,7 +8,7 @@ from duolog_protocol.kafka.codec import KafkaCodec
 from duolog_protocol.kafka.conversions import IncrementalFetchResponse
 from duolog_protocol.kafka.repeats import RepeatedAnswers, RepeatedPositions
 
-from .test_codec import RAW_ID, TOPIC_ID, fetch_body, fetched, read, reply
+from .codec_support import RAW_ID, TOPIC_ID, fetch_body, fetched, read, reply
 
 CODEC = KafkaCodec({1}, {TOPIC_ID: "orders"}.get)
 

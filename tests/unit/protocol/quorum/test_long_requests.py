@@ -23,8 +23,9 @@ from duolog_protocol.quorum.quorum_messages import (
 )
 from duolog_protocol.types import OPEN_ACL_UNSAFE
 from duolog_protocol.zk import zk_messages as zk
-from tests.unit.protocol.quorum.test_quorum_messages import frame_of
 from tests.unit.protocol.samples import REQUESTS
+
+from .frames_support import frame_of
 
 FORWARDED = (
     zk.CONNECT,

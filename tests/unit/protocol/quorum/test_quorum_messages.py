@@ -51,18 +51,11 @@ from tests.unit.protocol.samples import PEER_SAMPLES
 from zkserver.core.config import CoreConfig
 from zkserver.storage.groups import MAX_GROUP_BYTES
 
+from .frames_support import frame_of, frames_of
+
 EPOCH_LAST = (1 << 31) - 1
 ZXID_LAST = (1 << 63) - 1
 EPOCH_START = 3 << 32
-
-
-def frames_of(pieces: list[Piece]) -> list[Frame]:
-    return FrameDecoder(MAX_PEER_FRAME_BYTES).feed(b"".join(pieces))
-
-
-def frame_of(pieces: list[Piece]) -> Frame:
-    (frame,) = frames_of(pieces)
-    return frame
 
 
 def raw(*header: Any, records: bytes = b"") -> Frame:

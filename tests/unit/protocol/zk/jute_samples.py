@@ -6,6 +6,9 @@ from typing import Any
 
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl
 from duolog_protocol.zk import zk_messages as zk
+from tests.harness import ROOT
+
+GOLDEN = ROOT / "tests/golden/jute.txt"
 
 DIGEST = (Acl(31, "world", "anyone"), Acl(5, "digest", "bob:hash="))
 MULTI = zk.MultiRequest(
@@ -63,3 +66,11 @@ SAMPLES: list[tuple[int, int, Any]] = [
     (-11, 1111, zk.Empty()),
 ]
 """(operation code, API key, message)."""
+
+
+def golden(side: str) -> dict[str, bytes]:
+    lines = [line for line in GOLDEN.read_text().splitlines() if line.startswith(side + " ")]
+    return {
+        name.removeprefix(side + " "): bytes.fromhex(text)
+        for name, text in (line.split(": ") for line in lines)
+    }

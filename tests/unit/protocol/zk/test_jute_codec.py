@@ -22,7 +22,8 @@ from tests.jute_support import (
     i32,
     request,
 )
-from tests.unit.protocol.zk.test_jute_decoder import golden
+
+from .jute_samples import golden
 
 STAT = Stat(
     (1 << 32) + 2, (1 << 32) + 3, 1_700_000_000_000, 1_700_000_000_250, 1, -1, 3, 77, 2, 5, 1 << 33

@@ -6,7 +6,6 @@ import random
 import re
 import struct
 import tracemalloc
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -32,19 +31,11 @@ from tests.jute_support import (
 )
 from tests.unit.protocol.zk.jute_samples import SAMPLES
 
-ROOT = Path(__file__).resolve().parents[4]
-GOLDEN = ROOT / "tests/golden/jute.txt"
+from .jute_samples import ROOT, golden
+
 WIRE = ROOT / "protocol/WIRE.md"
 LIMIT = 1 << 20
 MARSHALLING_ERROR = -5
-
-
-def golden(side: str) -> dict[str, bytes]:
-    lines = [line for line in GOLDEN.read_text().splitlines() if line.startswith(side + " ")]
-    return {
-        name.removeprefix(side + " "): bytes.fromhex(text)
-        for name, text in (line.split(": ") for line in lines)
-    }
 
 
 def opened(limit: int = LIMIT) -> JuteDecoder:

@@ -2,112 +2,32 @@
 
 from __future__ import annotations
 
-import random
 from itertools import pairwise
 from typing import Any
 
 import pytest
 
-from duolog_cluster.sim.disk import DiskFaults, SimDisk
-from duolog_cluster.sim.disk_nodes import FileNode
 from duolog_protocol.errors import StorageError
-from duolog_protocol.types import make_zxid
-from duolog_runtime.disk import InlineDisk
 from zkserver.server import learner_history
-from zkserver.server.peer_disk import RETRY_MS, PeerDisk
-from zkserver.storage.recovery import DataDirectory
-from zkserver.storage.txnlog import LogOptions
+from zkserver.server.peer_disk import RETRY_MS
 from zkserver.zab.peer_events import (
     AcceptEpoch,
     AdoptEpoch,
-    AppendRecords,
     EpochAccepted,
     EpochAdopted,
     HistorySent,
     Logged,
     LogRefused,
-    PeerEvent,
     SendHistory,
     Truncated,
     TruncateLog,
 )
 
-LINK, OTHER = object(), object()
-
-
-def zxid(counter: int) -> int:
-    return make_zxid(1, counter)
-
-
-def record(counter: int) -> bytes:
-    return zxid(counter).to_bytes(8, "big") + b"." * 12
-
-
-def append(first: int, last: int) -> AppendRecords:
-    records = [record(counter) for counter in range(first, last + 1)]
-    return AppendRecords(records, zxid(first), zxid(last))
+from .peer_disk_support import LINK, OTHER, World, append, record, zxid
 
 
 def history(after: int, link: object = LINK) -> SendHistory:
     return SendHistory(link, zxid(after))
-
-
-class World:
-    """A `PeerDisk` whose work the test runs step by step, and its callbacks."""
-
-    def __init__(self, **options: int) -> None:
-        self.faults = DiskFaults()
-        self.files = SimDisk(random.Random(1), self.faults)
-        self.data = DataDirectory(
-            self.files, "/zk", 1, random.Random(1), ensemble_id=7, log_options=LogOptions(4_096, 64)
-        )
-        assert list(self.data.records()) == []
-        self.executor = InlineDisk(immediate=False)
-        self.told: list[tuple[Any, ...]] = []
-        self.parts: list[tuple[object, int, int]] = []
-        """(link, counter of the first record, counter of the last one) of each part."""
-        self.gone: list[str] = []
-        self.retries: list[int] = []
-        self.failures: list[BaseException] = []
-        self.disk = PeerDisk(self.data, self.executor, self, **options)
-        self.asks: list[Any] = []
-        """Requests that the peer makes at the next event."""
-
-    def step(self, event: PeerEvent) -> None:
-        self.told.append((type(event), *(getattr(event, name) for name in event.__slots__)))
-        asks, self.asks = self.asks, []
-        self.put(*asks)
-
-    def history_read(self, link: Any, records: list[bytes]) -> None:
-        counters = [int.from_bytes(each[4:8], "big") for each in records]
-        self.parts.append((link, counters[0], counters[-1]))
-
-    def history_unavailable(self, link: Any, reason: str, snapshot_zxid: int) -> None:
-        self.gone.append(reason)
-
-    def retry_disk(self, delay_ms: int, reason: str) -> None:
-        self.retries.append(delay_ms)
-
-    def halt_for_disk(self, error: BaseException) -> None:
-        self.failures.append(error)
-
-    def put(self, *effects: Any) -> None:
-        for effect in effects:
-            self.disk.put(effect)
-
-    def do(self, *effects: Any) -> list[tuple[Any, ...]]:
-        """Do this work and return the resulting events."""
-        self.told.clear()
-        self.put(*effects)
-        self.executor.run_pending()
-        return list(self.told)
-
-    def open_files(self) -> int:
-        nodes = [self.files._find(path) for path in self.files.contents()]
-        return sum(node.handles for node in nodes if isinstance(node, FileNode))
-
-    def records(self) -> list[bytes]:
-        return list(self.data.log.read_from(0))
 
 
 def open_epoch(**options: int) -> World:

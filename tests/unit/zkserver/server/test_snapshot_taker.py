@@ -12,8 +12,7 @@ from zkserver.server.snapshot_taker import SnapshotTaker
 from zkserver.server.stats import DiskStats
 from zkserver.zab.peer_events import Logged, SnapshotInstalled
 
-from .test_peer_disk import append, zxid
-from .test_snapshot_transfer import Ends, learner, receive
+from .peer_disk_support import Ends, append, learner, receive, zxid
 
 
 class View:

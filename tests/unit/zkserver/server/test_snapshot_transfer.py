@@ -3,74 +3,36 @@
 from __future__ import annotations
 
 import contextlib
-import random
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from duolog_cluster.sim.disk import PowerLoss
-from duolog_protocol.checksums import crc32c
-from duolog_protocol.errors import StorageError
 from duolog_protocol.quorum.quorum_messages import SnapshotBegin, SnapshotChunk, SnapshotEnd
-from zkserver.server.peer_disk import PeerDisk
-from zkserver.storage.recovery import DataDirectory
-from zkserver.storage.txnlog import LogOptions
 from zkserver.zab.peer_events import (
     ChunkWritten,
     DropSnapshot,
     HistorySent,
-    InstallSnapshot,
     Logged,
-    ReceiveSnapshot,
     SendSnapshot,
     SnapshotBegun,
     SnapshotInstalled,
     SnapshotRefused,
-    StoreChunk,
 )
 
 from ..storage_support import take_snapshot
-from .test_peer_disk import LINK, OTHER, World, append, record, zxid
-
-CHUNKS = [b"first chunk", b"second", b"the third one"]
-CRC = crc32c(b"".join(CHUNKS))
-
-
-class Ends(World):
-    """A `PeerDisk` that can send snapshots, and builds a state from received ones."""
-
-    built: list[bytes] | None = None
-    is_refused = False
-
-    def start(self) -> None:
-        self.messages: list[Any] = []
-        self.disk = PeerDisk(self.data, self.executor, self, builder=self)
-
-    def snapshot_read(self, link: Any, message: Any) -> None:
-        self.messages.append(message)
-
-    def on_truncated(self, zxid: int) -> None:
-        raise AssertionError("unexpected truncation")
-
-    def on_received(self, zxid: int, chunks: Iterator[bytes]) -> None:
-        self.built = list(chunks)
-        if self.is_refused:
-            raise StorageError("it makes no sense")
-
-    def reopened(self) -> DataDirectory:
-        """Recover the directory after a power loss."""
-        self.files.crash()
-        data = DataDirectory(
-            self.files, "/zk", 1, random.Random(2), log_options=LogOptions(4_096, 64)
-        )
-        self.snapshot = list(data.snapshot_chunks())
-        self.behind = list(data.records(may_be_half=True))
-        return data
-
-    def names(self) -> set[str]:
-        found = self.files.list("/zk")
-        return {each for each in found if each.startswith(("log.", "snapshot.", "received."))}
+from .peer_disk_support import (
+    CHUNKS,
+    CRC,
+    LINK,
+    OTHER,
+    Ends,
+    append,
+    learner,
+    receive,
+    record,
+    zxid,
+)
 
 
 def leader() -> Ends:
@@ -84,20 +46,6 @@ def leader() -> Ends:
     assert world.data.purge(1) and world.data.log.first_zxid_before == zxid(5)
     world.data.verified.add(zxid(5))
     return world
-
-
-def learner() -> Ends:
-    """Return a learner with the records 0 to 2."""
-    world = Ends()
-    world.start()
-    world.data.epochs.accept(1)
-    world.do(append(0, 2))
-    return world
-
-
-def receive(count: int = 3, crc: int = CRC) -> list[Any]:
-    work: list[Any] = [ReceiveSnapshot(zxid(5)), *map(StoreChunk, CHUNKS)]
-    return [*work, InstallSnapshot(zxid(5), count, crc)]
 
 
 # --- Leader ---------------------------------------------------------------------------------------

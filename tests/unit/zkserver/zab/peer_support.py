@@ -21,7 +21,8 @@ from typing import Any, NamedTuple
 from duolog_protocol.quorum.quorum_messages import Notification, PeerState, Proposal
 from duolog_protocol.types import counter_of, epoch_of, make_zxid
 from zkserver.zab.epoch_ends import EpochEnds
-from zkserver.zab.membership import Membership, Memberships
+from zkserver.zab.members import Member
+from zkserver.zab.membership import Membership, Memberships, membership_of
 from zkserver.zab.peer import Peer
 from zkserver.zab.peer_config import PeerConfig
 from zkserver.zab.peer_events import (
@@ -509,3 +510,8 @@ def established(voter_count: int = 3, observer_count: int = 0) -> Ensemble:
     ensemble.settle()
     assert set(ensemble.serving().values()) == {(1, voter_count)}, ensemble.serving()
     return ensemble
+
+
+def membership(voters: set[int], old: set[int] | None = None) -> Membership:
+    members = [Member(each, "host", each) for each in sorted(voters)]
+    return membership_of(members, None if old is None else frozenset(old))

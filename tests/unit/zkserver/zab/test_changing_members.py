@@ -12,22 +12,15 @@ from itertools import combinations
 
 import pytest
 
-from zkserver.zab.members import Member
-from zkserver.zab.membership import Membership, membership_of
 from zkserver.zab.quorum import Quorums
 
-from .peer_support import Ensemble, zxid_of
+from .peer_support import Ensemble, membership, zxid_of
 
 IDS = range(1, 7)
 LOG = [b"1.0 first", b"1.1 a", b"2.0 joint", b"2.1 final", b"2.2 b", b"3.0 again", b"3.1 last"]
 LATE_LOG = [b"0.1 none", *LOG]
 """A log without members at the start. A server that has only its first record uses its settings."""
 LIMIT_MS = 60_000
-
-
-def membership(voters: set[int], old: set[int] | None = None) -> Membership:
-    members = [Member(each, "host", each) for each in sorted(voters)]
-    return membership_of(members, None if old is None else frozenset(old))
 
 
 class History:

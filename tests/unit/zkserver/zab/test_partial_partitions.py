@@ -11,8 +11,7 @@ from itertools import combinations
 
 import pytest
 
-from .peer_support import Ensemble
-from .test_changing_members import membership
+from .peer_support import Ensemble, membership
 
 LOG = [b"1.0 first", b"1.1 a", b"1.2 b", b"1.3 c"]
 LIMIT_MS = 60_000

@@ -24,7 +24,7 @@ from duolog_protocol.errors import NotControllerError
 from kbroker.controller import znodes
 from tests.harness.waits import until
 from tests.unit.kbroker.server.apis.admin_support import LONG_MS, AdminClient, admin_client
-from tests.unit.kbroker.server.network.test_kafka_connections import Client
+from tests.unit.kbroker.server.network.kafka_support import Client
 from tests.unit.protocol.kafka.oracle import Codec
 
 

@@ -6,18 +6,14 @@ What other brokers, people with an editor and lost answers do is done to the zno
 from __future__ import annotations
 
 import asyncio
-import random
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
 
 from duolog.zk import SessionState, ZkClient
 from duolog.zk.transaction import Transaction, failure_of
-from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.broker.broker_messages import (
-    CreateTopicResponse,
     NewTopicRequest,
     ReplicaAssignment,
 )
@@ -34,155 +30,11 @@ from duolog_protocol.errors import (
     StorageFullError,
 )
 from duolog_protocol.types import TopicPartition
-from duolog_runtime.clocks import RealClock
-from duolog_runtime.logs import RecordingLogger
-from kbroker.config import BrokerConfig
 from kbroker.controller import znodes
-from kbroker.controller.metadata_image import MetadataImage
 from kbroker.server.control import admin_queue, controller_link
-from kbroker.server.control.broker_settings import BrokerSettings
-from kbroker.server.control.cluster_control import ClusterControl
-from kbroker.server.control.registrar import Registrar
-from kbroker.server.control.registration import Registration
-from kbroker.server.control.session_file import close_session
 from tests.harness.waits import until
 
-LONG_MS = 20_000
-
-
-class Notes:
-    """A data plane that only records its calls."""
-
-    def __init__(self) -> None:
-        self.image: MetadataImage | None = None
-        self.fenced: str | None = "not registered"
-        self.epochs: list[int] = []
-        self.incomplete = 0
-        """So many images cannot be taken whole."""
-
-    async def apply_image(self, image: MetadataImage) -> bool:
-        self.image = image
-        self.incomplete -= 1
-        return self.incomplete < 0
-
-    def detach(self) -> None:
-        self.fenced = "detached"
-
-    def fence(self, reason: str) -> None:
-        self.fenced = reason
-
-    def unfence(self, broker_epoch: int) -> None:
-        self.epochs.append(broker_epoch)
-        self.fenced = None
-
-
-class Broker:
-    """One control plane, with its own session."""
-
-    def __init__(
-        self, zookeeper: str, broker_id: int, known_cluster_id: str | None, session: float = 2.0
-    ) -> None:
-        self.zk = ZkClient(zookeeper, session_timeout=session)
-        self.notes = Notes()
-        self.log = RecordingLogger()
-        parts = {"clock": RealClock(), "rng": random.Random(1), "log": self.log}
-        registrar = Registrar(
-            self.zk,
-            Registration(broker_id, "127.0.0.1", 9092, None),
-            known_cluster_id=known_cluster_id,
-            on_identity=self._on_identity,
-            close_session=lambda old: close_session(
-                ZkClient(zookeeper, client_id=old), 5, self.log
-            ),
-            **parts,
-        )
-        settings = BrokerSettings(BrokerConfig(data="/"))
-        self.control = ClusterControl(self.zk, registrar, self.notes, settings, **parts)
-        self.task: asyncio.Task[None] | None = None
-
-    async def _on_identity(self, broker_id: int, cluster_id: str) -> None:
-        self.identity = (broker_id, cluster_id)
-
-    async def start(self) -> None:
-        await self.zk.start()
-        self.task = asyncio.create_task(self.control.run(), name="control")
-
-    async def registered(self) -> None:
-        """Until it serves, or has failed."""
-        assert self.task is not None
-        waiting = asyncio.ensure_future(self.control.registered.wait())
-        ends = {waiting, self.task}
-        await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED, timeout=20)
-        assert waiting.done() or self.task.done(), self.log.records
-        waiting.cancel()
-        if self.task.done():
-            self.task.result()
-
-    async def stop(self) -> None:
-        if self.task is not None:
-            self.task.cancel()
-            await asyncio.wait({self.task})
-        await self.zk.close()
-
-    async def create(self, name: str, partitions: int = 1) -> CreateTopicResponse:
-        request = NewTopicRequest(name, partitions, 1, (), ())
-        (made,) = await self.control.create_topics((request,), LONG_MS, False)
-        return made
-
-    @asynccontextmanager
-    async def busy(self) -> AsyncIterator[None]:
-        """Hold the control task in a round, after it has read the topics."""
-        entered, released = asyncio.Event(), asyncio.Event()
-
-        async def hold(image: MetadataImage) -> MetadataImage:
-            entered.set()
-            await released.wait()
-            return image
-
-        self.control.link.add_duty(hold)
-        self.control.link.wake()
-        await entered.wait()
-        yield
-        released.set()
-
-    def leaders(self, topic: str) -> list[int]:
-        return [each.leader_id for each in self.control.image.topics[topic].partitions.values()]
-
-    @property
-    def has_topic(self) -> Callable[[str], bool]:
-        return lambda name: name in self.control.image.topics
-
-
-class World:
-    """A zkserver, brokers on it, and a person who edits znodes."""
-
-    def __init__(self, cluster: Cluster, zk: ZkClient) -> None:
-        self.cluster = cluster
-        self.zk = zk
-        self.brokers: list[Broker] = []
-
-    async def new(self, broker_id: int = 1, known_cluster_id: str | None = None) -> Broker:
-        broker = Broker(self.cluster.zookeeper, broker_id, known_cluster_id)
-        self.brokers.append(broker)
-        await broker.start()
-        return broker
-
-    async def broker(self, broker_id: int = 1) -> Broker:
-        found = await self.new(broker_id)
-        await found.registered()
-        return found
-
-
-@pytest.fixture
-async def world() -> AsyncIterator[World]:
-    async with (
-        Cluster(brokers=0, zk_settings={"tick_ms": 100}) as cluster,
-        ZkClient(cluster.zookeeper, session_timeout=30) as zk,
-    ):
-        found = World(cluster, zk)
-        yield found
-        for broker in found.brokers:
-            await broker.stop()
+from .control_support import LONG_MS, Broker, World
 
 
 async def test_a_topic_with_the_longest_name_and_many_partitions_is_made_and_deleted(

@@ -12,8 +12,7 @@ from kbroker.controller import znodes
 from kbroker.controller.features import NO_FEATURES, SUPPORTED, Features
 from tests.harness.waits import until
 
-from .test_controller_link import LONG_MS, Broker, World
-from .test_controller_link import world as world  # noqa: PLC0414
+from .control_support import LONG_MS, Broker, World
 
 pytestmark = pytest.mark.one_loop
 OLD = znodes.encode_broker("127.0.0.1", 9092, None, 0)

@@ -7,7 +7,7 @@ from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
 from kbroker.partitions.topic_config import TopicConfig
-from kbroker.server.logs.log_manager import LogManager
+from tests.harness.log_managers import log_manager
 from tests.sim.broker.disk_lanes import DiskLanes
 from tests.unit.kbroker.storage_support import append, batch
 
@@ -24,8 +24,10 @@ class Directory:
     def start(self):
         self.work, self.log = DiskLanes(self.rng), RecordingLogger()
         self.halted, self.deferred, self.retries, self.acknowledged = [], [], [], {}
-        self.manager = LogManager(
-            *(self.disk, "/data", self.work),
+        self.manager = log_manager(
+            self.disk,
+            "/data",
+            self.work,
             defer=self.deferred.append,
             retry_later=self.retries.append,
             clock=ManualClock(),

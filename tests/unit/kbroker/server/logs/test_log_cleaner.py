@@ -21,7 +21,7 @@ from kbroker.server.logs.log_cleaner import LogCleaner
 from kbroker.server.logs.log_manager import FAILED_SYNC_FILE
 from kbroker.storage.compaction import Compaction
 from tests.harness.waits import until
-from tests.unit.kbroker.server.replication.test_replica_manager import World, encode
+from tests.unit.kbroker.server.replication.replica_support import World, encode
 from tests.unit.kbroker.storage.compaction_support import keyed
 
 COMPACTED = {

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -31,7 +30,6 @@ from kbroker.partitions.topic_config import TopicConfig
 from kbroker.server.apis.data_apis import DataApis
 from kbroker.server.apis.topic_apis import TopicApis
 from kbroker.server.control.topic_creation import TopicCreation
-from kbroker.server.logs.log_manager import LogManager
 from kbroker.server.network.addresses import Addresses
 from kbroker.server.network.api_table import Apis
 from kbroker.server.network.connections import Connections, Limits
@@ -39,6 +37,8 @@ from kbroker.server.replication.links import ReplicationLinks
 from kbroker.server.replication.replica_fetcher import FetchLimits
 from kbroker.server.replication.replica_manager import ReplicaManager
 from kbroker.server.replication.replica_table import ReplicaTable
+from tests.harness.log_managers import log_manager
+from tests.unit.kbroker.server.replication.replica_support import encode
 
 LONG_MS = 60_000
 """Longer than any test: a fetch that waits so long must be answered or replaced."""
@@ -103,17 +103,13 @@ class World:
         def defer(callback: Any) -> None:
             loop.call_soon(callback)
 
-        self.logs = LogManager(
+        self.logs = log_manager(
             RealFiles(),
             str(directory),
             self.disk,
             defer=defer,
             clock=clock,
-            rng=random.Random(1),
             log=log,
-            memory_tail_bytes=10_000,
-            memory_tails_bytes=100_000,
-            max_producer_ids=100,
             halt=self._halt,
         )
         self.logs.open_directory()
@@ -223,3 +219,13 @@ async def broker_world(directory: Path, broker_id: int = 1) -> AsyncIterator[Wor
         await found.listen()
         yield found
         await found.close()
+
+
+def produce(value: bytes, acks: int = -1, topic: str = "t") -> kb.ProduceRequest:
+    partition = kb.ProducePartition(topic, 0, encode(value))
+    return kb.ProduceRequest(None, acks, 10_000, (partition,))
+
+
+def fetch(offset: int, wait_ms: int = 10_000, min_bytes: int = 1) -> kb.FetchRequest:
+    partition = kb.FetchPartition("t", 0, -1, offset, -1, -1, 1 << 20)
+    return kb.FetchRequest(-1, -1, wait_ms, min_bytes, 1 << 20, 0, 0, -1, "", (partition,))

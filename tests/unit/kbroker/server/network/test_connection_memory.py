@@ -15,16 +15,9 @@ from kbroker.server.replication.delayed import ColdReads, DelayedFetch
 from tests.harness.waits import until
 from tests.unit.kbroker.server.network.connections_support import World as BrokerWorld
 from tests.unit.kbroker.server.network.connections_support import broker_world
-from tests.unit.kbroker.server.network.test_kafka_connections import (
-    FETCH,
-    OPENED,
-    PRODUCE,
-    connect,
-    fetch,
-    produce,
-    values,
-)
-from tests.unit.kbroker.server.replication.test_replica_manager import World, encode
+from tests.unit.kbroker.server.replication.replica_support import World, encode
+
+from .kafka_support import FETCH, OPENED, PRODUCE, connect, fetch, produce, values
 
 
 @pytest.fixture

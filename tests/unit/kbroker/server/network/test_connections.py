@@ -37,23 +37,15 @@ from kbroker.server.apis.data_apis import MAX_WAIT_MS
 from kbroker.storage.log_types import LogSlice
 from tests.harness.waits import until
 from tests.unit.kbroker.server.network.connections_support import World, ask, broker_world
-from tests.unit.kbroker.server.replication.test_replica_manager import encode
+from tests.unit.kbroker.server.replication.replica_support import encode
+
+from .connections_support import fetch, produce
 
 
 @pytest.fixture
 async def world(tmp_path: Path) -> AsyncIterator[World]:
     async with broker_world(tmp_path) as found:
         yield found
-
-
-def produce(value: bytes, acks: int = -1, topic: str = "t") -> kb.ProduceRequest:
-    partition = kb.ProducePartition(topic, 0, encode(value))
-    return kb.ProduceRequest(None, acks, 10_000, (partition,))
-
-
-def fetch(offset: int, wait_ms: int = 10_000, min_bytes: int = 1) -> kb.FetchRequest:
-    partition = kb.FetchPartition("t", 0, -1, offset, -1, -1, 1 << 20)
-    return kb.FetchRequest(-1, -1, wait_ms, min_bytes, 1 << 20, 0, 0, -1, "", (partition,))
 
 
 async def create(link: ClientLink, topic: str = "t") -> None:

@@ -6,7 +6,6 @@ decide when a follower fetches, and when the disks sync.
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
@@ -39,12 +38,12 @@ from kbroker.partitions.partition import IsrChange
 from kbroker.partitions.purgatory import Purgatory
 from kbroker.partitions.topic_config import TopicConfig
 from kbroker.server.apis.data_apis import DataApis
-from kbroker.server.logs.log_manager import LogManager
 from kbroker.server.replication.replica import Replica
 from kbroker.server.replication.replica_fetcher import ReplicaFetcher
 from kbroker.server.replication.replica_manager import ReplicaManager
+from tests.harness.log_managers import log_manager
 
-from .test_replica_manager import TOPIC_ID, encode
+from .replica_support import TOPIC_ID, encode
 
 KEY = TopicPartition("t", 0)
 
@@ -98,17 +97,12 @@ class Node:
         self.epoch = self.cluster.next_zxid()
         self.disk = InlineDisk()
         self.purgatory = Purgatory(100)
-        self.logs = LogManager(
+        self.logs = log_manager(
             self.files,
             self.directory,
             self.disk,
-            defer=lambda callback: callback(),
             clock=clock,
-            rng=random.Random(1),
             log=log,
-            memory_tail_bytes=10_000,
-            memory_tails_bytes=100_000,
-            max_producer_ids=100,
             halt=self.halted.append,
         )
         self.logs.open_directory()

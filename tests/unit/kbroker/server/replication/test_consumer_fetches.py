@@ -4,65 +4,18 @@ import random
 
 import pytest
 
-from duolog_protocol.broker.broker_messages import FetchPartition, FetchRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
-from kbroker.server.apis.data_apis import DataApis
 from kbroker.server.network.response_memory import ResponseMemory
 from kbroker.server.replication.delayed import ColdReads, DelayedFetch
 from kbroker.storage.log_types import LogSlice
 
+from .replica_support import PARTITIONS, TOPIC_ID, Broker, encode, image, request
 from .replication_support import Cluster, Context
-from .test_replica_manager import TOPIC_ID, World, encode, image
 
 pytestmark = pytest.mark.one_loop
 BATCH_BYTES = len(encode(b"a"))
-PARTITIONS = range(4)
 ALL = dict.fromkeys(PARTITIONS, 0)
-
-
-class Broker(World):
-    """A broker with four partitions that notes its reads."""
-
-    def start(self):
-        super().start()
-        self.apis = DataApis(
-            self.replicas,
-            self.replicas,
-            self.purgatory,
-            self.disk,
-            None,
-            arm_timer=lambda: None,
-            clock=self.clock,
-            max_fetch_bytes=1 << 20,
-        )
-        self.reads, read = [], self.replicas.read
-
-        def noting(position, *arguments, **keywords):
-            self.reads.append((position.partition, position.fetch_offset))
-            return read(position, *arguments, **keywords)
-
-        self.replicas.read = noting
-
-    async def lead(self, epoch, topic_id=TOPIC_ID):
-        found = image(epoch, topic_id=topic_id, durability="replicated")
-        partitions = found.topics["t"].partitions
-        partitions.update(dict.fromkeys(PARTITIONS, partitions[0]))
-        assert await self.replicas.apply_image(found)
-        self.replicas.unfence(epoch + 1)
-
-    def fetch(self, context, offsets, **fields):
-        """Return the response, None if the request waits."""
-        self.reads.clear()
-        self.apis.on_fetch(context, request(offsets, **fields))
-        return context.answers.pop() if context.answers else None
-
-
-def request(offsets, room=1 << 20, epoch=-1, **fields):
-    partitions = tuple(
-        FetchPartition("t", at, epoch, offset, -1, -1, room) for at, offset in offsets.items()
-    )
-    return FetchRequest(-1, -1, 0, 1, 1 << 20, 0, 0, -1, "", partitions)._replace(**fields)
 
 
 def batches(response):

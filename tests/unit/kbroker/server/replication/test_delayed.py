@@ -10,7 +10,8 @@ from duolog_protocol.codec import Piece
 from duolog_runtime.disk import InlineDisk
 from kbroker.server.replication.delayed import ColdReads, DelayedFetch
 from kbroker.storage.log_types import MAX_REGIONS
-from tests.unit.kbroker.server.replication.test_replica_manager import World
+
+from .replica_support import World
 
 Pieces = list[Sequence[Piece]]
 

@@ -3,7 +3,7 @@
 from duolog_protocol.broker.broker_messages import ProducePartition
 from duolog_protocol.error_codes import KafkaErrorCode
 
-from .test_replica_manager import World, encode, image
+from .replica_support import World, encode, image
 
 
 async def test_acks_all_is_refused_with_too_few_replicas_in_sync(tmp_path) -> None:

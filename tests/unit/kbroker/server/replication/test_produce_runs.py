@@ -8,9 +8,8 @@ from duolog_protocol.errors import DiskFullError
 from kbroker.server.apis.data_apis import LONE_RUNS, RUN_BYTES
 from kbroker.storage.log import Log
 
+from .replica_support import Broker, encode
 from .replication_support import Context
-from .test_consumer_fetches import Broker
-from .test_replica_manager import encode
 
 pytestmark = pytest.mark.one_loop
 

@@ -21,7 +21,7 @@ from kbroker.server.replication.links import ReplicationLinks
 from tests.harness.waits import until
 
 from ..network.connections_support import LONG_MS, World, ask, broker_world
-from .test_replica_manager import encode
+from .replica_support import encode
 
 STATE = PartitionImage((1, 2), 1, 0, (1,), 0, 1, 5)
 

@@ -1,0 +1,24 @@
+"""Fixtures for the tests of the control plane."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import pytest
+
+from duolog.zk import ZkClient
+from duolog_cluster.testing.cluster import Cluster
+
+from .control_support import World
+
+
+@pytest.fixture
+async def world() -> AsyncIterator[World]:
+    async with (
+        Cluster(brokers=0, zk_settings={"tick_ms": 100}) as cluster,
+        ZkClient(cluster.zookeeper, session_timeout=30) as zk,
+    ):
+        found = World(cluster, zk)
+        yield found
+        for broker in found.brokers:
+            await broker.stop()
