@@ -8,10 +8,11 @@ from pathlib import Path
 import pytest
 
 from duolog_runtime.config import load_config
+from tests.harness.documents import blocks
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
 
-from .machine import Machine, blocks
+from .machine import Machine
 
 ROOT = Path(__file__).resolve().parents[3]
 DOCUMENT = ROOT / "docs/operate/zkserver-ensemble.md"
@@ -32,7 +33,7 @@ def test_the_examples_of_the_document(machine: Machine) -> None:
 
 
 def test_the_settings_for_three_machines_are_valid(tmp_path: Path) -> None:
-    (text,) = (each for each in blocks(DOCUMENT, "toml") if each.startswith("# /etc"))
+    (text,) = (each for each in blocks(DOCUMENT.read_text(), "toml") if each.startswith("# /etc"))
     file = tmp_path / "zkserver.toml"
     file.write_text(text)
     config, core_config = load_config(
