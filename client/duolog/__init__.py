@@ -13,54 +13,75 @@ from . import errors
 from .errors import *  # noqa: F403 - all exceptions, which `errors.__all__` lists
 
 if TYPE_CHECKING:
+    # isort: off
     from duolog_protocol.types import (
-        Acl,
-        EventType,
-        KeeperState,
-        Perms,
-        Stat,
-        TopicPartition,
-        WatcherType,
+        Acl as Acl,
+        EventType as EventType,
+        KeeperState as KeeperState,
+        Perms as Perms,
+        Stat as Stat,
+        TopicPartition as TopicPartition,
+        WatcherType as WatcherType,
     )
-    from duolog_runtime.tls_context import client_tls_context
+    from duolog_runtime.tls_context import client_tls_context as client_tls_context
 
-    from .access_values import AclBinding, AclFilter, QuotaEntity
+    from .access_values import (
+        AclBinding as AclBinding,
+        AclFilter as AclFilter,
+        QuotaEntity as QuotaEntity,
+    )
     from .acls import (
-        CREATOR_ALL_ACL,
-        OPEN_ACL_UNSAFE,
-        READ_ACL_UNSAFE,
-        make_acl,
-        make_digest_acl,
-        make_digest_acl_credential,
+        CREATOR_ALL_ACL as CREATOR_ALL_ACL,
+        OPEN_ACL_UNSAFE as OPEN_ACL_UNSAFE,
+        READ_ACL_UNSAFE as READ_ACL_UNSAFE,
+        make_acl as make_acl,
+        make_digest_acl as make_digest_acl,
+        make_digest_acl_credential as make_digest_acl_credential,
     )
-    from .admin.admin import Admin
-    from .client_config import read_client_config
-    from .consumer.consumer import Consumer
-    from .consumer.share_consumer import ShareConsumer, ShareRecord
-    from .core.zk_session import SessionState
-    from .core.zk_watches import WatchedEvent
-    from .producer.producer import Producer
-    from .recipes.barrier import Barrier, DoubleBarrier
-    from .recipes.cache import NodeData, TreeCache, TreeEvent, TreeEventType
-    from .recipes.counter import Counter
-    from .recipes.election import Election
-    from .recipes.lease import MultiNonBlockingLease, NonBlockingLease
-    from .recipes.lock import Lock, ReadLock, WriteLock
-    from .recipes.partitioner import PartitionState, SetPartitioner
-    from .recipes.party import Party, ShallowParty
-    from .recipes.queue import LockingQueue, Queue
-    from .recipes.semaphore import Semaphore
-    from .recipes.watchers import watch_children, watch_data
-    from .retry import Retry
+    from .admin.admin import Admin as Admin
+    from .client_config import read_client_config as read_client_config
+    from .consumer.consumer import Consumer as Consumer
+    from .consumer.share_consumer import ShareConsumer as ShareConsumer, ShareRecord as ShareRecord
+    from .core.zk_session import SessionState as SessionState
+    from .core.zk_watches import WatchedEvent as WatchedEvent
+    from .producer.producer import Producer as Producer
+    from .recipes.barrier import Barrier as Barrier, DoubleBarrier as DoubleBarrier
+    from .recipes.cache import (
+        NodeData as NodeData,
+        TreeCache as TreeCache,
+        TreeEvent as TreeEvent,
+        TreeEventType as TreeEventType,
+    )
+    from .recipes.counter import Counter as Counter
+    from .recipes.election import Election as Election
+    from .recipes.lease import (
+        MultiNonBlockingLease as MultiNonBlockingLease,
+        NonBlockingLease as NonBlockingLease,
+    )
+    from .recipes.lock import Lock as Lock, ReadLock as ReadLock, WriteLock as WriteLock
+    from .recipes.partitioner import (
+        PartitionState as PartitionState,
+        SetPartitioner as SetPartitioner,
+    )
+    from .recipes.party import Party as Party, ShallowParty as ShallowParty
+    from .recipes.queue import LockingQueue as LockingQueue, Queue as Queue
+    from .recipes.semaphore import Semaphore as Semaphore
+    from .recipes.watchers import watch_children as watch_children, watch_data as watch_data
+    from .retry import Retry as Retry
     from .values import (
-        ConsumerRebalanceListener,
-        ConsumerRecord,
-        NewTopic,
-        OffsetAndMetadata,
-        OffsetAndTimestamp,
-        RecordMetadata,
+        ConsumerRebalanceListener as ConsumerRebalanceListener,
+        ConsumerRecord as ConsumerRecord,
+        NewTopic as NewTopic,
+        OffsetAndMetadata as OffsetAndMetadata,
+        OffsetAndTimestamp as OffsetAndTimestamp,
+        RecordMetadata as RecordMetadata,
     )
-    from .zk.client import MultiRead, Transaction, WatchStream, ZkClient
+    from .zk.client import (
+        MultiRead as MultiRead,
+        Transaction as Transaction,
+        WatchStream as WatchStream,
+        ZkClient as ZkClient,
+    )
 
 _HOMES = {
     "Acl": "duolog_protocol.types",
@@ -123,67 +144,8 @@ _HOMES = {
     "watch_data": "duolog.recipes.watchers",
 }
 
-__all__ = [
-    "CREATOR_ALL_ACL",
-    "OPEN_ACL_UNSAFE",
-    "READ_ACL_UNSAFE",
-    "Acl",
-    "AclBinding",
-    "AclFilter",
-    "Admin",
-    "Barrier",
-    "Consumer",
-    "ConsumerRebalanceListener",
-    "ConsumerRecord",
-    "Counter",
-    "DoubleBarrier",
-    "Election",
-    "EventType",
-    "KeeperState",
-    "Lock",
-    "LockingQueue",
-    "MultiNonBlockingLease",
-    "MultiRead",
-    "NewTopic",
-    "NodeData",
-    "NonBlockingLease",
-    "OffsetAndMetadata",
-    "OffsetAndTimestamp",
-    "PartitionState",
-    "Party",
-    "Perms",
-    "Producer",
-    "Queue",
-    "QuotaEntity",
-    "ReadLock",
-    "RecordMetadata",
-    "Retry",
-    "Semaphore",
-    "SessionState",
-    "SetPartitioner",
-    "ShallowParty",
-    "ShareConsumer",
-    "ShareRecord",
-    "Stat",
-    "TopicPartition",
-    "Transaction",
-    "TreeCache",
-    "TreeEvent",
-    "TreeEventType",
-    "WatchStream",
-    "WatchedEvent",
-    "WatcherType",
-    "WriteLock",
-    "ZkClient",
-    "client_tls_context",
-    "make_acl",
-    "make_digest_acl",
-    "make_digest_acl_credential",
-    "read_client_config",
-    "watch_children",
-    "watch_data",
-]
-__all__ += errors.__all__
+if not TYPE_CHECKING:  # type checkers follow the imports
+    __all__ = [*_HOMES, *errors.__all__]  # noqa: PLE0604
 
 
 def __getattr__(name: str) -> Any:

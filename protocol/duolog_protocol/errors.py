@@ -620,6 +620,159 @@ class ThrottlingQuotaExceededError(BrokerError):
     retriable = True
 
 
+class CoordinatorLoadInProgressError(BrokerError):
+    """The coordinator is still loading its groups or transactions."""
+
+    code = KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS
+    retriable = True
+
+
+class CoordinatorNotAvailableError(BrokerError):
+    """The group or transactional id has no coordinator at the moment."""
+
+    code = KafkaErrorCode.COORDINATOR_NOT_AVAILABLE
+    retriable = True
+
+
+class NotCoordinatorError(BrokerError):
+    """The broker is not the coordinator of the group or transactional id."""
+
+    code = KafkaErrorCode.NOT_COORDINATOR
+    retriable = True
+
+
+class OffsetMetadataTooLargeError(BrokerError):
+    """The metadata of a committed offset is longer than offset.metadata.max.bytes."""
+
+    code = KafkaErrorCode.OFFSET_METADATA_TOO_LARGE
+
+
+class IllegalGenerationError(BrokerError):
+    """The group has a newer generation than the member."""
+
+    code = KafkaErrorCode.ILLEGAL_GENERATION
+
+
+class InconsistentGroupProtocolError(BrokerError):
+    """The members of the group support none of this consumer's assignors: use one of theirs."""
+
+    code = KafkaErrorCode.INCONSISTENT_GROUP_PROTOCOL
+
+
+class InvalidGroupIdError(BrokerError):
+    """The group id is invalid: it must not be empty."""
+
+    code = KafkaErrorCode.INVALID_GROUP_ID
+
+
+class UnknownMemberIdError(BrokerError):
+    """The group has no such member."""
+
+    code = KafkaErrorCode.UNKNOWN_MEMBER_ID
+
+
+class InvalidSessionTimeoutError(BrokerError):
+    """The session timeout is outside the limits of the broker (group.min.session.timeout.ms)."""
+
+    code = KafkaErrorCode.INVALID_SESSION_TIMEOUT
+
+
+class RebalanceInProgressError(BrokerError):
+    """The group is rebalancing."""
+
+    code = KafkaErrorCode.REBALANCE_IN_PROGRESS
+    retriable = True
+
+
+class NonEmptyGroupError(BrokerError):
+    """The group has members: stop them first."""
+
+    code = KafkaErrorCode.NON_EMPTY_GROUP
+
+
+class GroupIdNotFoundError(BrokerError):
+    """The group does not exist."""
+
+    code = KafkaErrorCode.GROUP_ID_NOT_FOUND
+
+
+class PreferredLeaderNotAvailableError(BrokerError):
+    """The preferred leader of the partition is not alive or not in sync."""
+
+    code = KafkaErrorCode.PREFERRED_LEADER_NOT_AVAILABLE
+    retriable = True
+
+
+class GroupMaxSizeReachedError(BrokerError):
+    """The group has as many members as group.max.size allows."""
+
+    code = KafkaErrorCode.GROUP_MAX_SIZE_REACHED
+
+
+class FencedInstanceIdError(BrokerError):
+    """Another consumer with the same group_instance_id has replaced this one."""
+
+    code = KafkaErrorCode.FENCED_INSTANCE_ID
+
+
+class ElectionNotNeededError(BrokerError):
+    """The partition already has the leader that the election would choose."""
+
+    code = KafkaErrorCode.ELECTION_NOT_NEEDED
+
+
+class GroupSubscribedToTopicError(BrokerError):
+    """A member of the group subscribes to the topic: its offsets cannot be deleted."""
+
+    code = KafkaErrorCode.GROUP_SUBSCRIBED_TO_TOPIC
+
+
+class UnstableOffsetCommitError(BrokerError):
+    """An open transaction has offsets of this partition."""
+
+    code = KafkaErrorCode.UNSTABLE_OFFSET_COMMIT
+    retriable = True
+
+
+class ConcurrentTransactionsError(BrokerError):
+    """The coordinator is still completing the previous transaction."""
+
+    code = KafkaErrorCode.CONCURRENT_TRANSACTIONS
+    retriable = True
+
+
+class InvalidTxnStateError(BrokerError):
+    """The state of the transaction does not allow the request."""
+
+    code = KafkaErrorCode.INVALID_TXN_STATE
+
+
+class InvalidProducerIdMappingError(BrokerError):
+    """The transactional id has expired, or has another producer id."""
+
+    code = KafkaErrorCode.INVALID_PRODUCER_ID_MAPPING
+
+
+class InvalidTransactionTimeoutError(BrokerError):
+    """The transaction timeout is over the limit of the broker (transaction.max.timeout.ms)."""
+
+    code = KafkaErrorCode.INVALID_TRANSACTION_TIMEOUT
+
+
+class TransactionalIdNotFoundError(BrokerError):
+    """The transactional id does not exist."""
+
+    code = KafkaErrorCode.TRANSACTIONAL_ID_NOT_FOUND
+
+
+class ProducerFencedError(BrokerError):
+    """A newer producer has the transactional id, or a transaction has timed out: stop this one."""
+
+    code = KafkaErrorCode.PRODUCER_FENCED
+    # A commit whose response was lost may have succeeded before.
+    definite = False
+
+
 def _by_code(base: type[ServerError]) -> dict[int, type[ServerError]]:
     return {int(each.code): each for each in base.__subclasses__()}
 

@@ -25,7 +25,7 @@ _MOVES: Final = {
         "record_validation records varints"
     ),
     ("duolog", "duolog.admin"): (
-        "admin_configs:configs admin_connection:connection admin_groups:groups "
+        "admin_configs:configs admin_connection:admin admin_groups:groups "
         "admin_partitions:partitions admin_security:security admin_shares:shares "
         "admin_transactions:transactions any_group"
     ),
@@ -33,12 +33,12 @@ _MOVES: Final = {
         "cluster_client connection coordinator_calls leader_calls offset_lookup security settings"
     ),
     ("duolog", "duolog.consumer"): (
-        "consumer_positions:positions consumer_records:records fetcher group_member "
+        "consumer_positions:consumer consumer_records:consumer fetcher group_member "
         "share_consumer share_session"
     ),
-    ("duolog", "duolog.producer"): ("producer_transactions:transaction_calls sender transactions"),
+    ("duolog", "duolog.producer"): ("producer_transactions:producer sender transactions"),
     ("duolog", "duolog.zk"): (
-        "zk_events:events zk_keeper:keeper zk_operations:operations zk_transaction:transaction"
+        "zk_events:events zk_keeper:keeper zk_operations:client zk_transaction:transaction"
     ),
     ("duolog_cluster", "duolog_cluster.testing"): (
         "arguments blocking cluster inprocess_zk pytest_plugin registry_thread request_faults "
@@ -71,6 +71,20 @@ MOVED: Final = {
     for name in names.split()
 }
 """Released name of a module -> its current name."""
+_JOINED: Final = {
+    "duolog.admin_configs": ("ConfigOperations", "Admin"),
+    "duolog.admin_connection": ("AdminConnection", "Admin"),
+    "duolog.admin_groups": ("GroupOperations", "Admin"),
+    "duolog.admin_partitions": ("PartitionOperations", "Admin"),
+    "duolog.admin_security": ("SecurityOperations", "Admin"),
+    "duolog.admin_shares": ("ShareOperations", "Admin"),
+    "duolog.admin_transactions": ("TransactionOperations", "Admin"),
+    "duolog.consumer_positions": ("ConsumerPositions", "Consumer"),
+    "duolog.consumer_records": ("ConsumerRecords", "Consumer"),
+    "duolog.producer_transactions": ("ProducerTransactions", "Producer"),
+    "duolog.zk_operations": ("ZkOperations", "ZkClient"),
+}
+"""Released module -> its base class, and the class of `duolog` that has the methods now."""
 
 
 class MovedModules:
@@ -86,4 +100,8 @@ class MovedModules:
 
     def exec_module(self, placeholder: ModuleType) -> None:
         """Replace the placeholder; an import returns the entry of `sys.modules`."""
-        sys.modules[placeholder.__name__] = import_module(MOVED[placeholder.__name__])
+        name = placeholder.__name__
+        module = sys.modules[name] = import_module(MOVED[name])
+        if name in _JOINED:
+            released, current = _JOINED[name]
+            setattr(module, released, getattr(import_module("duolog"), current))

@@ -22,7 +22,7 @@ class Brokers(Admin):
     @property
     def cluster(self) -> ClusterClient:
         """Connections and metadata."""
-        return self._cluster_client()
+        return self._calls.cluster()
 
     async def fetch(
         self,

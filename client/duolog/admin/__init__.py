@@ -1,5 +1,6 @@
-"""`Admin`: one file for each family of operations."""
+"""`Admin`: one file for each subject of its operations."""
 
-from .admin import TOPICS_PER_REQUEST, Admin
+from .admin import Admin
+from .topics import TOPICS_PER_REQUEST
 
 __all__ = ["TOPICS_PER_REQUEST", "Admin"]

@@ -1,52 +1,28 @@
 """`Admin`: manages topics, partitions, settings, consumer groups and transactions.
 
-Owns the operations on topics and the cluster. The modules `admin_partitions`, `admin_configs`,
-`admin_groups`, `admin_transactions` and `admin_security` add the others. Method names are
-aiokafka's and those of Kafka's `Admin`.
+An operation has no state: it is a function in the module of its subject, which sends requests
+through `AdminCalls`. The names are aiokafka's and those of Kafka's `Admin`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Any, Final
+import random
+from types import TracebackType
+from typing import TYPE_CHECKING, Self
 
-from duolog_protocol.broker import broker_messages as kb
-from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import (
-    Error,
-    InvalidReplicaAssignmentError,
-    broker_error,
-)
-from duolog_protocol.types import TopicPartition
+from ..brokers.security import checked_security
+from ..brokers.settings import addresses, cluster_settings, random_source
+from ..clock import Clock, SystemClock
+from . import configs, groups, partitions, security, shares, topics, transactions
+from .calls import AdminCalls
 
-from ..arguments import Names, entries, names, several
-from ..brokers.offset_lookup import list_offsets
-from ..brokers.settings import ISOLATION_LEVELS
-from ..values import (
-    BrokerDescription,
-    ClusterDescription,
-    ConfigValue,
-    ListedOffset,
-    NewTopic,
-    PartitionDescription,
-    TopicDescription,
-)
-from .configs import ConfigOperations, setting_text
-from .partitions import PartitionOperations
-from .security import SecurityOperations
-from .shares import ShareOperations
-from .transactions import TransactionOperations
+if TYPE_CHECKING:
+    from ssl import SSLContext
 
-TOPICS_PER_REQUEST: Final = 100
+    from duolog_runtime.sasl_client import TokenProvider
 
 
-class Admin(
-    PartitionOperations,
-    ConfigOperations,
-    ShareOperations,
-    TransactionOperations,
-    SecurityOperations,
-):
+class Admin:
     """Manages topics, partitions, settings, consumer groups, transactions and access.
 
     Use it as `async with Admin(...) as admin`, or call `start` and `stop`. The settings have the
@@ -58,164 +34,112 @@ class Admin(
     not withdraw a request that was sent.
     """
 
-    # ---- topics --------------------------------------------------------------------------------
-
-    async def create_topics(
+    def __init__(
         self,
-        topics: NewTopic | str | Iterable[NewTopic | str],
         *,
-        timeout: float | None = None,
-        validate_only: bool = False,
+        bootstrap_servers: str | list[str] = "127.0.0.1:9092",
+        client_id: str = "duolog-admin",
+        request_timeout_ms: int = 30_000,
+        retry_backoff_ms: int = 100,
+        retry_backoff_max_ms: int = 1000,
+        reconnect_backoff_ms: int = 50,
+        reconnect_backoff_max_ms: int = 1000,
+        socket_connection_setup_timeout_ms: int = 10_000,
+        metadata_max_age_ms: int = 300_000,
+        rng: random.Random | None = None,
+        clock: Clock | None = None,
+        security_protocol: str = "PLAINTEXT",
+        ssl_context: SSLContext | None = None,
+        sasl_mechanism: str = "PLAIN",
+        sasl_plain_username: str | None = None,
+        sasl_plain_password: str | None = None,
+        sasl_oauth_token_provider: TokenProvider | None = None,
     ) -> None:
-        """Create topics. They can be used when this call returns.
-
-        A name creates a topic with the defaults of the broker.
-        With `validate_only` the broker checks the request but creates nothing. Raises
-        TopicAlreadyExistsError, InvalidTopicError, InvalidConfigError and other errors of the
-        broker.
-        """
-        timeout_ms = self._timeout_ms(timeout)
-        for batch in _batches(_new_topics(topics)):
-            wanted = [_new_topic_request(topic) for topic in batch]
-            request = kb.CreateTopicsRequest(wanted, timeout_ms, validate_only)
-            _raise_first(await self._change_topics(kb.CREATE_TOPICS, request, timeout_ms))
-
-    async def delete_topics(self, names: Names, *, timeout: float | None = None) -> None:
-        """Delete one or more topics and their records. Raises UnknownTopicOrPartitionError."""
-        timeout_ms = self._timeout_ms(timeout)
-        for batch in _batches(_topic_names(names)):
-            request = kb.DeleteTopicsRequest(tuple(batch), timeout_ms)
-            _raise_first(await self._change_topics(kb.DELETE_TOPICS, request, timeout_ms))
-
-    async def list_topics(self, *, timeout: float | None = None) -> list[str]:
-        """Return the names of all topics, sorted."""
-        response = await self._metadata(None, timeout)
-        return sorted(topic.name for topic in response.topics)
-
-    async def describe_topics(
-        self, names: Names, *, timeout: float | None = None, from_controller: bool = False
-    ) -> list[TopicDescription]:
-        """Return topics and their partitions, in the order of `names`.
-
-        Any broker answers, and may not know the latest changes; `from_controller` includes them.
-        Raises UnknownTopicOrPartitionError.
-        """
-        wanted = _topic_names(names)
-        if from_controller:
-            request = kb.MetadataRequest(wanted, False, False)
-            response = await self._controller(kb.METADATA, request, self._timeout_ms(timeout))
-        else:
-            response = await self._metadata(wanted, timeout)
-        partitions: dict[int, list[PartitionDescription]] = {}
-        for each in response.partitions:
-            partitions.setdefault(each.topic_index, []).append(
-                PartitionDescription(
-                    each.partition,
-                    each.leader_id,
-                    each.leader_epoch,
-                    each.replicas,
-                    each.isr,
-                    each.offline_replicas,
-                )
-            )
-        found: dict[str, TopicDescription] = {}
-        for index, topic in enumerate(response.topics):
-            if topic.error_code:
-                is_missing = topic.error_code == KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-                problem = (
-                    "does not exist"
-                    if is_missing
-                    else f"cannot be described: {broker_error(topic.error_code)}"
-                )
-                raise broker_error(topic.error_code, f"topic {topic.name!r} {problem}")
-            ordered = sorted(partitions.get(index, ()))
-            found[topic.name] = TopicDescription(
-                topic.name, topic.topic_id, topic.is_internal, tuple(ordered)
-            )
-        return [found[name] for name in wanted]
-
-    async def describe_configs(
-        self, names: Names, *, timeout: float | None = None
-    ) -> dict[str, dict[str, ConfigValue]]:
-        """Return all settings of each topic, including defaults, as topic -> name -> value."""
-        found: dict[str, dict[str, ConfigValue]] = {}
-        for batch in _batches(_topic_names(names)):
-            request = kb.DescribeConfigsRequest(tuple(batch))
-            response = await self._cluster_client().call_any(
-                kb.DESCRIBE_CONFIGS, request, timeout_ms=self._timeout_ms(timeout)
-            )
-            _raise_first(response.results)
-            for result in response.results:
-                found[result.topic] = {
-                    entry.name: ConfigValue(entry.value, entry.is_default, entry.documentation)
-                    for entry in result.entries
-                }
-        return found
-
-    async def list_offsets(
-        self, queries: dict[TopicPartition, int], *, timeout: float | None = None
-    ) -> dict[TopicPartition, ListedOffset]:
-        """Look up an offset for each partition.
-
-        The value for a partition is a constant of `OffsetSpec`, or a timestamp in ms since the Unix
-        epoch: that finds the first record at or after it.
-        """
-        found = await list_offsets(
-            self._cluster_client(),
-            {TopicPartition(*each): timestamp for each, timestamp in entries("queries", queries)},
-            isolation_level=ISOLATION_LEVELS["read_uncommitted"],
-            timeout_ms=self._timeout_ms(timeout),
+        servers = addresses(bootstrap_servers, security_protocol)
+        settings = cluster_settings(
+            client_id=client_id,
+            request_timeout_ms=request_timeout_ms,
+            retry_backoff_ms=retry_backoff_ms,
+            retry_backoff_max_ms=retry_backoff_max_ms,
+            metadata_max_age_ms=metadata_max_age_ms,
+            reconnect_backoff_ms=reconnect_backoff_ms,
+            reconnect_backoff_max_ms=reconnect_backoff_max_ms,
+            socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
+            security=checked_security(
+                *(security_protocol, ssl_context, sasl_mechanism),
+                *(sasl_plain_username, sasl_plain_password, sasl_oauth_token_provider),
+            ),
         )
-        return {
-            each: ListedOffset(answer.offset, answer.timestamp_ms, answer.leader_epoch)
-            for each, answer in found.items()
-        }
+        self._calls = AdminCalls(servers, settings, random_source(rng), clock or SystemClock())
 
-    async def describe_cluster(self, *, timeout: float | None = None) -> ClusterDescription:
-        """Return the id of the cluster, its brokers and the id of its controller."""
-        response = await self._metadata((), timeout)
-        brokers = tuple(BrokerDescription(*each) for each in response.brokers)
-        return ClusterDescription(response.cluster_id, response.controller_id, brokers)
+    async def start(self, timeout: float | None = None) -> None:
+        """Connect to the cluster.
 
+        Raises TransportError if no broker answers within `timeout` seconds.
+        """
+        await self._calls.start(timeout)
 
-def _batches(items: Sequence[Any]) -> Iterable[Sequence[Any]]:
-    for start in range(0, len(items), TOPICS_PER_REQUEST):
-        yield items[start : start + TOPICS_PER_REQUEST]
+    async def stop(self) -> None:
+        """Close all connections. Idempotent."""
+        await self._calls.stop()
 
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
 
-def _topic_names(given: Names) -> tuple[str, ...]:
-    return names("names", given)
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        await self.stop()
 
+    create_topics = topics.create_topics
+    delete_topics = topics.delete_topics
+    list_topics = topics.list_topics
+    describe_topics = topics.describe_topics
+    describe_configs = topics.describe_configs
+    list_offsets = topics.list_offsets
+    describe_cluster = topics.describe_cluster
 
-def _new_topics(given: NewTopic | str | Iterable[NewTopic | str]) -> list[NewTopic]:
-    """Return the topics to create. Raises TypeError."""
-    found: tuple[NewTopic | str, ...] = several("topics", given, NewTopic, str)
-    return [NewTopic(each) if isinstance(each, str) else each for each in found]
+    create_partitions = partitions.create_partitions
+    delete_records = partitions.delete_records
+    elect_leaders = partitions.elect_leaders
+    alter_partition_reassignments = partitions.alter_partition_reassignments
+    list_partition_reassignments = partitions.list_partition_reassignments
+    describe_log_dirs = partitions.describe_log_dirs
 
+    alter_configs = configs.alter_configs
+    alter_group_configs = configs.alter_group_configs
+    alter_broker_configs = configs.alter_broker_configs
+    describe_broker_configs = configs.describe_broker_configs
 
-def _new_topic_request(topic: NewTopic) -> kb.NewTopicRequest:
-    assignments = topic.replica_assignments or {}
-    if assignments and (topic.num_partitions, topic.replication_factor) != (-1, -1):
-        raise InvalidReplicaAssignmentError(
-            f"topic {topic.name!r}: give replica_assignments, or num_partitions and "
-            "replication_factor, not both"
-        )
-    return kb.NewTopicRequest(
-        topic.name,
-        topic.num_partitions,
-        topic.replication_factor,
-        tuple(kb.ReplicaAssignment(each, tuple(assignments[each])) for each in sorted(assignments)),
-        tuple(
-            [
-                kb.TopicConfig(name, setting_text(value))
-                for name, value in entries("topic_configs", topic.topic_configs or {})
-            ]
-        ),
-    )
+    list_consumer_groups = groups.list_consumer_groups
+    describe_consumer_groups = groups.describe_consumer_groups
+    delete_consumer_groups = groups.delete_consumer_groups
+    remove_members_from_consumer_group = groups.remove_members_from_consumer_group
+    list_consumer_group_offsets = groups.list_consumer_group_offsets
+    alter_consumer_group_offsets = groups.alter_consumer_group_offsets
+    delete_consumer_group_offsets = groups.delete_consumer_group_offsets
+    consumer_group_lag = groups.consumer_group_lag
 
+    describe_share_groups = shares.describe_share_groups
+    list_share_group_offsets = shares.list_share_group_offsets
+    alter_share_group_offsets = shares.alter_share_group_offsets
+    delete_share_group_offsets = shares.delete_share_group_offsets
 
-def _raise_first(results: Iterable[Any]) -> None:
-    for result in results:
-        if result.error_code:
-            error: Error = broker_error(result.error_code, result.error_message or "")
-            raise error
+    list_transactions = transactions.list_transactions
+    describe_transactions = transactions.describe_transactions
+    fence_producers = transactions.fence_producers
+    describe_producers = transactions.describe_producers
+    abort_transaction = transactions.abort_transaction
+
+    set_password = security.set_password
+    delete_user = security.delete_user
+    describe_users = security.describe_users
+    create_acls = security.create_acls
+    describe_acls = security.describe_acls
+    delete_acls = security.delete_acls
+    alter_client_quotas = security.alter_client_quotas
+    describe_client_quotas = security.describe_client_quotas

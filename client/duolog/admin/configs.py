@@ -3,99 +3,103 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.broker import admin_messages as am
+from duolog_protocol.errors import broker_error
 
 from ..arguments import entries
-from ..errors import group_error
 from ..values import AppendValue, BrokerConfigValue, SubtractValue
-from .connection import AdminConnection
+
+if TYPE_CHECKING:
+    from .admin import Admin
 
 SettingChange = str | int | float | bool | AppendValue | SubtractValue | None
 """A new value of a setting; None restores the default."""
 ALL_BROKERS: Final = ""
 
 
-class ConfigOperations(AdminConnection):
-    """The methods of `Admin` that describe and change settings."""
+async def alter_configs(
+    self: Admin,
+    topics: Mapping[str, Mapping[str, SettingChange]],
+    *,
+    timeout: float | None = None,
+    validate_only: bool = False,
+) -> None:
+    """Change settings of topics: `{"orders": {"retention.ms": 60_000, "segment.ms": None}}`.
 
-    async def alter_configs(
-        self,
-        topics: Mapping[str, Mapping[str, SettingChange]],
-        *,
-        timeout: float | None = None,
-        validate_only: bool = False,
-    ) -> None:
-        """Change settings of topics: `{"orders": {"retention.ms": 60_000, "segment.ms": None}}`.
+    None restores the default of a setting; settings that are not named keep their values. For a
+    setting that is a list, `AppendValue` and `SubtractValue` change single elements. Raises
+    InvalidConfigError and UnknownTopicOrPartitionError.
+    """
+    timeout_ms = self._calls.timeout_ms(timeout)
+    resources = [
+        _altered(am.ResourceType.TOPIC, name, changes)
+        for name, changes in entries("topics", topics)
+    ]
+    request = am.AlterConfigsRequest(tuple(resources), validate_only, False)
+    _raise_first(await self._calls.controller(am.ALTER_CONFIGS, request, timeout_ms))
 
-        None restores the default of a setting; settings that are not named keep their values. For a
-        setting that is a list, `AppendValue` and `SubtractValue` change single elements. Raises
-        InvalidConfigError and UnknownTopicOrPartitionError.
-        """
-        timeout_ms = self._timeout_ms(timeout)
-        resources = [
-            _altered(am.ResourceType.TOPIC, name, changes)
-            for name, changes in entries("topics", topics)
-        ]
-        request = am.AlterConfigsRequest(tuple(resources), validate_only, False)
-        _raise_first(await self._controller(am.ALTER_CONFIGS, request, timeout_ms))
 
-    async def alter_group_configs(
-        self,
-        groups: Mapping[str, Mapping[str, SettingChange]],
-        *,
-        timeout: float | None = None,
-        validate_only: bool = False,
-    ) -> None:
-        """Change settings of groups: `{"workers": {"share.auto.offset.reset": "earliest"}}`.
+async def alter_group_configs(
+    self: Admin,
+    groups: Mapping[str, Mapping[str, SettingChange]],
+    *,
+    timeout: float | None = None,
+    validate_only: bool = False,
+) -> None:
+    """Change settings of groups: `{"workers": {"share.auto.offset.reset": "earliest"}}`.
 
-        A group need not exist. The values are as in `alter_configs`. Raises InvalidConfigError.
-        """
-        resources = [_altered(am.ResourceType.GROUP, *each) for each in entries("groups", groups)]
-        request = am.AlterConfigsRequest(tuple(resources), validate_only, False)
-        _raise_first(await self._controller(am.ALTER_CONFIGS, request, self._timeout_ms(timeout)))
+    A group need not exist. The values are as in `alter_configs`. Raises InvalidConfigError.
+    """
+    resources = [_altered(am.ResourceType.GROUP, *each) for each in entries("groups", groups)]
+    request = am.AlterConfigsRequest(tuple(resources), validate_only, False)
+    _raise_first(
+        await self._calls.controller(am.ALTER_CONFIGS, request, self._calls.timeout_ms(timeout))
+    )
 
-    async def alter_broker_configs(
-        self,
-        brokers: Mapping[int | None, Mapping[str, SettingChange]],
-        *,
-        timeout: float | None = None,
-        validate_only: bool = False,
-    ) -> None:
-        """Change settings of running brokers: `{1001: {"log.retention.ms": 60_000}}`.
 
-        The key None changes a setting for all brokers. The values are as in `alter_configs`. Raises
-        InvalidRequestError if a setting can only change with a restart.
-        """
-        for broker_id, changes in entries("brokers", brokers):
-            name = ALL_BROKERS if broker_id is None else str(broker_id)
-            resource = _altered(am.ResourceType.BROKER, name, changes)
-            request = am.AlterConfigsRequest((resource,), validate_only, False)
-            if broker_id is None:
-                response = await self._controller(
-                    am.ALTER_CONFIGS, request, self._timeout_ms(timeout)
-                )
-            else:
-                response = await self._node(broker_id, am.ALTER_CONFIGS, request, timeout)
-            _raise_first(response)
+async def alter_broker_configs(
+    self: Admin,
+    brokers: Mapping[int | None, Mapping[str, SettingChange]],
+    *,
+    timeout: float | None = None,
+    validate_only: bool = False,
+) -> None:
+    """Change settings of running brokers: `{1001: {"log.retention.ms": 60_000}}`.
 
-    async def describe_broker_configs(
-        self, broker_ids: int | Iterable[int] | None = None, *, timeout: float | None = None
-    ) -> dict[int, dict[str, BrokerConfigValue]]:
-        """Return all settings of brokers, as broker id -> name -> value. None means all brokers."""
-        found: dict[int, dict[str, BrokerConfigValue]] = {}
-        for node_id in await self._broker_ids(broker_ids, timeout):
-            resource = am.ConfigResource(am.ResourceType.BROKER, str(node_id), None)
-            request = am.DescribeResourcesRequest((resource,), False, True)
-            response: am.DescribeResourcesResponse = await self._node(
-                node_id, am.DESCRIBE_RESOURCES, request, timeout
+    The key None changes a setting for all brokers. The values are as in `alter_configs`. Raises
+    InvalidRequestError if a setting can only change with a restart.
+    """
+    for broker_id, changes in entries("brokers", brokers):
+        name = ALL_BROKERS if broker_id is None else str(broker_id)
+        resource = _altered(am.ResourceType.BROKER, name, changes)
+        request = am.AlterConfigsRequest((resource,), validate_only, False)
+        if broker_id is None:
+            response = await self._calls.controller(
+                am.ALTER_CONFIGS, request, self._calls.timeout_ms(timeout)
             )
-            for result in response.resources:
-                if result.error_code:
-                    raise group_error(result.error_code, result.error_message or "")
-                found[node_id] = {each.name: _broker_value(each) for each in result.configs}
-        return found
+        else:
+            response = await self._calls.node(broker_id, am.ALTER_CONFIGS, request, timeout)
+        _raise_first(response)
+
+
+async def describe_broker_configs(
+    self: Admin, broker_ids: int | Iterable[int] | None = None, *, timeout: float | None = None
+) -> dict[int, dict[str, BrokerConfigValue]]:
+    """Return all settings of brokers, as broker id -> name -> value. None means all brokers."""
+    found: dict[int, dict[str, BrokerConfigValue]] = {}
+    for node_id in await self._calls.broker_ids(broker_ids, timeout):
+        resource = am.ConfigResource(am.ResourceType.BROKER, str(node_id), None)
+        request = am.DescribeResourcesRequest((resource,), False, True)
+        response: am.DescribeResourcesResponse = await self._calls.node(
+            node_id, am.DESCRIBE_RESOURCES, request, timeout
+        )
+        for result in response.resources:
+            if result.error_code:
+                raise broker_error(result.error_code, result.error_message or "")
+            found[node_id] = {each.name: _broker_value(each) for each in result.configs}
+    return found
 
 
 def _altered(
@@ -136,4 +140,4 @@ def _broker_value(found: am.DescribedConfig) -> BrokerConfigValue:
 def _raise_first(response: am.AlterConfigsResponse) -> None:
     for result in response.resources:
         if result.error_code:
-            raise group_error(result.error_code, result.error_message or f"{result.name!r}")
+            raise broker_error(result.error_code, result.error_message or f"{result.name!r}")

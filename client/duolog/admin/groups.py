@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.broker import consumer_group_messages as cm
 from duolog_protocol.broker import group_messages as gm
@@ -14,15 +14,14 @@ from duolog_protocol.broker.classic_subscriptions import (
     decode_subscription,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import DecodeError, LocalProtocolError
+from duolog_protocol.errors import DecodeError, LocalProtocolError, broker_error
 from duolog_protocol.types import TopicPartition
 
 from ..arguments import Names, Partitions, entries, names
 from ..arguments import partitions as as_partitions
-from ..brokers.coordinator_calls import Coordinators, GroupResult
 from ..brokers.offset_lookup import list_offsets
 from ..brokers.settings import ISOLATION_LEVELS
-from ..errors import GroupIdNotFoundError, InvalidGroupIdError, group_error
+from ..errors import GroupIdNotFoundError, InvalidGroupIdError
 from ..values import (
     ConsumerProtocolGroup,
     GroupDescription,
@@ -31,268 +30,206 @@ from ..values import (
     OffsetAndMetadata,
     PartitionLag,
 )
-from .connection import AdminConnection
+
+if TYPE_CHECKING:
+    from .admin import Admin
 
 REMOVED: Final = "removed by an administrator"
 
 
-class GroupOperations(AdminConnection):
-    """The methods of `Admin` for consumer groups and their offsets."""
+async def list_consumer_groups(
+    self: Admin, *, states: Names = (), timeout: float | None = None
+) -> list[GroupListing]:
+    """Return all groups, sorted by name.
 
-    _known_coordinators: Coordinators | None = None
+    `states` selects groups by state: "Stable", "Empty", "PreparingRebalance",
+    "CompletingRebalance", "Assigning", "Reconciling" or "Dead".
+    """
+    wanted = names("states", states)
+    found: list[GroupListing] = []
+    for node_id in await self._calls.broker_ids(None, timeout):
+        request = gm.ListGroupsRequest(wanted, ())
+        response: gm.ListGroupsResponse = await self._calls.node(
+            node_id, gm.LIST_GROUPS, request, timeout
+        )
+        if response.error_code:
+            raise broker_error(response.error_code, f"broker {node_id}")
+        found += [GroupListing(*each) for each in response.groups]
+    return sorted(found)
 
-    async def list_consumer_groups(
-        self, *, states: Names = (), timeout: float | None = None
-    ) -> list[GroupListing]:
-        """Return all groups, sorted by name.
 
-        `states` selects groups by state: "Stable", "Empty", "PreparingRebalance",
-        "CompletingRebalance", "Assigning", "Reconciling" or "Dead".
-        """
-        wanted = names("states", states)
-        found: list[GroupListing] = []
-        for node_id in await self._broker_ids(None, timeout):
-            request = gm.ListGroupsRequest(wanted, ())
-            response: gm.ListGroupsResponse = await self._node(
-                node_id, gm.LIST_GROUPS, request, timeout
+async def describe_consumer_groups(
+    self: Admin, group_ids: Names, *, timeout: float | None = None
+) -> list[GroupDescription]:
+    """Return groups with their members, in the order of `group_ids`.
+
+    Raises GroupIdNotFoundError for a group that does not exist.
+    """
+    wanted = names("group_ids", group_ids)
+    found = await self._calls.ask_groups(
+        gm.DESCRIBE_GROUPS,
+        wanted,
+        lambda part: gm.DescribeGroupsRequest(part, False),
+        timeout,
+    )
+    described = {each: _description(found[each].result) for each in wanted}
+    if others := [name for name, each in described.items() if each.state == "Dead"]:
+        try:
+            found = await self._calls.ask_groups(
+                cm.CONSUMER_GROUP_DESCRIBE,
+                others,
+                lambda part: cm.ConsumerGroupDescribeRequest(part, False),
+                timeout,
             )
-            if response.error_code:
-                raise group_error(response.error_code, f"broker {node_id}")
-            found += [GroupListing(*each) for each in response.groups]
-        return sorted(found)
+        except (LocalProtocolError, InvalidGroupIdError) as error:  # an old broker; no name
+            raise GroupIdNotFoundError(f"group {others[0]!r} does not exist") from error
+        described |= {each: _consumer_description(found[each].result) for each in others}
+    return [described[each] for each in wanted]
 
-    async def describe_consumer_groups(
-        self, group_ids: Names, *, timeout: float | None = None
-    ) -> list[GroupDescription]:
-        """Return groups with their members, in the order of `group_ids`.
 
-        Raises GroupIdNotFoundError for a group that does not exist.
-        """
-        wanted = names("group_ids", group_ids)
-        found = await self._ask(
-            gm.DESCRIBE_GROUPS,
-            wanted,
-            lambda part: gm.DescribeGroupsRequest(part, False),
-            timeout,
-        )
-        described = {each: _description(found[each].result) for each in wanted}
-        if others := [name for name, each in described.items() if each.state == "Dead"]:
-            try:
-                found = await self._ask(
-                    cm.CONSUMER_GROUP_DESCRIBE,
-                    others,
-                    lambda part: cm.ConsumerGroupDescribeRequest(part, False),
-                    timeout,
-                )
-            except (LocalProtocolError, InvalidGroupIdError) as error:  # an old broker; no name
-                raise GroupIdNotFoundError(f"group {others[0]!r} does not exist") from error
-            described |= {each: _consumer_description(found[each].result) for each in others}
-        return [described[each] for each in wanted]
+async def delete_consumer_groups(
+    self: Admin, group_ids: Names, *, timeout: float | None = None
+) -> None:
+    """Delete groups with their committed offsets.
 
-    async def delete_consumer_groups(
-        self, group_ids: Names, *, timeout: float | None = None
-    ) -> None:
-        """Delete groups with their committed offsets.
+    Raises NonEmptyGroupError if a group has members, and GroupIdNotFoundError.
+    """
+    wanted = names("group_ids", group_ids)
+    found = await self._calls.ask_groups(
+        gm.DELETE_GROUPS, wanted, gm.DeleteGroupsRequest, timeout, is_idempotent=False
+    )
+    assert found.keys() >= set(wanted), (found, wanted)
 
-        Raises NonEmptyGroupError if a group has members, and GroupIdNotFoundError.
-        """
-        wanted = names("group_ids", group_ids)
-        found = await self._ask(
-            gm.DELETE_GROUPS, wanted, gm.DeleteGroupsRequest, timeout, is_idempotent=False
-        )
-        assert found.keys() >= set(wanted), (found, wanted)
 
-    async def remove_members_from_consumer_group(
-        self, group_id: str, group_instance_ids: Names, *, timeout: float | None = None
-    ) -> None:
-        """Remove static members from a group, so that others get their partitions at once.
+async def remove_members_from_consumer_group(
+    self: Admin, group_id: str, group_instance_ids: Names, *, timeout: float | None = None
+) -> None:
+    """Remove static members from a group, so that others get their partitions at once.
 
-        Raises UnknownMemberIdError.
-        """
-        instances = names("group_instance_ids", group_instance_ids)
-        leaving = [gm.LeavingMember("", each, REMOVED) for each in instances]
-        request = gm.LeaveGroupRequest(group_id, tuple(leaving))
-        response: gm.LeaveGroupResponse = await self._ask_one(
-            gm.LEAVE_GROUP, group_id, request, timeout, is_idempotent=False
-        )
-        for member in response.members:
-            if member.error_code:
-                text = f"group {group_id!r} has no static member {member.group_instance_id!r}"
-                raise group_error(member.error_code, text)
+    Raises UnknownMemberIdError.
+    """
+    instances = names("group_instance_ids", group_instance_ids)
+    leaving = [gm.LeavingMember("", each, REMOVED) for each in instances]
+    request = gm.LeaveGroupRequest(group_id, tuple(leaving))
+    response: gm.LeaveGroupResponse = await self._calls.ask_group(
+        gm.LEAVE_GROUP, group_id, request, timeout, is_idempotent=False
+    )
+    for member in response.members:
+        if member.error_code:
+            text = f"group {group_id!r} has no static member {member.group_instance_id!r}"
+            raise broker_error(member.error_code, text)
 
-    # ---- offsets -------------------------------------------------------------------------------
 
-    async def list_consumer_group_offsets(
-        self,
-        group_id: str,
-        partitions: Partitions | None = None,
-        *,
-        timeout: float | None = None,
-    ) -> dict[TopicPartition, OffsetAndMetadata]:
-        """Return the committed offsets of a group; None means all partitions that have one.
+async def list_consumer_group_offsets(
+    self: Admin,
+    group_id: str,
+    partitions: Partitions | None = None,
+    *,
+    timeout: float | None = None,
+) -> dict[TopicPartition, OffsetAndMetadata]:
+    """Return the committed offsets of a group; None means all partitions that have one.
 
-        Partitions without a committed offset are left out, and so is a group that does not exist.
-        """
-        wanted = None
-        if partitions is not None:
-            wanted = tuple([gm.TopicPartitionName(*each) for each in as_partitions(partitions)])
-        found = await self._ask(
-            gm.OFFSET_FETCH,
-            [group_id],
-            lambda part: gm.OffsetFetchRequest(
-                tuple([gm.OffsetFetchGroup(each, None, -1, wanted) for each in part]), False
-            ),
-            timeout,
-        )
-        offsets: dict[TopicPartition, OffsetAndMetadata] = {}
-        for each in found[group_id].result.partitions:
-            if each.error_code:
-                raise group_error(each.error_code, f"{each.topic}-{each.partition}")
-            if each.offset != gm.UNKNOWN_OFFSET:
-                offsets[TopicPartition(each.topic, each.partition)] = OffsetAndMetadata(
-                    each.offset, each.metadata or "", each.leader_epoch
-                )
-        return offsets
-
-    async def alter_consumer_group_offsets(
-        self,
-        group_id: str,
-        offsets: Mapping[TopicPartition, int | OffsetAndMetadata],
-        *,
-        timeout: float | None = None,
-    ) -> None:
-        """Set the committed offsets of a group without members. Creates the group if necessary.
-
-        Raises NonEmptyGroupError if the group has members: stop its consumers first.
-        """
-        commits: list[gm.OffsetCommitPartition] = []
-        for tp, given in entries("offsets", offsets):
-            new = given if isinstance(given, OffsetAndMetadata) else OffsetAndMetadata(given)
-            commits.append(
-                gm.OffsetCommitPartition(*tp, new.offset, new.leader_epoch, new.metadata)
-            )
-        request = gm.OffsetCommitRequest(group_id, -1, "", None, -1, tuple(commits))
-        response: gm.OffsetCommitResponse = await self._ask_one(
-            gm.OFFSET_COMMIT, group_id, request, timeout
-        )
-        for result in response.partitions:
-            if result.error_code == KafkaErrorCode.UNKNOWN_MEMBER_ID:
-                raise group_error(
-                    KafkaErrorCode.NON_EMPTY_GROUP,
-                    f"group {group_id!r} has members: stop its consumers first",
-                )
-            _raise_for(result)
-
-    async def delete_consumer_group_offsets(
-        self,
-        group_id: str,
-        partitions: Partitions,
-        *,
-        timeout: float | None = None,
-    ) -> None:
-        """Delete committed offsets of a group.
-
-        Raises GroupSubscribedToTopicError if a member subscribes to the topic, and
-        GroupIdNotFoundError.
-        """
+    Partitions without a committed offset are left out, and so is a group that does not exist.
+    """
+    wanted = None
+    if partitions is not None:
         wanted = tuple([gm.TopicPartitionName(*each) for each in as_partitions(partitions)])
-        response: gm.OffsetDeleteResponse = await self._ask_one(
-            gm.OFFSET_DELETE, group_id, gm.OffsetDeleteRequest(group_id, wanted), timeout
-        )
-        for result in response.partitions:
-            _raise_for(result)
-
-    async def consumer_group_lag(
-        self, group_id: str, *, timeout: float | None = None
-    ) -> dict[TopicPartition, PartitionLag]:
-        """Return how many records of each partition the group has not committed yet.
-
-        The result has all partitions with a committed offset, and all that are assigned to a
-        member. Raises GroupIdNotFoundError.
-        """
-        (group,) = await self.describe_consumer_groups([group_id], timeout=timeout)
-        committed = await self.list_consumer_group_offsets(group_id, timeout=timeout)
-        assigned = {tp for member in group.members for tp in member.assignment}
-        ends = await list_offsets(
-            self._cluster_client(),
-            dict.fromkeys(committed.keys() | assigned, LATEST_TIMESTAMP),
-            isolation_level=ISOLATION_LEVELS["read_uncommitted"],
-            timeout_ms=self._timeout_ms(timeout),
-        )
-        found: dict[TopicPartition, PartitionLag] = {}
-        for tp in sorted(ends):
-            end_offset = ends[tp].offset
-            offset = committed[tp].offset if tp in committed else None
-            lag = None if offset is None else max(end_offset - offset, 0)
-            found[tp] = PartitionLag(offset, end_offset, lag)
-        return found
-
-    # ---- helpers -------------------------------------------------------------------------------
-
-    async def _ask(
-        self,
-        api: Any,
-        group_ids: Sequence[str],
-        request_for: Any,
-        timeout: float | None,
-        *,
-        is_idempotent: bool = True,
-    ) -> dict[str, GroupResult]:
-        """Send a request whose response has an entry for each group. Raises its first error."""
-        found = await self._coordinators().ask(
-            api,
-            group_ids,
-            request_for,
-            lambda response: [
-                GroupResult(each.group_id, each.error_code, each) for each in response.groups
-            ],
-            timeout_ms=self._timeout_ms(timeout),
-            is_idempotent=is_idempotent,
-        )
-        for each in group_ids:
-            if found[each].error_code:
-                raise _group_problem(found[each].error_code, each)
-        return found
-
-    async def _ask_one(
-        self,
-        api: Any,
-        group_id: str,
-        request: Any,
-        timeout: float | None,
-        *,
-        is_idempotent: bool = True,
-    ) -> Any:
-        """Send a request about one group and return its response."""
-        found = await self._coordinators().ask_one(
-            api,
-            group_id,
-            request,
-            timeout_ms=self._timeout_ms(timeout),
-            is_idempotent=is_idempotent,
-        )
-        if found.error_code:
-            raise _group_problem(found.error_code, group_id)
-        return found.result
-
-    def _coordinators(self) -> Coordinators:
-        cluster = self._cluster_client()
-        if self._known_coordinators is None:
-            self._known_coordinators = Coordinators(cluster)
-        return self._known_coordinators
+    found = await self._calls.ask_groups(
+        gm.OFFSET_FETCH,
+        [group_id],
+        lambda part: gm.OffsetFetchRequest(
+            tuple([gm.OffsetFetchGroup(each, None, -1, wanted) for each in part]), False
+        ),
+        timeout,
+    )
+    offsets: dict[TopicPartition, OffsetAndMetadata] = {}
+    for each in found[group_id].result.partitions:
+        if each.error_code:
+            raise broker_error(each.error_code, f"{each.topic}-{each.partition}")
+        if each.offset != gm.UNKNOWN_OFFSET:
+            offsets[TopicPartition(each.topic, each.partition)] = OffsetAndMetadata(
+                each.offset, each.metadata or "", each.leader_epoch
+            )
+    return offsets
 
 
-def _group_problem(code: int, group_id: str) -> Exception:
-    advice = {
-        int(KafkaErrorCode.NON_EMPTY_GROUP): "has members: stop its consumers first",
-        int(KafkaErrorCode.GROUP_ID_NOT_FOUND): "does not exist",
-    }.get(code)
-    return group_error(code, f"group {group_id!r} {advice}" if advice else "")
+async def alter_consumer_group_offsets(
+    self: Admin,
+    group_id: str,
+    offsets: Mapping[TopicPartition, int | OffsetAndMetadata],
+    *,
+    timeout: float | None = None,
+) -> None:
+    """Set the committed offsets of a group without members. Creates the group if necessary.
+
+    Raises NonEmptyGroupError if the group has members: stop its consumers first.
+    """
+    commits: list[gm.OffsetCommitPartition] = []
+    for tp, given in entries("offsets", offsets):
+        new = given if isinstance(given, OffsetAndMetadata) else OffsetAndMetadata(given)
+        commits.append(gm.OffsetCommitPartition(*tp, new.offset, new.leader_epoch, new.metadata))
+    request = gm.OffsetCommitRequest(group_id, -1, "", None, -1, tuple(commits))
+    response: gm.OffsetCommitResponse = await self._calls.ask_group(
+        gm.OFFSET_COMMIT, group_id, request, timeout
+    )
+    for result in response.partitions:
+        if result.error_code == KafkaErrorCode.UNKNOWN_MEMBER_ID:
+            raise broker_error(
+                KafkaErrorCode.NON_EMPTY_GROUP,
+                f"group {group_id!r} has members: stop its consumers first",
+            )
+        _raise_for(result)
+
+
+async def delete_consumer_group_offsets(
+    self: Admin,
+    group_id: str,
+    partitions: Partitions,
+    *,
+    timeout: float | None = None,
+) -> None:
+    """Delete committed offsets of a group.
+
+    Raises GroupSubscribedToTopicError if a member subscribes to the topic, and
+    GroupIdNotFoundError.
+    """
+    wanted = tuple([gm.TopicPartitionName(*each) for each in as_partitions(partitions)])
+    response: gm.OffsetDeleteResponse = await self._calls.ask_group(
+        gm.OFFSET_DELETE, group_id, gm.OffsetDeleteRequest(group_id, wanted), timeout
+    )
+    for result in response.partitions:
+        _raise_for(result)
+
+
+async def consumer_group_lag(
+    self: Admin, group_id: str, *, timeout: float | None = None
+) -> dict[TopicPartition, PartitionLag]:
+    """Return how many records of each partition the group has not committed yet.
+
+    The result has all partitions with a committed offset, and all that are assigned to a
+    member. Raises GroupIdNotFoundError.
+    """
+    (group,) = await self.describe_consumer_groups([group_id], timeout=timeout)
+    committed = await self.list_consumer_group_offsets(group_id, timeout=timeout)
+    assigned = {tp for member in group.members for tp in member.assignment}
+    ends = await list_offsets(
+        self._calls.cluster(),
+        dict.fromkeys(committed.keys() | assigned, LATEST_TIMESTAMP),
+        isolation_level=ISOLATION_LEVELS["read_uncommitted"],
+        timeout_ms=self._calls.timeout_ms(timeout),
+    )
+    found: dict[TopicPartition, PartitionLag] = {}
+    for tp in sorted(ends):
+        end_offset = ends[tp].offset
+        offset = committed[tp].offset if tp in committed else None
+        lag = None if offset is None else max(end_offset - offset, 0)
+        found[tp] = PartitionLag(offset, end_offset, lag)
+    return found
 
 
 def _raise_for(result: gm.PartitionResult) -> None:
     if result.error_code:
-        raise group_error(result.error_code, f"{result.topic}-{result.partition}")
+        raise broker_error(result.error_code, f"{result.topic}-{result.partition}")
 
 
 def _description(found: gm.DescribedGroup) -> GroupDescription:

@@ -3,172 +3,174 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.broker import admin_messages as am
 from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import broker_error
 from duolog_protocol.types import TopicPartition
 
 from ..arguments import Partitions, entries, several
 from ..arguments import partitions as as_partitions
 from ..brokers.leader_calls import ask_leaders
-from ..errors import group_error
 from ..values import LogDirDescription, NewPartitions, ReplicaDescription
-from .connection import AdminConnection
+
+if TYPE_CHECKING:
+    from .admin import Admin
 
 PREFERRED: Final = 0
 UNCLEAN: Final = 1
 
 
-class PartitionOperations(AdminConnection):
-    """The methods of `Admin` for partitions, their replicas and their leaders."""
+async def create_partitions(
+    self: Admin,
+    topics: Mapping[str, int | NewPartitions],
+    *,
+    timeout: float | None = None,
+    validate_only: bool = False,
+) -> None:
+    """Increase the number of partitions of topics: `{"orders": 12}`.
 
-    async def create_partitions(
-        self,
-        topics: Mapping[str, int | NewPartitions],
-        *,
-        timeout: float | None = None,
-        validate_only: bool = False,
-    ) -> None:
-        """Increase the number of partitions of topics: `{"orders": 12}`.
+    The value is the new total. `NewPartitions` can also name the brokers of the new partitions.
+    Records with a key then go to other partitions than before. Raises InvalidPartitionsError if
+    a topic has as many partitions already, and UnknownTopicOrPartitionError.
+    """
+    timeout_ms = self._calls.timeout_ms(timeout)
+    wanted: list[am.NewPartitions] = []
+    for name, given in entries("topics", topics):
+        new = given if isinstance(given, NewPartitions) else NewPartitions(given)
+        replicas = None
+        if new.new_assignments is not None:
+            replicas = tuple([am.NewPartitionReplicas(tuple(e)) for e in new.new_assignments])
+        wanted.append(am.NewPartitions(name, new.total_count, replicas))
+    request = am.CreatePartitionsRequest(tuple(wanted), timeout_ms, validate_only)
+    for result in await self._calls.change_topics(am.CREATE_PARTITIONS, request, timeout_ms):
+        if result.error_code:
+            text = result.error_message or f"topic {result.topic!r}"
+            raise broker_error(result.error_code, text)
 
-        The value is the new total. `NewPartitions` can also name the brokers of the new partitions.
-        Records with a key then go to other partitions than before. Raises InvalidPartitionsError if
-        a topic has as many partitions already, and UnknownTopicOrPartitionError.
-        """
-        timeout_ms = self._timeout_ms(timeout)
-        wanted: list[am.NewPartitions] = []
-        for name, given in entries("topics", topics):
-            new = given if isinstance(given, NewPartitions) else NewPartitions(given)
-            replicas = None
-            if new.new_assignments is not None:
-                replicas = tuple([am.NewPartitionReplicas(tuple(e)) for e in new.new_assignments])
-            wanted.append(am.NewPartitions(name, new.total_count, replicas))
-        request = am.CreatePartitionsRequest(tuple(wanted), timeout_ms, validate_only)
-        for result in await self._change_topics(am.CREATE_PARTITIONS, request, timeout_ms):
-            if result.error_code:
-                text = result.error_message or f"topic {result.topic!r}"
-                raise group_error(result.error_code, text)
 
-    async def delete_records(
-        self, offsets: Mapping[TopicPartition, int], *, timeout: float | None = None
-    ) -> dict[TopicPartition, int]:
-        """Delete the records before an offset of each partition; -1 deletes all records.
+async def delete_records(
+    self: Admin, offsets: Mapping[TopicPartition, int], *, timeout: float | None = None
+) -> dict[TopicPartition, int]:
+    """Delete the records before an offset of each partition; -1 deletes all records.
 
-        Returns the first remaining offset of each partition. Raises OffsetOutOfRangeError if a
-        partition has no such offset.
-        """
-        wanted = {TopicPartition(*each): offset for each, offset in entries("offsets", offsets)}
-        timeout_ms = self._timeout_ms(timeout)
-        cluster = self._cluster_client()
+    Returns the first remaining offset of each partition. Raises OffsetOutOfRangeError if a
+    partition has no such offset.
+    """
+    wanted = {TopicPartition(*each): offset for each, offset in entries("offsets", offsets)}
+    timeout_ms = self._calls.timeout_ms(timeout)
+    cluster = self._calls.cluster()
 
-        async def ask(
-            node_id: int, partitions: list[TopicPartition]
-        ) -> dict[TopicPartition, am.DeletedRecords]:
-            part = tuple([am.PartitionOffset(*each, wanted[each]) for each in partitions])
-            request = am.DeleteRecordsRequest(part, timeout_ms)
-            response: am.DeleteRecordsResponse = await cluster.call_node(
-                node_id, am.DELETE_RECORDS, request
-            )
-            return {
-                TopicPartition(each.topic, each.partition): each for each in response.partitions
-            }
-
-        late = f"the records were not deleted within {timeout_ms} ms"
-        found = await ask_leaders(cluster, wanted.keys(), ask, timeout_ms=timeout_ms, late=late)
-        return {each: found[each].low_watermark for each in wanted}
-
-    async def elect_leaders(
-        self,
-        partitions: Partitions | None = None,
-        *,
-        unclean: bool = False,
-        timeout: float | None = None,
-    ) -> set[TopicPartition]:
-        """Make the preferred replica of each partition its leader; None means all partitions.
-
-        With `unclean`, a partition without a leader gets any live replica as its leader, even if
-        that loses records. Returns the partitions whose leader has changed. Raises
-        PreferredLeaderNotAvailableError and other errors of the broker.
-        """
-        timeout_ms = self._timeout_ms(timeout)
-        wanted = None
-        if partitions is not None:
-            wanted = tuple([am.ElectionPartition(*each) for each in as_partitions(partitions)])
-        kind = UNCLEAN if unclean else PREFERRED
-        request = am.ElectLeadersRequest(kind, wanted, timeout_ms)
-        response: am.ElectLeadersResponse = await self._controller(
-            am.ELECT_LEADERS, request, timeout_ms
-        )
-        if response.error_code:
-            raise group_error(response.error_code)
-        changed: set[TopicPartition] = set()
-        for result in response.partitions:
-            if result.error_code == KafkaErrorCode.ELECTION_NOT_NEEDED:
-                continue
-            if result.error_code:
-                text = result.error_message or f"{result.topic}-{result.partition}"
-                raise group_error(result.error_code, text)
-            changed.add(TopicPartition(result.topic, result.partition))
-        return changed
-
-    async def alter_partition_reassignments(
-        self,
-        replicas: Mapping[TopicPartition, Iterable[int] | None],
-        *,
-        timeout: float | None = None,
-    ) -> None:
-        """Begin to move partitions to the given brokers; the first one is the preferred leader.
-
-        None cancels the reassignment of a partition. `list_partition_reassignments` shows a
-        partition until all its new replicas are in sync. Raises the first error of a partition,
-        for example InvalidReplicaAssignmentError; the other partitions move nevertheless.
-        """
-        timeout_ms = self._timeout_ms(timeout)
-        wanted = [
-            am.NewReplicas(*each, None if ids is None else tuple(several("replicas", ids, int)))
-            for key, ids in entries("replicas", replicas)
-            for each in as_partitions([key])
-        ]
-        request = am.AlterReassignmentsRequest(timeout_ms, tuple(wanted))
-        response: am.AlterReassignmentsResponse = await self._controller(
-            am.ALTER_REASSIGNMENTS, request, timeout_ms
-        )
-        for topic, partition, code, text in response.partitions:
-            if code:
-                raise group_error(code, f"{topic}-{partition}: {text}")
-
-    async def list_partition_reassignments(
-        self, partitions: Partitions | None = None, *, timeout: float | None = None
-    ) -> dict[TopicPartition, am.Reassignment]:
-        """Return the reassignments in progress; None means those of all partitions."""
-        timeout_ms = self._timeout_ms(timeout)
-        wanted = None
-        if partitions is not None:
-            wanted = tuple([am.ElectionPartition(*each) for each in as_partitions(partitions)])
-        request = am.ListReassignmentsRequest(timeout_ms, wanted)
-        response: am.ListReassignmentsResponse = await self._controller(
-            am.LIST_REASSIGNMENTS, request, timeout_ms
+    async def ask(
+        node_id: int, partitions: list[TopicPartition]
+    ) -> dict[TopicPartition, am.DeletedRecords]:
+        part = tuple([am.PartitionOffset(*each, wanted[each]) for each in partitions])
+        request = am.DeleteRecordsRequest(part, timeout_ms)
+        response: am.DeleteRecordsResponse = await cluster.call_node(
+            node_id, am.DELETE_RECORDS, request
         )
         return {TopicPartition(each.topic, each.partition): each for each in response.partitions}
 
-    async def describe_log_dirs(
-        self, broker_ids: int | Iterable[int] | None = None, *, timeout: float | None = None
-    ) -> dict[int, tuple[LogDirDescription, ...]]:
-        """Return the log directories of brokers and the size of each partition in them.
+    late = f"the records were not deleted within {timeout_ms} ms"
+    found = await ask_leaders(cluster, wanted.keys(), ask, timeout_ms=timeout_ms, late=late)
+    return {each: found[each].low_watermark for each in wanted}
 
-        None means all brokers.
-        """
-        found: dict[int, tuple[LogDirDescription, ...]] = {}
-        for node_id in await self._broker_ids(broker_ids, timeout):
-            request = am.DescribeLogDirsRequest(None)
-            response: am.DescribeLogDirsResponse = await self._node(
-                node_id, am.DESCRIBE_LOG_DIRS, request, timeout
-            )
-            if response.error_code:
-                raise group_error(response.error_code, f"broker {node_id}")
-            found[node_id] = tuple([_log_dir(each) for each in response.log_dirs])
-        return found
+
+async def elect_leaders(
+    self: Admin,
+    partitions: Partitions | None = None,
+    *,
+    unclean: bool = False,
+    timeout: float | None = None,
+) -> set[TopicPartition]:
+    """Make the preferred replica of each partition its leader; None means all partitions.
+
+    With `unclean`, a partition without a leader gets any live replica as its leader, even if
+    that loses records. Returns the partitions whose leader has changed. Raises
+    PreferredLeaderNotAvailableError and other errors of the broker.
+    """
+    timeout_ms = self._calls.timeout_ms(timeout)
+    wanted = None
+    if partitions is not None:
+        wanted = tuple([am.ElectionPartition(*each) for each in as_partitions(partitions)])
+    kind = UNCLEAN if unclean else PREFERRED
+    request = am.ElectLeadersRequest(kind, wanted, timeout_ms)
+    response: am.ElectLeadersResponse = await self._calls.controller(
+        am.ELECT_LEADERS, request, timeout_ms
+    )
+    if response.error_code:
+        raise broker_error(response.error_code)
+    changed: set[TopicPartition] = set()
+    for result in response.partitions:
+        if result.error_code == KafkaErrorCode.ELECTION_NOT_NEEDED:
+            continue
+        if result.error_code:
+            text = result.error_message or f"{result.topic}-{result.partition}"
+            raise broker_error(result.error_code, text)
+        changed.add(TopicPartition(result.topic, result.partition))
+    return changed
+
+
+async def alter_partition_reassignments(
+    self: Admin,
+    replicas: Mapping[TopicPartition, Iterable[int] | None],
+    *,
+    timeout: float | None = None,
+) -> None:
+    """Begin to move partitions to the given brokers; the first one is the preferred leader.
+
+    None cancels the reassignment of a partition. `list_partition_reassignments` shows a
+    partition until all its new replicas are in sync. Raises the first error of a partition,
+    for example InvalidReplicaAssignmentError; the other partitions move nevertheless.
+    """
+    timeout_ms = self._calls.timeout_ms(timeout)
+    wanted = [
+        am.NewReplicas(*each, None if ids is None else tuple(several("replicas", ids, int)))
+        for key, ids in entries("replicas", replicas)
+        for each in as_partitions([key])
+    ]
+    request = am.AlterReassignmentsRequest(timeout_ms, tuple(wanted))
+    response: am.AlterReassignmentsResponse = await self._calls.controller(
+        am.ALTER_REASSIGNMENTS, request, timeout_ms
+    )
+    for topic, partition, code, text in response.partitions:
+        if code:
+            raise broker_error(code, f"{topic}-{partition}: {text}")
+
+
+async def list_partition_reassignments(
+    self: Admin, partitions: Partitions | None = None, *, timeout: float | None = None
+) -> dict[TopicPartition, am.Reassignment]:
+    """Return the reassignments in progress; None means those of all partitions."""
+    timeout_ms = self._calls.timeout_ms(timeout)
+    wanted = None
+    if partitions is not None:
+        wanted = tuple([am.ElectionPartition(*each) for each in as_partitions(partitions)])
+    request = am.ListReassignmentsRequest(timeout_ms, wanted)
+    response: am.ListReassignmentsResponse = await self._calls.controller(
+        am.LIST_REASSIGNMENTS, request, timeout_ms
+    )
+    return {TopicPartition(each.topic, each.partition): each for each in response.partitions}
+
+
+async def describe_log_dirs(
+    self: Admin, broker_ids: int | Iterable[int] | None = None, *, timeout: float | None = None
+) -> dict[int, tuple[LogDirDescription, ...]]:
+    """Return the log directories of brokers and the size of each partition in them.
+
+    None means all brokers.
+    """
+    found: dict[int, tuple[LogDirDescription, ...]] = {}
+    for node_id in await self._calls.broker_ids(broker_ids, timeout):
+        request = am.DescribeLogDirsRequest(None)
+        response: am.DescribeLogDirsResponse = await self._calls.node(
+            node_id, am.DESCRIBE_LOG_DIRS, request, timeout
+        )
+        if response.error_code:
+            raise broker_error(response.error_code, f"broker {node_id}")
+        found[node_id] = tuple([_log_dir(each) for each in response.log_dirs])
+    return found
 
 
 def _log_dir(found: am.LogDir) -> LogDirDescription:
@@ -180,7 +182,7 @@ def _log_dir(found: am.LogDir) -> LogDirDescription:
     ]
     return LogDirDescription(
         found.path,
-        group_error(found.error_code, found.path) if found.error_code else None,
+        broker_error(found.error_code, found.path) if found.error_code else None,
         found.total_bytes,
         found.usable_bytes,
         tuple(sorted(replicas)),

@@ -9,9 +9,8 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping
 from enum import IntEnum
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from duolog_protocol.apis import AnyApi
 from duolog_protocol.broker import acl_types as kinds
 from duolog_protocol.broker import security_messages as sm
 from duolog_protocol.error_codes import KafkaErrorCode
@@ -19,7 +18,9 @@ from duolog_protocol.errors import ConfigError, broker_error
 
 from ..access_values import DEFAULT_ENTITY, AclBinding, AclFilter, QuotaEntity
 from ..arguments import Names, entries, names, one_name, several
-from .connection import AdminConnection
+
+if TYPE_CHECKING:
+    from .admin import Admin
 
 ACLS_PER_REQUEST: Final = 100
 _ENTITY_TYPES: Final = ("user", "client-id", "ip")
@@ -27,150 +28,148 @@ _ENTITY_TYPES: Final = ("user", "client-id", "ip")
 _SCRAM_CODES: Final = {name: code for code, name in sm.SCRAM_MECHANISMS.items()}
 
 
-class SecurityOperations(AdminConnection):
-    """Users, ACLs and quotas. `broker_id` reads the state of that broker."""
+async def set_password(
+    self: Admin,
+    user: str,
+    password: str,
+    *,
+    mechanisms: Names = tuple(_SCRAM_CODES),
+    iterations: int = 4096,
+    timeout: float | None = None,
+) -> None:
+    """Create a user or change its password. The brokers get only a salted hash.
 
-    async def set_password(
-        self,
-        user: str,
-        password: str,
-        *,
-        mechanisms: Names = tuple(_SCRAM_CODES),
-        iterations: int = 4096,
-        timeout: float | None = None,
-    ) -> None:
-        """Create a user or change its password. The brokers get only a salted hash.
+    Open connections of the user continue until their next login.
+    """
+    from duolog_runtime.sasl_client import ITERATIONS, salted_password
 
-        Open connections of the user continue until their next login.
-        """
-        from duolog_runtime.sasl_client import ITERATIONS, salted_password
-
-        if not (password and isinstance(password, str)):
-            raise ConfigError("password", password and "***", "must be a text that is not empty")
-        if iterations not in ITERATIONS:
-            rule = f"must be from {ITERATIONS[0]} to {ITERATIONS[-1]}"
-            raise ConfigError("iterations", iterations, rule)
-        chosen = [each.upper() for each in names("mechanisms", mechanisms)]
-        if not chosen or set(chosen) - _SCRAM_CODES.keys():
-            raise ConfigError("mechanisms", mechanisms, f"must be {' or '.join(_SCRAM_CODES)}")
-        for name in chosen:  # a request can name a user only once
-            salt = os.urandom(24)
-            salted = await salted_password(name, password, salt, iterations)
-            new = sm.CredentialUpsertion(
-                one_name("user", user), _SCRAM_CODES[name], iterations, salt, salted
-            )
-            await self._alter_user(sm.AlterUserScramCredentialsRequest((), (new,)), timeout)
-
-    async def delete_user(self, user: str, *, timeout: float | None = None) -> None:
-        """Delete the credentials of a user, but not its ACLs. Raises BrokerError if it has none."""
-        stored = (await self.describe_users(timeout=timeout)).get(user)
-        if not stored:
-            text = f"user {user!r} does not exist, or only in the brokers' sasl_users_file"
-            raise broker_error(KafkaErrorCode.RESOURCE_NOT_FOUND, text)
-        for name in stored:
-            old = sm.CredentialDeletion(user, _SCRAM_CODES[name])
-            await self._alter_user(sm.AlterUserScramCredentialsRequest((old,), ()), timeout)
-
-    async def describe_users(
-        self, *, broker_id: int | None = None, timeout: float | None = None
-    ) -> dict[str, dict[str, int]]:
-        """Return user -> mechanism -> iterations, without the users of `sasl_users_file`."""
-        request = sm.DescribeUserScramCredentialsRequest(None)
-        response = await self._query(
-            sm.DESCRIBE_USER_SCRAM_CREDENTIALS, request, timeout, broker_id
+    if not (password and isinstance(password, str)):
+        raise ConfigError("password", password and "***", "must be a text that is not empty")
+    if iterations not in ITERATIONS:
+        rule = f"must be from {ITERATIONS[0]} to {ITERATIONS[-1]}"
+        raise ConfigError("iterations", iterations, rule)
+    chosen = [each.upper() for each in names("mechanisms", mechanisms)]
+    if not chosen or set(chosen) - _SCRAM_CODES.keys():
+        raise ConfigError("mechanisms", mechanisms, f"must be {' or '.join(_SCRAM_CODES)}")
+    for name in chosen:  # a request can name a user only once
+        salt = os.urandom(24)
+        salted = await salted_password(name, password, salt, iterations)
+        new = sm.CredentialUpsertion(
+            one_name("user", user), _SCRAM_CODES[name], iterations, salt, salted
         )
-        _check(response, *response.results)
-        return {
-            each.user: {sm.SCRAM_MECHANISMS[code]: count for code, count in each.credentials}
-            for each in sorted(response.results)
-        }
+        await _alter_user(self, sm.AlterUserScramCredentialsRequest((), (new,)), timeout)
 
-    async def create_acls(
-        self, acls: AclBinding | Iterable[AclBinding], *, timeout: float | None = None
-    ) -> None:
-        """Create ACLs; existing ones are no error. Raises ConfigError, SecurityDisabledError."""
-        wanted = [sm.AclBinding(*_encoded(each)) for each in several("acls", acls, AclBinding)]
-        for start in range(0, len(wanted), ACLS_PER_REQUEST):
-            request = sm.CreateAclsRequest(tuple(wanted[start : start + ACLS_PER_REQUEST]))
-            _check(*(await self._query(sm.CREATE_ACLS, request, timeout)).results)
 
-    async def describe_acls(
-        self,
-        acl_filter: AclFilter | None = None,
-        *,
-        broker_id: int | None = None,
-        timeout: float | None = None,
-    ) -> list[AclBinding]:
-        """Return the selected ACLs, by default all, sorted. Raises SecurityDisabledError."""
-        request = sm.AclFilter(*_encoded(acl_filter or AclFilter()))
-        response = await self._query(sm.DESCRIBE_ACLS, request, timeout, broker_id)
-        _check(response)
-        return sorted(_decoded(each, entry) for each in response.resources for entry in each.acls)
+async def delete_user(self: Admin, user: str, *, timeout: float | None = None) -> None:
+    """Delete the credentials of a user, but not its ACLs. Raises BrokerError if it has none."""
+    stored = (await self.describe_users(timeout=timeout)).get(user)
+    if not stored:
+        text = f"user {user!r} does not exist, or only in the brokers' sasl_users_file"
+        raise broker_error(KafkaErrorCode.RESOURCE_NOT_FOUND, text)
+    for name in stored:
+        old = sm.CredentialDeletion(user, _SCRAM_CODES[name])
+        await _alter_user(self, sm.AlterUserScramCredentialsRequest((old,), ()), timeout)
 
-    async def delete_acls(
-        self,
-        acl_filters: AclFilter | AclBinding | Iterable[AclFilter | AclBinding],
-        *,
-        timeout: float | None = None,
-    ) -> list[AclBinding]:
-        """Delete the given or selected ACLs, and return them. Raises SecurityDisabledError."""
-        given: tuple[Any, ...] = several("acl_filters", acl_filters, AclFilter, AclBinding)
-        wanted = [sm.AclFilter(*_encoded(each)) for each in given]
-        deleted: set[AclBinding] = set()
-        for start in range(0, len(wanted), ACLS_PER_REQUEST):
-            request = sm.DeleteAclsRequest(tuple(wanted[start : start + ACLS_PER_REQUEST]))
-            for result in (await self._query(sm.DELETE_ACLS, request, timeout)).results:
-                _check(result, *result.matching_acls)
-                deleted.update(_decoded(each, each) for each in result.matching_acls)
-        return sorted(deleted)
 
-    async def alter_client_quotas(
-        self,
-        entity: QuotaEntity,
-        quotas: Mapping[str, float | None],
-        *,
-        validate_only: bool = False,
-        timeout: float | None = None,
-    ) -> None:
-        """Set quotas, such as `{"producer_byte_rate": 1e6}`; the value None removes a quota."""
-        if not isinstance(entity, QuotaEntity):
-            raise TypeError(f"entity must be QuotaEntity, got {type(entity).__name__} {entity!r}")
-        parts = tuple(
-            sm.QuotaEntityPart(kind, None if name == DEFAULT_ENTITY else name)
-            for kind, name in zip(_ENTITY_TYPES, entity, strict=True)
-            if name is not None
-        )
-        changes = tuple(
-            sm.QuotaChange(key, float(value or 0), value is None)
-            for key, value in entries("quotas", quotas)
-        )
-        request = sm.AlterClientQuotasRequest((sm.QuotaAlteration(parts, changes),), validate_only)
-        _check(*(await self._query(sm.ALTER_CLIENT_QUOTAS, request, timeout)).entries)
+async def describe_users(
+    self: Admin, *, broker_id: int | None = None, timeout: float | None = None
+) -> dict[str, dict[str, int]]:
+    """Return user -> mechanism -> iterations, without the users of `sasl_users_file`."""
+    request = sm.DescribeUserScramCredentialsRequest(None)
+    response = await self._calls.query(
+        sm.DESCRIBE_USER_SCRAM_CREDENTIALS, request, timeout, broker_id
+    )
+    _check(response, *response.results)
+    return {
+        each.user: {sm.SCRAM_MECHANISMS[code]: count for code, count in each.credentials}
+        for each in sorted(response.results)
+    }
 
-    async def describe_client_quotas(
-        self, *, timeout: float | None = None
-    ) -> dict[QuotaEntity, dict[str, float]]:
-        """Return all quotas."""
-        request = sm.DescribeClientQuotasRequest((), False)
-        response = await self._query(sm.DESCRIBE_CLIENT_QUOTAS, request, timeout)
-        _check(response)
-        found: dict[QuotaEntity, dict[str, float]] = {}
-        for entity, values in response.entries:
-            parts = {kind: DEFAULT_ENTITY if name is None else name for kind, name in entity}
-            found[QuotaEntity(*map(parts.get, _ENTITY_TYPES))] = dict(values)
-        return found
 
-    async def _alter_user(
-        self, request: sm.AlterUserScramCredentialsRequest, timeout: float | None
-    ) -> None:
-        _check(*(await self._query(sm.ALTER_USER_SCRAM_CREDENTIALS, request, timeout)).results)
+async def create_acls(
+    self: Admin, acls: AclBinding | Iterable[AclBinding], *, timeout: float | None = None
+) -> None:
+    """Create ACLs; existing ones are no error. Raises ConfigError, SecurityDisabledError."""
+    wanted = [sm.AclBinding(*_encoded(each)) for each in several("acls", acls, AclBinding)]
+    for start in range(0, len(wanted), ACLS_PER_REQUEST):
+        request = sm.CreateAclsRequest(tuple(wanted[start : start + ACLS_PER_REQUEST]))
+        _check(*(await self._calls.query(sm.CREATE_ACLS, request, timeout)).results)
 
-    async def _query(
-        self, api: AnyApi, request: Any, timeout: float | None, broker_id: int | None = None
-    ) -> Any:
-        if broker_id is not None:
-            return await self._node(broker_id, api, request, timeout)
-        return await self._controller(api, request, self._timeout_ms(timeout))
+
+async def describe_acls(
+    self: Admin,
+    acl_filter: AclFilter | None = None,
+    *,
+    broker_id: int | None = None,
+    timeout: float | None = None,
+) -> list[AclBinding]:
+    """Return the selected ACLs, by default all, sorted. Raises SecurityDisabledError."""
+    request = sm.AclFilter(*_encoded(acl_filter or AclFilter()))
+    response = await self._calls.query(sm.DESCRIBE_ACLS, request, timeout, broker_id)
+    _check(response)
+    return sorted(_decoded(each, entry) for each in response.resources for entry in each.acls)
+
+
+async def delete_acls(
+    self: Admin,
+    acl_filters: AclFilter | AclBinding | Iterable[AclFilter | AclBinding],
+    *,
+    timeout: float | None = None,
+) -> list[AclBinding]:
+    """Delete the given or selected ACLs, and return them. Raises SecurityDisabledError."""
+    given: tuple[Any, ...] = several("acl_filters", acl_filters, AclFilter, AclBinding)
+    wanted = [sm.AclFilter(*_encoded(each)) for each in given]
+    deleted: set[AclBinding] = set()
+    for start in range(0, len(wanted), ACLS_PER_REQUEST):
+        request = sm.DeleteAclsRequest(tuple(wanted[start : start + ACLS_PER_REQUEST]))
+        for result in (await self._calls.query(sm.DELETE_ACLS, request, timeout)).results:
+            _check(result, *result.matching_acls)
+            deleted.update(_decoded(each, each) for each in result.matching_acls)
+    return sorted(deleted)
+
+
+async def alter_client_quotas(
+    self: Admin,
+    entity: QuotaEntity,
+    quotas: Mapping[str, float | None],
+    *,
+    validate_only: bool = False,
+    timeout: float | None = None,
+) -> None:
+    """Set quotas, such as `{"producer_byte_rate": 1e6}`; the value None removes a quota."""
+    if not isinstance(entity, QuotaEntity):
+        raise TypeError(f"entity must be QuotaEntity, got {type(entity).__name__} {entity!r}")
+    parts = tuple(
+        sm.QuotaEntityPart(kind, None if name == DEFAULT_ENTITY else name)
+        for kind, name in zip(_ENTITY_TYPES, entity, strict=True)
+        if name is not None
+    )
+    changes = tuple(
+        sm.QuotaChange(key, float(value or 0), value is None)
+        for key, value in entries("quotas", quotas)
+    )
+    request = sm.AlterClientQuotasRequest((sm.QuotaAlteration(parts, changes),), validate_only)
+    _check(*(await self._calls.query(sm.ALTER_CLIENT_QUOTAS, request, timeout)).entries)
+
+
+async def describe_client_quotas(
+    self: Admin, *, timeout: float | None = None
+) -> dict[QuotaEntity, dict[str, float]]:
+    """Return all quotas."""
+    request = sm.DescribeClientQuotasRequest((), False)
+    response = await self._calls.query(sm.DESCRIBE_CLIENT_QUOTAS, request, timeout)
+    _check(response)
+    found: dict[QuotaEntity, dict[str, float]] = {}
+    for entity, values in response.entries:
+        parts = {kind: DEFAULT_ENTITY if name is None else name for kind, name in entity}
+        found[QuotaEntity(*map(parts.get, _ENTITY_TYPES))] = dict(values)
+    return found
+
+
+async def _alter_user(
+    self: Admin, request: sm.AlterUserScramCredentialsRequest, timeout: float | None
+) -> None:
+    _check(*(await self._calls.query(sm.ALTER_USER_SCRAM_CREDENTIALS, request, timeout)).results)
 
 
 def _check(*results: Any) -> None:

@@ -4,15 +4,17 @@ include them."""
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from duolog_protocol.broker import share_messages as share
+from duolog_protocol.errors import broker_error
 from duolog_protocol.types import TopicPartition
 
 from ..arguments import Names, entries, names
-from ..errors import group_error
 from ..values import GroupDescription, GroupMember
-from .groups import GroupOperations
+
+if TYPE_CHECKING:
+    from .admin import Admin
 
 
 class ShareOffset(NamedTuple):
@@ -24,68 +26,74 @@ class ShareOffset(NamedTuple):
     """Number of unfinished offsets; None while the partition has no leader."""
 
 
-class ShareOperations(GroupOperations):
-    """The methods of `Admin` for share groups."""
+async def describe_share_groups(
+    self: Admin, group_ids: Names, *, timeout: float | None = None
+) -> list[GroupDescription]:
+    """Return share groups with their members. Raises GroupIdNotFoundError."""
+    wanted = names("group_ids", group_ids)
+    found = await self._calls.ask_groups(
+        share.SHARE_GROUP_DESCRIBE, wanted, share.ShareGroupDescribeRequest, timeout
+    )
+    return [_description(found[each].result) for each in wanted]
 
-    async def describe_share_groups(
-        self, group_ids: Names, *, timeout: float | None = None
-    ) -> list[GroupDescription]:
-        """Return share groups with their members. Raises GroupIdNotFoundError."""
-        wanted = names("group_ids", group_ids)
-        found = await self._ask(
-            share.SHARE_GROUP_DESCRIBE, wanted, share.ShareGroupDescribeRequest, timeout
+
+async def list_share_group_offsets(
+    self: Admin, group_id: str, *, timeout: float | None = None
+) -> dict[TopicPartition, ShareOffset]:
+    """Return the progress in the partitions from which the group has fetched."""
+    request = share.DescribeShareGroupOffsetsRequest((share.WantedShareOffsets(group_id),))
+    found = await self._calls.ask_groups(
+        share.DESCRIBE_SHARE_GROUP_OFFSETS, [group_id], lambda _part: request, timeout
+    )
+    return {
+        TopicPartition(topic.topic, each.partition): ShareOffset(
+            each.start_offset, None if each.lag < 0 else each.lag
         )
-        return [_description(found[each].result) for each in wanted]
+        for topic in found[group_id].result.topics
+        for each in topic.partitions
+        if each.start_offset >= 0
+    }
 
-    async def list_share_group_offsets(
-        self, group_id: str, *, timeout: float | None = None
-    ) -> dict[TopicPartition, ShareOffset]:
-        """Return the progress in the partitions from which the group has fetched."""
-        request = share.DescribeShareGroupOffsetsRequest((share.WantedShareOffsets(group_id),))
-        found = await self._ask(
-            share.DESCRIBE_SHARE_GROUP_OFFSETS, [group_id], lambda _part: request, timeout
-        )
-        return {
-            TopicPartition(topic.topic, each.partition): ShareOffset(
-                each.start_offset, None if each.lag < 0 else each.lag
-            )
-            for topic in found[group_id].result.topics
-            for each in topic.partitions
-            if each.start_offset >= 0
-        }
 
-    async def alter_share_group_offsets(
-        self, group_id: str, offsets: Mapping[TopicPartition, int], *, timeout: float | None = None
-    ) -> None:
-        """Let a share group without members continue at these offsets; creates it if necessary.
+async def alter_share_group_offsets(
+    self: Admin,
+    group_id: str,
+    offsets: Mapping[TopicPartition, int],
+    *,
+    timeout: float | None = None,
+) -> None:
+    """Let a share group without members continue at these offsets; creates it if necessary.
 
-        Raises NonEmptyGroupError, and UnknownTopicOrPartitionError.
-        """
-        starts = [
-            share.NewStarts(tp.topic, (share.NewStart(tp.partition, offset),))
-            for tp, offset in entries("offsets", offsets)
-        ]
-        request = share.AlterShareGroupOffsetsRequest(group_id, tuple(starts))
-        response = await self._ask_one(share.ALTER_SHARE_GROUP_OFFSETS, group_id, request, timeout)
-        for each in [each for topic in response.topics for each in topic.partitions]:
-            if each.error_code:
-                raise group_error(each.error_code, each.error_message)
+    Raises NonEmptyGroupError, and UnknownTopicOrPartitionError.
+    """
+    starts = [
+        share.NewStarts(tp.topic, (share.NewStart(tp.partition, offset),))
+        for tp, offset in entries("offsets", offsets)
+    ]
+    request = share.AlterShareGroupOffsetsRequest(group_id, tuple(starts))
+    response = await self._calls.ask_group(
+        share.ALTER_SHARE_GROUP_OFFSETS, group_id, request, timeout
+    )
+    for each in [each for topic in response.topics for each in topic.partitions]:
+        if each.error_code:
+            raise broker_error(each.error_code, each.error_message)
 
-    async def delete_share_group_offsets(
-        self, group_id: str, topics: Names, *, timeout: float | None = None
-    ) -> None:
-        """Delete the progress that a share group without members has in these topics.
 
-        Raises NonEmptyGroupError, GroupIdNotFoundError and UnknownTopicOrPartitionError.
-        """
-        wanted = tuple(map(share.NamedTopic, names("topics", topics)))
-        request = share.DeleteShareGroupOffsetsRequest(group_id, wanted)
-        response = await self._ask_one(
-            share.DELETE_SHARE_GROUP_OFFSETS, group_id, request, timeout, is_idempotent=False
-        )
-        for each in response.topics:
-            if each.error_code:
-                raise group_error(each.error_code, each.error_message)
+async def delete_share_group_offsets(
+    self: Admin, group_id: str, topics: Names, *, timeout: float | None = None
+) -> None:
+    """Delete the progress that a share group without members has in these topics.
+
+    Raises NonEmptyGroupError, GroupIdNotFoundError and UnknownTopicOrPartitionError.
+    """
+    wanted = tuple(map(share.NamedTopic, names("topics", topics)))
+    request = share.DeleteShareGroupOffsetsRequest(group_id, wanted)
+    response = await self._calls.ask_group(
+        share.DELETE_SHARE_GROUP_OFFSETS, group_id, request, timeout, is_idempotent=False
+    )
+    for each in response.topics:
+        if each.error_code:
+            raise broker_error(each.error_code, each.error_message)
 
 
 def _description(found: share.DescribedShareGroup) -> GroupDescription:

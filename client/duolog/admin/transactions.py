@@ -3,159 +3,163 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from duolog_protocol.broker import transaction_messages as tm
 from duolog_protocol.broker.broker_messages import INIT_PRODUCER_ID, InitProducerIdRequest
 from duolog_protocol.broker.group_messages import TRANSACTION_KEY_TYPE, TopicPartitionName
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import InvalidRequestError
+from duolog_protocol.errors import InvalidRequestError, broker_error
 from duolog_protocol.types import TopicPartition
 
 from ..arguments import Names, Partitions, names, several
 from ..arguments import partitions as as_partitions
 from ..brokers.coordinator_calls import Coordinators, GroupResult
 from ..brokers.leader_calls import ask_leaders
-from ..errors import InvalidTxnStateError, TransactionalIdNotFoundError, group_error
+from ..errors import InvalidTxnStateError, TransactionalIdNotFoundError
 from ..values import ProducerState, TransactionDescription, TransactionListing
-from .connection import AdminConnection
+
+if TYPE_CHECKING:
+    from .admin import Admin
 
 OPEN_STATES = ("Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence")
 
 
-class TransactionOperations(AdminConnection):
-    """The methods of `Admin` for transactions and producers."""
+async def list_transactions(
+    self: Admin,
+    *,
+    states: Names = (),
+    producer_ids: int | Iterable[int] = (),
+    min_duration_ms: int | None = None,
+    timeout: float | None = None,
+) -> list[TransactionListing]:
+    """Return all transactional ids, sorted.
 
-    async def list_transactions(
-        self,
-        *,
-        states: Names = (),
-        producer_ids: int | Iterable[int] = (),
-        min_duration_ms: int | None = None,
-        timeout: float | None = None,
-    ) -> list[TransactionListing]:
-        """Return all transactional ids, sorted.
-
-        `states` and `producer_ids` select some of them; `min_duration_ms` selects transactions that
-        began longer ago. Raises InvalidRequestError for an unknown state.
-        """
-        request = tm.ListTransactionsRequest(
-            names("states", states),
-            several("producer_ids", producer_ids, int),
-            -1 if min_duration_ms is None else min_duration_ms,
+    `states` and `producer_ids` select some of them; `min_duration_ms` selects transactions that
+    began longer ago. Raises InvalidRequestError for an unknown state.
+    """
+    request = tm.ListTransactionsRequest(
+        names("states", states),
+        several("producer_ids", producer_ids, int),
+        -1 if min_duration_ms is None else min_duration_ms,
+    )
+    found: list[TransactionListing] = []
+    for node_id in await self._calls.broker_ids(None, timeout):
+        response: tm.ListTransactionsResponse = await self._calls.node(
+            node_id, tm.LIST_TRANSACTIONS, request, timeout
         )
-        found: list[TransactionListing] = []
-        for node_id in await self._broker_ids(None, timeout):
-            response: tm.ListTransactionsResponse = await self._node(
-                node_id, tm.LIST_TRANSACTIONS, request, timeout
+        if response.error_code:
+            reason = broker_error(response.error_code)
+            raise broker_error(response.error_code, f"broker {node_id}: {reason}")
+        if response.unknown_states:
+            raise InvalidRequestError(
+                f"transactions have no state {response.unknown_states[0]!r}: use Empty, "
+                f"{', '.join(OPEN_STATES)}, CompleteCommit or CompleteAbort"
             )
-            if response.error_code:
-                reason = group_error(response.error_code)
-                raise group_error(response.error_code, f"broker {node_id}: {reason}")
-            if response.unknown_states:
-                raise InvalidRequestError(
-                    f"transactions have no state {response.unknown_states[0]!r}: use Empty, "
-                    f"{', '.join(OPEN_STATES)}, CompleteCommit or CompleteAbort"
-                )
-            found += [TransactionListing(*each, node_id) for each in response.transactions]
-        return sorted(found)
+        found += [TransactionListing(*each, node_id) for each in response.transactions]
+    return sorted(found)
 
-    async def describe_transactions(
-        self, transactional_ids: Names, *, timeout: float | None = None
-    ) -> list[TransactionDescription]:
-        """Return the states of transactional ids, in order. Raises TransactionalIdNotFoundError."""
-        wanted = names("transactional_ids", transactional_ids)
-        found = await self._transaction_coordinators().ask(
-            tm.DESCRIBE_TRANSACTIONS,
-            wanted,
-            tm.DescribeTransactionsRequest,
-            lambda response: [
-                GroupResult(each.transactional_id, each.error_code, each)
-                for each in response.transactions
-            ],
-            timeout_ms=self._timeout_ms(timeout),
+
+async def describe_transactions(
+    self: Admin, transactional_ids: Names, *, timeout: float | None = None
+) -> list[TransactionDescription]:
+    """Return the states of transactional ids, in order. Raises TransactionalIdNotFoundError."""
+    wanted = names("transactional_ids", transactional_ids)
+    found = await _coordinators(self).ask(
+        tm.DESCRIBE_TRANSACTIONS,
+        wanted,
+        tm.DescribeTransactionsRequest,
+        lambda response: [
+            GroupResult(each.transactional_id, each.error_code, each)
+            for each in response.transactions
+        ],
+        timeout_ms=self._calls.timeout_ms(timeout),
+    )
+    return [_description(found[each].result) for each in wanted]
+
+
+async def fence_producers(
+    self: Admin, transactional_ids: Names, *, timeout: float | None = None
+) -> None:
+    """Abort the open transactions of these ids; their producers get ProducerFencedError.
+
+    A commit that the coordinator has stored is completed. Raises TransactionalIdNotFoundError.
+    """
+    coordinators = _coordinators(self)
+    for each in await self.describe_transactions(transactional_ids, timeout=timeout):
+        await coordinators.ask_one(
+            INIT_PRODUCER_ID,
+            each.transactional_id,
+            InitProducerIdRequest(each.transactional_id, each.timeout_ms, -1, -1),
+            timeout_ms=self._calls.timeout_ms(timeout),
         )
-        return [_description(found[each].result) for each in wanted]
 
-    async def fence_producers(
-        self, transactional_ids: Names, *, timeout: float | None = None
-    ) -> None:
-        """Abort the open transactions of these ids; their producers get ProducerFencedError.
 
-        A commit that the coordinator has stored is completed. Raises TransactionalIdNotFoundError.
-        """
-        coordinators = self._transaction_coordinators()
-        for each in await self.describe_transactions(transactional_ids, timeout=timeout):
-            await coordinators.ask_one(
-                INIT_PRODUCER_ID,
-                each.transactional_id,
-                InitProducerIdRequest(each.transactional_id, each.timeout_ms, -1, -1),
-                timeout_ms=self._timeout_ms(timeout),
-            )
+async def describe_producers(
+    self: Admin, partitions: Partitions, *, timeout: float | None = None
+) -> dict[TopicPartition, list[ProducerState]]:
+    """Return the producers that each partition remembers, with their open transactions."""
+    cluster = self._calls.cluster()
 
-    async def describe_producers(
-        self, partitions: Partitions, *, timeout: float | None = None
-    ) -> dict[TopicPartition, list[ProducerState]]:
-        """Return the producers that each partition remembers, with their open transactions."""
-        cluster = self._cluster_client()
+    async def ask(node_id: int, part: list[TopicPartition]) -> dict[TopicPartition, Any]:
+        request = tm.DescribeProducersRequest(tuple(map(TopicPartitionName._make, part)))
+        response = await cluster.call_node(node_id, tm.DESCRIBE_PRODUCERS, request)
+        return {TopicPartition(*each[:2]): each for each in response.partitions}
 
-        async def ask(node_id: int, part: list[TopicPartition]) -> dict[TopicPartition, Any]:
-            request = tm.DescribeProducersRequest(tuple(map(TopicPartitionName._make, part)))
-            response = await cluster.call_node(node_id, tm.DESCRIBE_PRODUCERS, request)
-            return {TopicPartition(*each[:2]): each for each in response.partitions}
+    wanted = dict.fromkeys(as_partitions(partitions))
+    timeout_ms = self._calls.timeout_ms(timeout)
+    late = f"the producers were not described within {timeout_ms} ms"
+    found = await ask_leaders(cluster, wanted, ask, timeout_ms=timeout_ms, late=late)
+    return {tp: sorted(map(_producer, found[tp].producers)) for tp in wanted}
 
-        wanted = dict.fromkeys(as_partitions(partitions))
-        timeout_ms = self._timeout_ms(timeout)
-        late = f"the producers were not described within {timeout_ms} ms"
-        found = await ask_leaders(cluster, wanted, ask, timeout_ms=timeout_ms, late=late)
-        return {tp: sorted(map(_producer, found[tp].producers)) for tp in wanted}
 
-    async def abort_transaction(
-        self, partition: TopicPartition, start_offset: int, *, timeout: float | None = None
-    ) -> None:
-        """Abort a hanging transaction: one that is open in a partition, but has no coordinator.
+async def abort_transaction(
+    self: Admin, partition: TopicPartition, start_offset: int, *, timeout: float | None = None
+) -> None:
+    """Abort a hanging transaction: one that is open in a partition, but has no coordinator.
 
-        `start_offset` is its `transaction_start_offset` in `describe_producers`. Raises
-        InvalidTxnStateError if no open transaction starts there, or if a running coordinator knows
-        it, which could commit it in other partitions; `fence_producers` ends such a transaction.
-        """
-        cluster = self._cluster_client()
-        ((tp, producers),) = (await self.describe_producers(partition, timeout=timeout)).items()
-        where = f"offset {start_offset} of {tp.topic}-{tp.partition}"
-        by_start = {each.transaction_start_offset: each for each in producers}
-        by_start.pop(None, None)
-        owner = by_start.get(start_offset)
-        if owner is None:
-            starts = ", ".join(map(str, by_start)) or "none"
+    `start_offset` is its `transaction_start_offset` in `describe_producers`. Raises
+    InvalidTxnStateError if no open transaction starts there, or if a running coordinator knows
+    it, which could commit it in other partitions; `fence_producers` ends such a transaction.
+    """
+    cluster = self._calls.cluster()
+    ((tp, producers),) = (await self.describe_producers(partition, timeout=timeout)).items()
+    where = f"offset {start_offset} of {tp.topic}-{tp.partition}"
+    by_start = {each.transaction_start_offset: each for each in producers}
+    by_start.pop(None, None)
+    owner = by_start.get(start_offset)
+    if owner is None:
+        starts = ", ".join(map(str, by_start)) or "none"
+        raise InvalidTxnStateError(
+            f"no open transaction starts at {where}; start offsets of open ones: {starts}"
+        )
+    listed = await self.list_transactions(
+        states=OPEN_STATES, producer_ids=owner.producer_id, timeout=timeout
+    )
+    ids = [each.transactional_id for each in listed]
+    for known in await self.describe_transactions(ids, timeout=timeout):
+        if tp in known.partitions:
             raise InvalidTxnStateError(
-                f"no open transaction starts at {where}; start offsets of open ones: {starts}"
+                f"the transaction at {where} belongs to transactional id "
+                f"{known.transactional_id!r}: abort it by this id, in all its partitions"
             )
-        listed = await self.list_transactions(
-            states=OPEN_STATES, producer_ids=owner.producer_id, timeout=timeout
-        )
-        ids = [each.transactional_id for each in listed]
-        for known in await self.describe_transactions(ids, timeout=timeout):
-            if tp in known.partitions:
-                raise InvalidTxnStateError(
-                    f"the transaction at {where} belongs to transactional id "
-                    f"{known.transactional_id!r}: abort it by this id, in all its partitions"
-                )
-        marker = tm.TxnMarker(
-            *(owner.producer_id, owner.producer_epoch, False),
-            *((TopicPartitionName(*tp),), max(owner.coordinator_epoch, 0)),
-        )
+    marker = tm.TxnMarker(
+        *(owner.producer_id, owner.producer_epoch, False),
+        *((TopicPartitionName(*tp),), max(owner.coordinator_epoch, 0)),
+    )
 
-        async def ask(node_id: int, _part: list[TopicPartition]) -> dict[TopicPartition, Any]:
-            request = tm.WriteTxnMarkersRequest((marker,))
-            response = await cluster.call_node(node_id, tm.WRITE_TXN_MARKERS, request)
-            return {tp: response.markers[0].partitions[0]}
+    async def ask(node_id: int, _part: list[TopicPartition]) -> dict[TopicPartition, Any]:
+        request = tm.WriteTxnMarkersRequest((marker,))
+        response = await cluster.call_node(node_id, tm.WRITE_TXN_MARKERS, request)
+        return {tp: response.markers[0].partitions[0]}
 
-        timeout_ms = self._timeout_ms(timeout)
-        late = f"the transaction at {where} was not aborted within {timeout_ms} ms"
-        await ask_leaders(cluster, [tp], ask, timeout_ms=timeout_ms, late=late)
+    timeout_ms = self._calls.timeout_ms(timeout)
+    late = f"the transaction at {where} was not aborted within {timeout_ms} ms"
+    await ask_leaders(cluster, [tp], ask, timeout_ms=timeout_ms, late=late)
 
-    def _transaction_coordinators(self) -> Coordinators:
-        return Coordinators(self._cluster_client(), key_type=TRANSACTION_KEY_TYPE)
+
+def _coordinators(self: Admin) -> Coordinators:
+    return Coordinators(self._calls.cluster(), key_type=TRANSACTION_KEY_TYPE)
 
 
 def _description(found: tm.DescribedTransaction) -> TransactionDescription:
@@ -163,7 +167,7 @@ def _description(found: tm.DescribedTransaction) -> TransactionDescription:
     if found.error_code == KafkaErrorCode.TRANSACTIONAL_ID_NOT_FOUND:
         raise TransactionalIdNotFoundError(f"transactional id {name!r} does not exist")
     if found.error_code:
-        raise group_error(found.error_code, f"transactional id {name!r}")
+        raise broker_error(found.error_code, f"transactional id {name!r}")
     return TransactionDescription(
         *(name, found.state, found.producer_id, found.producer_epoch, found.timeout_ms),
         None if found.start_time_ms < 0 else found.start_time_ms,

@@ -39,7 +39,6 @@ from duolog_runtime.connection import ClientLink, connect, new_scratch
 from ..clock import Clock
 from ..core.backoff import Backoff
 from ..core.server_kind import KBROKER, WrongServerError, wrong_protocol, wrong_service
-from ..errors import group_error
 from ..owned_tasks import OwnedTasks
 from .security import NO_SECURITY, Security
 
@@ -203,7 +202,7 @@ class Connections:
         try:
             async with asyncio.timeout(timeout_ms / 1000):
                 link = await self.get(address, purpose)
-                return (await link.call(api, message, group_error)).message
+                return (await link.call(api, message, broker_error)).message
         except TimeoutError as cause:
             error = RequestTimeoutError(
                 f"{address[0]}:{address[1]} did not answer {api.name} within {timeout_ms} ms"

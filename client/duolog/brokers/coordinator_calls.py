@@ -20,9 +20,9 @@ from duolog_protocol.broker.group_messages import (
     FindCoordinatorResponse,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import Error, RequestTimeoutError
+from duolog_protocol.errors import Error, RequestTimeoutError, broker_error
 
-from ..errors import CoordinatorNotAvailableError, group_error
+from ..errors import CoordinatorNotAvailableError
 from .cluster_client import ClusterClient
 from .connection import Address, Purpose
 
@@ -86,7 +86,7 @@ class Coordinators:
             )
             for each in response.coordinators:
                 if each.error_code:
-                    raise group_error(each.error_code, each.error_message or "")
+                    raise broker_error(each.error_code, each.error_message or "")
                 found[each.key] = self._known[each.key] = each.host, each.port
         return found
 
@@ -152,7 +152,7 @@ class Coordinators:
                             continue
                         for result in results_of(response):
                             if result.error_code in COORDINATOR_ERRORS:
-                                error = group_error(
+                                error = broker_error(
                                     result.error_code, f"{self._kind} {result.group_id!r}"
                                 )
                                 self.forget(result.group_id)

@@ -1,7 +1,6 @@
 """`Consumer`: reads records, alone or as a member of a consumer group.
 
-Owns the settings, the life cycle, the subscription and commits. `consumer_positions.py` and
-`consumer_records.py` have the other public calls. The fetcher requests data in the background;
+Owns the settings, the life cycle and the public calls. The fetcher requests data in the background;
 `core/fetch_positions.py` keeps the positions, `group_member.py` the membership. Method names are
 aiokafka's; settings are Kafka's in snake_case.
 """
@@ -12,16 +11,30 @@ import asyncio
 import contextlib
 import random
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final, Self
 
-from duolog_protocol.broker.broker_messages import BROKER_APIS
-from duolog_protocol.errors import ConnectionClosedError
+from duolog_protocol.broker.broker_messages import BROKER_APIS, EARLIEST_TIMESTAMP, LATEST_TIMESTAMP
+from duolog_protocol.errors import (
+    ConnectionClosedError,
+    RequestTimeoutError,
+    TopicAuthorizationFailedError,
+)
 from duolog_protocol.types import TopicPartition
 
-from ..arguments import Names, Partitions, committed_offsets, each_partition, names
+from ..arguments import (
+    Names,
+    Partitions,
+    committed_offsets,
+    each_partition,
+    entries,
+    names,
+    one_name,
+)
+from ..arguments import partitions as as_partitions
 from ..brokers.cluster_client import ClusterClient
+from ..brokers.offset_lookup import list_offsets
 from ..brokers.security import checked_security
 from ..brokers.settings import (
     ISOLATION_LEVELS,
@@ -34,11 +47,16 @@ from ..brokers.settings import (
     short_text,
 )
 from ..clock import Clock, SystemClock
-from ..core.fetch_positions import RESET_TIMESTAMPS, Decoder
+from ..core.fetch_positions import RESET_TIMESTAMPS, Decoder, PartitionPosition
 from ..errors import IllegalOperationError
-from ..values import ConsumerRebalanceListener, ConsumerRecord, OffsetAndMetadata
+from ..values import (
+    ConsumerRebalanceListener,
+    ConsumerRecord,
+    OffsetAndMetadata,
+    OffsetAndTimestamp,
+)
 from .fetcher import Fetcher, FetchSettings
-from .records import NO_LIMIT, ConsumerRecords
+from .turns import Turns
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -48,7 +66,10 @@ if TYPE_CHECKING:
     from .group_member import GroupMember
 
 
-class Consumer(ConsumerRecords):
+NO_LIMIT: Final = 1 << 62
+
+
+class Consumer:
     """Reads records from the partitions that are assigned to it.
 
     Use it as `async with Consumer("topic", ...) as consumer` and iterate over it, or call `start`,
@@ -194,11 +215,13 @@ class Consumer(ConsumerRecords):
             reset_timestamp=self._reset_timestamp,
             client_rack=client_rack or "",
         )
-        self._decoder = Decoder(
-            ConsumerRecord,
-            check_crcs,
-            isolation_level == "read_committed",
-            _finisher(key_deserializer, value_deserializer),
+        self._turns = Turns(
+            Decoder(
+                ConsumerRecord,
+                check_crcs,
+                isolation_level == "read_committed",
+                _finisher(key_deserializer, value_deserializer),
+            )
         )
         self._group_id = group_id
         self._group_settings = group_settings(
@@ -215,7 +238,7 @@ class Consumer(ConsumerRecords):
         at_least("auto_commit_interval_ms", auto_commit_interval_ms, 1)
         self._commit_interval_ms = auto_commit_interval_ms if enable_auto_commit else None
         self._topics = tuple([name for each in topics for name in names("topics", each)])
-        self._subscribed = frozenset(self._topics)
+        self._subscribed: frozenset[str] = frozenset(self._topics)
         self._pattern: re.Pattern[str] | None = None
         self._listener: ConsumerRebalanceListener | None = None
         self._matching: frozenset[str] | None = None
@@ -226,12 +249,12 @@ class Consumer(ConsumerRecords):
         self._request_timeout_ms = request_timeout_ms
         self._rng = random_source(rng)
         self._clock = clock or SystemClock()
-        self._assigned = {}
-        self._member = None
-        self._progress = None
-        self._turn = 0
-        self._denied_topics = []
-        self._without_yield = 0
+        self._assigned: dict[TopicPartition, PartitionPosition] = {}
+        self._member: GroupMember | None = None
+        self._progress: asyncio.Event | None = None
+        """Set when a call that waits may continue."""
+        self._denied_topics: list[str] = []
+        """Subscribed topics that the last metadata has refused, until a call reports them."""
         self._started = self._stopped = False
 
     async def start(self, timeout: float | None = None) -> None:
@@ -505,6 +528,305 @@ class Consumer(ConsumerRecords):
 
     def _limit_ms(self, timeout: float | None) -> int:
         return self._request_timeout_ms if timeout is None else round(timeout * 1000)
+
+    # ---- records ---------------------------------------------------------------------------------
+
+    async def getmany(
+        self,
+        *partitions: TopicPartition,
+        timeout_ms: int = 0,
+        max_records: int | None = None,
+    ) -> dict[TopicPartition, list[ConsumerRecord]]:
+        """Return the next records of these partitions, or of all assigned partitions, by partition.
+
+        Waits up to `timeout_ms` for the first record; returns an empty dict if there is none.
+        Returns at most `max_records` records in total (default: `max_poll_records`).
+
+        Raises errors that a retry cannot solve, such as RecordDecodeError, after all records before
+        the error were returned. A KeyboardInterrupt inside a deserializer is raised at once;
+        records that this call had already collected are then skipped, unless the program seeks
+        back.
+        """
+        limit = min(max_records or NO_LIMIT, self._max_poll_records)
+        await self._turns.yield_if_due()
+        found = self._take(partitions, limit)
+        if found or timeout_ms <= 0:
+            if not found:
+                # the fetcher needs a turn of the event loop, even if the caller only polls
+                await asyncio.sleep(0)
+            return found
+        try:
+            async with asyncio.timeout(timeout_ms / 1000):
+                while not found:
+                    await self._wait()
+                    found = self._take(partitions, limit)
+        except TimeoutError:
+            return {}
+        return found
+
+    async def getone(
+        self, *partitions: TopicPartition, timeout: float | None = None
+    ) -> ConsumerRecord:
+        """Return the next record of these partitions, or of all assigned partitions.
+
+        Waits until there is a record. Raises RequestTimeoutError after `timeout` seconds (default:
+        no limit), and the errors of `getmany`.
+        """
+        await self._turns.yield_if_due()
+        for records in self._take(partitions, 1).values():
+            return records[0]
+        try:
+            async with asyncio.timeout(timeout):
+                while True:
+                    await self._wait()
+                    for records in self._take(partitions, 1).values():
+                        return records[0]
+        except TimeoutError as cause:
+            raise RequestTimeoutError(f"no record within {timeout} s") from cause
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> ConsumerRecord:
+        """Return the next record; the iteration ends when the consumer is stopped."""
+        if self._stopped:
+            raise StopAsyncIteration
+        try:
+            return await self.getone()
+        except ConnectionClosedError:
+            if self._stopped:
+                raise StopAsyncIteration from None
+            raise
+
+    def _take(
+        self, partitions: tuple[TopicPartition, ...], limit: int
+    ) -> dict[TopicPartition, list[ConsumerRecord]]:
+        self._check()
+        if self._member is not None:
+            self._member.on_poll()
+        candidates: list[PartitionPosition] = (
+            [self._state(each) for each in partitions]
+            if partitions
+            else list(self._assigned.values())
+        )
+        found = self._turns.take(candidates, limit, self._fetcher)
+        if not found and self._denied_topics:
+            denied, self._denied_topics = self._denied_topics, []
+            self._cluster.request_refresh()
+            raise TopicAuthorizationFailedError(f"cannot read {', '.join(denied)}")
+        return found
+
+    # ---- assignment and positions ----------------------------------------------------------------
+
+    def assign(self, partitions: Partitions) -> None:
+        """Replace the assignment. Partitions that were already assigned keep their position.
+
+        With a `group_id`, the others start at the committed offsets of the group. Raises ValueError
+        if the consumer has subscribed to topics, because then the group assigns partitions.
+        """
+        if self._group_id is not None and (self._subscribed or self._pattern is not None):
+            raise ValueError(
+                f"group {self._group_id!r} assigns the partitions: call unsubscribe before assign"
+            )
+        self._replace_assignment(as_partitions(partitions))
+
+    def _replace_assignment(self, partitions: Iterable[TopicPartition]) -> None:
+        before = dict(self._assigned)
+        self._assigned.clear()
+        for topic, partition in partitions:
+            if not topic or partition < 0:
+                raise ValueError(f"invalid partition {partition} of topic {topic!r}")
+            tp = TopicPartition(topic, partition)
+            known = before.get(tp)
+            if known is None or known.is_held:
+                known = PartitionPosition(topic, partition)
+                if self._group_id is None:
+                    known.reset(self._reset_timestamp)
+                else:
+                    known.wait_for_committed()
+            self._assigned[tp] = known
+        if self._member is not None:
+            self._member.restore()
+        self._wake_fetcher()
+
+    def assignment(self) -> set[TopicPartition]:
+        """Return the partitions that this consumer reads."""
+        return set(self._assigned)
+
+    def seek(self, partition: TopicPartition, offset: int) -> None:
+        """Set the position of a partition: the offset of the next record to return.
+
+        If there is no such offset, the next fetch applies `auto_offset_reset`.
+        """
+        if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:
+            raise ValueError(f"offset must be an integer of at least 0, got {offset!r}")
+        self._state(partition).seek(offset)
+        self._wake_fetcher()
+
+    async def seek_to_beginning(self, *partitions: Partitions) -> None:
+        """Set the position to the first record, for these partitions or all assigned ones."""
+        self._reset(each_partition(partitions), EARLIEST_TIMESTAMP)
+
+    async def seek_to_end(self, *partitions: Partitions, timeout: float | None = None) -> None:
+        """Set the position after the last record, for these partitions or all assigned ones.
+
+        Returns when the offsets are known, so records appended later are read. Raises
+        RequestTimeoutError after `timeout` seconds.
+        """
+        limit = timeout if timeout is not None else self._request_timeout_ms / 1000
+        wanted = each_partition(partitions)
+        self._reset(wanted, LATEST_TIMESTAMP)
+        deadline = self._clock.now_ms() + limit * 1000
+        for each in wanted or tuple(self._assigned):
+            await self.position(each, max(deadline - self._clock.now_ms(), 0) / 1000)
+
+    async def position(self, partition: TopicPartition, timeout: float | None = None) -> int:
+        """Return the offset of the next record to be returned from a partition.
+
+        Waits until it is known. Raises RequestTimeoutError after `timeout` seconds, or the error
+        that prevents the look-up.
+        """
+        state = self._state(partition)
+        limit = timeout if timeout is not None else self._request_timeout_ms / 1000
+        try:
+            async with asyncio.timeout(limit):
+                while state.position is None:
+                    self._check()
+                    if state.error is not None:
+                        raise state.error
+                    await self._wait()
+                    state = self._state(partition)  # a rebalance may have replaced it
+        except TimeoutError as cause:
+            raise RequestTimeoutError(
+                f"the position of {partition} was not found within {limit} s"
+            ) from cause
+        return state.position
+
+    def highwater(self, partition: TopicPartition) -> int | None:
+        """Return the high watermark of the last fetch: the offset after the last committed record.
+
+        None before the first fetch.
+        """
+        return self._state(partition).high_watermark
+
+    def last_stable_offset(self, partition: TopicPartition) -> int | None:
+        """Return the offset below which all transactions had ended at the last fetch, or None."""
+        return self._state(partition).last_stable_offset
+
+    def pause(self, *partitions: Partitions) -> None:
+        """Stop fetching and returning records of these partitions until `resume` is called."""
+        for each in each_partition(partitions):
+            self._state(each).is_paused = True
+
+    def resume(self, *partitions: Partitions) -> None:
+        """Continue with these partitions after `pause`."""
+        for each in each_partition(partitions):
+            self._state(each).is_paused = False
+        self._wake_fetcher()
+
+    def paused(self) -> set[TopicPartition]:
+        """Return the partitions that are paused."""
+        return {tp for tp, state in self._assigned.items() if state.is_paused}
+
+    # -- topics and offsets -------------------------------------------------------------------
+
+    async def partitions_for_topic(self, topic: str, timeout: float | None = None) -> set[int]:
+        """Return the partition numbers of a topic.
+
+        Raises UnknownTopicOrPartitionError if the topic is not available within `timeout` seconds,
+        and InvalidTopicError.
+        """
+        limit_ms = self._request_timeout_ms if timeout is None else round(timeout * 1000)
+        name = one_name("topic", topic)
+        return set((await self._cluster.topic(name, limit_ms)).partitions)
+
+    async def beginning_offsets(
+        self, partitions: Partitions, timeout: float | None = None
+    ) -> dict[TopicPartition, int]:
+        """Return the offset of the first record of each partition; `timeout` is in seconds."""
+        queries = dict.fromkeys(as_partitions(partitions), EARLIEST_TIMESTAMP)
+        return {tp: each.offset for tp, each in (await self._list(queries, timeout)).items()}
+
+    async def end_offsets(
+        self, partitions: Partitions, timeout: float | None = None
+    ) -> dict[TopicPartition, int]:
+        """Return the offset after the last record of each partition; `timeout` is in seconds.
+
+        With `isolation_level="read_committed"` this is the last stable offset.
+        """
+        queries = dict.fromkeys(as_partitions(partitions), LATEST_TIMESTAMP)
+        return {tp: each.offset for tp, each in (await self._list(queries, timeout)).items()}
+
+    async def offsets_for_times(
+        self, timestamps: dict[TopicPartition, int], timeout: float | None = None
+    ) -> dict[TopicPartition, OffsetAndTimestamp | None]:
+        """Return the first record at or after a timestamp, for each partition.
+
+        Timestamps are in ms since the Unix epoch; `timeout` is in seconds. The value is None for a
+        partition without such a record.
+        """
+        for tp, timestamp in entries("timestamps", timestamps):
+            if timestamp < 0:
+                raise ValueError(f"timestamp of {tp} must be at least 0, got {timestamp}")
+        queries = {TopicPartition(*tp): each for tp, each in timestamps.items()}
+        return {
+            tp: None
+            if each.offset < 0
+            else OffsetAndTimestamp(each.offset, each.timestamp_ms, each.leader_epoch)
+            for tp, each in (await self._list(queries, timeout)).items()
+        }
+
+    async def _list(self, queries: dict[TopicPartition, int], timeout: float | None) -> Any:
+        self._check()
+        limit_ms = self._request_timeout_ms if timeout is None else round(timeout * 1000)
+        level = self._fetch_settings.isolation_level
+        return await list_offsets(
+            self._cluster, queries, isolation_level=level, timeout_ms=limit_ms
+        )
+
+    # -- helpers ----------------------------------------------------------------------------
+
+    async def _wait(self) -> None:
+        """Wait until the fetcher has made progress."""
+        progress = self._progress
+        assert progress is not None
+        self._check()
+        progress.clear()
+        if self._member is not None:
+            self._member.core.polled_ms = None
+        self._fetcher.waiter_count += 1
+        self._fetcher.wake()
+        try:
+            await progress.wait()
+        finally:
+            self._fetcher.waiter_count -= 1
+            if self._member is not None and not self._fetcher.waiter_count:
+                self._member.core.polled_ms = self._clock.now_ms()
+        self._check()
+
+    def _state(self, partition: TopicPartition) -> PartitionPosition:
+        state = self._assigned.get(partition)
+        if state is None:
+            raise ValueError(f"{partition} is not assigned to this consumer")
+        return state
+
+    def _reset(self, partitions: tuple[TopicPartition, ...], timestamp: int) -> None:
+        for each in partitions or tuple(self._assigned):
+            self._state(each).reset(timestamp)
+        self._wake_fetcher()
+
+    def _check(self) -> None:
+        if self._stopped or not self._started:
+            raise ConnectionClosedError(
+                "the consumer was stopped" if self._stopped else "the consumer was not started"
+            )
+        self._cluster.check()
+
+    def _wake_fetcher(self) -> None:
+        if self._started:
+            self._fetcher.wake()
+            assert self._progress is not None
+            self._progress.set()
 
 
 def _finisher(

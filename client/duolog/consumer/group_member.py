@@ -26,7 +26,7 @@ from duolog_protocol.broker.consumer_group_messages import (
     ConsumerGroupHeartbeatRequest,
 )
 from duolog_protocol.error_codes import KafkaErrorCode as Code
-from duolog_protocol.errors import Error, LocalProtocolError, RequestTimeoutError
+from duolog_protocol.errors import Error, LocalProtocolError, RequestTimeoutError, broker_error
 from duolog_protocol.types import TopicPartition
 
 from ..brokers.cluster_client import ClusterClient
@@ -36,7 +36,7 @@ from ..core import group_membership as core
 from ..core.consumer_membership import ConsumerMembership
 from ..core.fetch_positions import PartitionPosition
 from ..core.group_membership import GroupMembership, GroupSettings, Phase
-from ..errors import CommitFailedError, UnstableOffsetCommitError, group_error
+from ..errors import CommitFailedError, UnstableOffsetCommitError
 from ..values import OffsetAndMetadata
 
 CLOSE_SECONDS: Final = 5.0
@@ -444,11 +444,11 @@ class GroupMember:
         )
         result = found[group_id]
         if result.error_code:
-            raise group_error(result.error_code, f"group {group_id!r}")
+            raise broker_error(result.error_code, f"group {group_id!r}")
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
         for each in result.result.partitions:
             if each.error_code:
-                raise group_error(each.error_code, f"{each.topic}-{each.partition}")
+                raise broker_error(each.error_code, f"{each.topic}-{each.partition}")
             if each.offset != gm.UNKNOWN_OFFSET:
                 offsets[TopicPartition(each.topic, each.partition)] = OffsetAndMetadata(
                     each.offset, each.metadata or "", each.leader_epoch
@@ -546,7 +546,7 @@ class GroupMember:
                     return False
                 raise self._commit_failed([])
             if each.error_code:
-                raise group_error(each.error_code, f"{each.topic}-{each.partition}")
+                raise broker_error(each.error_code, f"{each.topic}-{each.partition}")
         self.on_committed(GroupOffsets(settings.group_id, offsets, states))
         return True
 

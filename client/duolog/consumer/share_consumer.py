@@ -19,7 +19,13 @@ from duolog_protocol.batches.records import CorruptBatchError, iter_headers
 from duolog_protocol.broker import share_messages as share
 from duolog_protocol.broker.catalog import ALL_APIS
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import BrokerError, ConfigError, ConnectionClosedError, Error
+from duolog_protocol.errors import (
+    BrokerError,
+    ConfigError,
+    ConnectionClosedError,
+    Error,
+    broker_error,
+)
 from duolog_protocol.types import TopicPartition
 
 from ..arguments import Names, names
@@ -36,7 +42,7 @@ from ..brokers.settings import (
     short_text,
 )
 from ..clock import Clock, SystemClock
-from ..errors import IllegalOperationError, RecordDecodeError, group_error
+from ..errors import IllegalOperationError, RecordDecodeError
 from .share_session import FetchLimits, PartitionId, ShareSession
 
 if TYPE_CHECKING:
@@ -374,7 +380,7 @@ class ShareConsumer:
             results, errors = {}, [error]
         for key, each in results.items():
             if each.error_code:
-                errors.append(group_error(each.error_code, each.error_message or ""))
+                errors.append(broker_error(each.error_code, each.error_message or ""))
             try:
                 self._fetched += [(x, (session, key)) for x in self._records(session, key, each)]
             except CorruptBatchError as error:  # its locks expire, up to the delivery limit
@@ -430,11 +436,11 @@ class ShareConsumer:
                 share.SHARE_GROUP_HEARTBEAT, self._names[0], request, timeout_ms=timeout_ms
             )
             if code:
-                raise group_error(code, response.error_message or "")
+                raise broker_error(code, response.error_message or "")
         except BrokerError as error:
             if error.code == KafkaErrorCode.GROUP_ID_NOT_FOUND and self._epoch == share.FIRST_EPOCH:
                 text = f"{error}: use another group_id, or delete that group"
-                raise group_error(error.code, text) from error
+                raise broker_error(error.code, text) from error
             if error.code not in _REJOIN or self._epoch <= share.FIRST_EPOCH:
                 raise
             self._epoch = share.FIRST_EPOCH

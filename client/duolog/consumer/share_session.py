@@ -9,11 +9,10 @@ from typing import Any, NamedTuple
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.broker import share_messages as share
 from duolog_protocol.broker.share_messages import FINAL_EPOCH, FIRST_EPOCH
-from duolog_protocol.errors import ConnectionLostError, Error
+from duolog_protocol.errors import ConnectionLostError, Error, broker_error
 
 from ..brokers.cluster_client import ClusterClient
 from ..brokers.connection import Purpose
-from ..errors import group_error
 
 PartitionId = tuple[str, int]
 """A topic id and a partition number."""
@@ -76,7 +75,7 @@ class ShareSession:
         except Error as error:
             return dict.fromkeys(unsent, error)
         return {
-            key: group_error(each.error_code, each.error_message or "")
+            key: broker_error(each.error_code, each.error_message or "")
             for key, each in results.items()
             if each.error_code
         }
@@ -93,7 +92,7 @@ class ShareSession:
             timeout_ms = cluster.settings.request_timeout_ms + wait_ms
             response = await cluster.call_watched(address, api, request, timeout_ms, Purpose.FETCH)
             if response.error_code:
-                raise group_error(response.error_code, response.error_message or "")
+                raise broker_error(response.error_code, response.error_message or "")
         except Error as error:
             self.failure = error
             raise

@@ -25,10 +25,9 @@ from duolog_protocol.broker.consumer_group_messages import (
     TopicPartitions,
 )
 from duolog_protocol.error_codes import KafkaErrorCode as Code
-from duolog_protocol.errors import Error
+from duolog_protocol.errors import Error, broker_error
 from duolog_protocol.types import TopicPartition
 
-from ..errors import group_error
 from .backoff import Backoff
 from .group_membership import (
     COORDINATOR_MOVED,
@@ -265,7 +264,7 @@ class ConsumerMembership:
                 "and the group's consumer.session.timeout.ms"
             )
             self._reset()
-        elif not (error := group_error(code, response.error_message or "")).retriable:
+        elif not (error := broker_error(code, response.error_message or "")).retriable:
             return self.on_refused(error, now_ms)
         return self._continue(now_ms)
 

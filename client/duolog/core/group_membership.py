@@ -49,10 +49,9 @@ from duolog_protocol.broker.group_messages import (
     SyncGroupResponse,
 )
 from duolog_protocol.error_codes import KafkaErrorCode as Code
-from duolog_protocol.errors import DecodeError, Error
+from duolog_protocol.errors import DecodeError, Error, broker_error
 from duolog_protocol.types import TopicPartition
 
-from ..errors import group_error
 from .assignors import ASSIGNORS, GroupMember, Owned
 from .backoff import Backoff
 
@@ -596,4 +595,4 @@ def _explained(code: int, settings: GroupSettings) -> Error:
         "group.max.size allows: stop one of them, or increase the setting",
         Code.INVALID_GROUP_ID: f"the broker does not accept the group_id {settings.group_id!r}",
     }.get(Code(code) if code in set(Code) else Code.UNKNOWN_SERVER_ERROR, f"{group}")
-    return group_error(code, text)
+    return broker_error(code, text)

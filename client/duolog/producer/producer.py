@@ -10,7 +10,8 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
@@ -22,8 +23,9 @@ from duolog_protocol.errors import (
     MessageTooLargeError,
     RequestTimeoutError,
 )
+from duolog_protocol.types import TopicPartition
 
-from ..arguments import Headers, header_pairs, one_name, whole_number
+from ..arguments import Headers, committed_offsets, header_pairs, one_name, whole_number
 from ..brokers.cluster_client import ClusterClient
 from ..brokers.security import checked_security
 from ..brokers.settings import (
@@ -48,16 +50,18 @@ from ..core.producer_batch import (
     headers_size,
 )
 from ..core.record_encoding import BatchEncoder
-from ..values import RecordMetadata
+from ..errors import IllegalOperationError
+from ..values import OffsetAndMetadata, RecordMetadata
 from .sender import Sender, SenderSettings
-from .transaction_calls import ProducerTransactions
 
 if TYPE_CHECKING:
     from ssl import SSLContext
 
     from duolog_runtime.sasl_client import TokenProvider
 
-    from .transactions import ProducerTransaction
+    from ..consumer.consumer import Consumer
+    from ..consumer.group_member import GroupMember
+    from .transactions import ProducerTransaction, Transactions
 
 RecordFuture = asyncio.Future[RecordMetadata]
 Partitioner = Callable[[bytes | None, list[int], list[int]], int]
@@ -69,7 +73,7 @@ MAX_OPENED_UNSENT = 16
 """Number of batches that consecutive `send` calls may open before the event loop runs once."""
 
 
-class Producer(ProducerTransactions):
+class Producer:
     """Sends records to topics. Idempotent by default: a retry never stores a record twice.
 
     Use it as `async with Producer(...) as producer`, or call `start` and `stop`. Settings:
@@ -97,6 +101,7 @@ class Producer(ProducerTransactions):
     - `max_in_flight_requests_per_connection`: maximum number of requests to one broker without a
       response.
     - `max_block_ms`: maximum time that `send` waits for metadata and for buffer memory.
+      It is also the default `timeout` of the calls for transactions.
     - `retry_backoff_ms`, `reconnect_backoff_ms`: first delay before a request is repeated or a
       broker is connected again. Each failure doubles the delay, up to the `..._max_ms` setting.
     - `socket_connection_setup_timeout_ms`: maximum time to open a connection.
@@ -170,7 +175,8 @@ class Producer(ProducerTransactions):
         if transactional_id is not None:
             _check_transactional(transactional_id, transaction_timeout_ms, idempotent=idempotent)
         self._transaction_timeout_ms = transaction_timeout_ms
-        self._transactions = None
+        self._transactions: Transactions | None = None
+        """Set by `start` if the producer has a transactional id."""
         self._addresses = addresses(bootstrap_servers, security_protocol)
         self._cluster_settings = cluster_settings(
             client_id=client_id,
@@ -629,6 +635,86 @@ class Producer(ProducerTransactions):
             if self._transactions is not None:
                 self._transactions.wake()
 
+    # ---- transactions ----------------------------------------------------------------------------
+
+    def transaction(
+        self, consumer: Consumer | None = None, *, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[None]:
+        """Return a block for `async with` that commits at its end and aborts on an exception.
+
+        With `consumer`, the commit begins with `send_offsets(consumer)`, and after any abort the
+        consumer returns the same records again. `timeout` limits each wait at the start and the end
+        of the block. Raises the errors of `commit_transaction`; no transaction stays open.
+        """
+        member = None if consumer is None else _member_of(consumer)
+        return self._running().block(member, self._limit_ms(timeout))
+
+    async def begin_transaction(self, timeout: float | None = None) -> None:
+        """Open a transaction. Raises IllegalOperationError if one is open.
+
+        Waits if the previous transaction is still ending after a timeout or a cancellation.
+        """
+        await self._running().begin(self._limit_ms(timeout))
+
+    async def commit_transaction(self, timeout: float | None = None) -> None:
+        """Deliver all records of the transaction and commit it.
+
+        After ProducerFencedError, stop the producer. After RequestTimeoutError or a cancellation
+        the commit may still succeed: call this method again. After TransactionAbortedError, or the
+        error of a record that the broker refuses, call `abort_transaction`.
+        """
+        await self._running().commit(self._limit_ms(timeout))
+
+    async def abort_transaction(self, timeout: float | None = None) -> None:
+        """Abort the transaction. Records without a result fail with TransactionAbortedError.
+
+        The abort continues after RequestTimeoutError or a cancellation. Raises
+        IllegalOperationError if the commit was sent already, and ProducerFencedError.
+        """
+        await self._running().abort(self._limit_ms(timeout))
+
+    async def send_offsets(self, consumer: Consumer, timeout: float | None = None) -> None:
+        """Commit the positions of a consumer if the transaction commits.
+
+        The transaction must have processed all records that the consumer has returned. If it aborts
+        after this call, the consumer returns them again. Raises TransactionAbortedError if the
+        group may have given some of them to another member (KIP-447).
+        """
+        await self._running().send_positions(_member_of(consumer), self._limit_ms(timeout))
+
+    async def send_offsets_to_transaction(
+        self,
+        offsets: Mapping[TopicPartition, int | tuple[int, str] | OffsetAndMetadata],
+        group_id: str,
+        timeout: float | None = None,
+    ) -> None:
+        """Commit offsets of a group if the transaction commits; see `Consumer.commit` for the form.
+
+        The group does not check who owns the partitions. Use `send_offsets` if it assigns them.
+        """
+        from ..consumer.group_member import GroupOffsets
+
+        if not one_name("group_id", group_id):
+            raise ValueError("group_id must not be empty")
+        wanted = GroupOffsets(group_id, committed_offsets(offsets))
+        await self._running().send_offsets(wanted, self._limit_ms(timeout))
+
+    def _running(self) -> Transactions:
+        self._check()
+        if self._transactions is None:
+            raise IllegalOperationError("transactions need a producer with a transactional_id")
+        return self._transactions
+
+    def _limit_ms(self, timeout: float | None) -> int:
+        return self._max_block_ms if timeout is None else round(timeout * 1000)
+
+    def _check(self) -> None:
+        if self._stopping or not self._started:
+            raise ConnectionClosedError(
+                "the producer was stopped" if self._stopping else "the producer was not started"
+            )
+        self._cluster.check()
+
 
 def _check_transactional(transactional_id: str, timeout_ms: int, *, idempotent: bool) -> None:
     short_text("transactional_id", transactional_id, 32_767)
@@ -668,3 +754,11 @@ def _as_bytes(what: str, value: Any, serializer: Callable[[Any], bytes] | None) 
     raise TypeError(
         f"{what} must be bytes or None, got {type(value).__name__}; set {what}_serializer"
     )
+
+
+def _member_of(consumer: Consumer) -> GroupMember:
+    from ..consumer.consumer import Consumer
+
+    if not isinstance(consumer, Consumer):
+        raise TypeError(f"consumer must be a Consumer, got {type(consumer).__name__} {consumer!r}")
+    return consumer._transaction_member()

@@ -44,7 +44,6 @@ from ..brokers.connection import Address, Purpose
 from ..core.accumulator import NEVER_MS, Accumulator, NodeRequest
 from ..core.partition_queue import Failed
 from ..core.producer_batch import ProducerBatch
-from ..errors import group_error
 from ..values import RecordMetadata
 
 UNKNOWN_OFFSET: Final = -1
@@ -383,7 +382,7 @@ class Sender:
             text = result.error_message or ""
             if code == KafkaErrorCode.TOPIC_AUTHORIZATION_FAILED:
                 text = f"cannot write to topic {batch.topic!r}"
-            error = group_error(code, text)
+            error = broker_error(code, text)
             if error.refresh_metadata and not self._cluster.metadata.learn_leader(
                 batch.topic, batch.partition, result.leader_id, result.leader_epoch
             ):

@@ -39,7 +39,7 @@ from duolog_protocol.broker.group_messages import (
     TopicPartitionName,
 )
 from duolog_protocol.error_codes import KafkaErrorCode as Code
-from duolog_protocol.errors import BrokerError, Error, RequestTimeoutError
+from duolog_protocol.errors import BrokerError, Error, RequestTimeoutError, broker_error
 
 from ..brokers.cluster_client import ClusterClient
 from ..brokers.connection import Purpose
@@ -57,7 +57,6 @@ from ..errors import (
     InvalidTxnStateError,
     ProducerFencedError,
     TransactionAbortedError,
-    group_error,
 )
 from .sender import Sender
 
@@ -447,7 +446,7 @@ class Transactions:
         except (InvalidTxnStateError, InvalidProducerIdMappingError) as error:
             if is_committed and isinstance(error, InvalidTxnStateError):
                 # Version 2 has this answer for a commit after the timeout.
-                raise group_error(Code.PRODUCER_FENCED) from error
+                raise broker_error(Code.PRODUCER_FENCED) from error
             if is_committed:
                 raise
             # The coordinator has refused all partitions, or the unused id has expired.
@@ -541,10 +540,10 @@ class Transactions:
 def _raise_first(response: Any) -> None:
     """Raise the error of a response, or that of its first partition that has one."""
     if getattr(response, "error_code", 0):
-        raise group_error(response.error_code)
+        raise broker_error(response.error_code)
     for part in getattr(response, "transactions", (response,)):
         failed = [each for each in getattr(part, "partitions", ()) if each.error_code]
         if failed:
             first = min(failed, key=lambda each: each.error_code == Code.OPERATION_NOT_ATTEMPTED)
-            reason = group_error(first.error_code)
-            raise group_error(first.error_code, f"{first.topic}-{first.partition}: {reason}")
+            reason = broker_error(first.error_code)
+            raise broker_error(first.error_code, f"{first.topic}-{first.partition}: {reason}")

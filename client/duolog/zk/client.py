@@ -1,7 +1,7 @@
 """`ZkClient`: a session with zkserver. Its methods are kazoo's, as coroutines.
 
-Owns the client's life cycle and the state of its session. The operations on znodes are in
-`zk_operations.py`, the connection is in `zk_keeper.py`.
+Owns the life cycle, the arguments of the operations and the conversion of responses to values.
+`keeper.py` sends the requests and decides what happens when the connection ends.
 
 Source: ZooKeeper's `ClientCnxn`, kazoo's `KazooClient`.
 """
@@ -16,18 +16,32 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
-from duolog_protocol.errors import RequestTimeoutError
+from duolog_protocol.apis import AnyApi
+from duolog_protocol.error_codes import ZkErrorCode
+from duolog_protocol.errors import (
+    AuthFailedError,
+    BadArgumentsError,
+    NodeExistsError,
+    NoNodeError,
+    NotEmptyError,
+    NoWatcherError,
+    RequestTimeoutError,
+)
+from duolog_protocol.types import Acl, Stat, WatcherType
+from duolog_protocol.zk import zk_messages as zk
+from duolog_protocol.zk.paths import parent_of
+from duolog_protocol.zk.zk_messages import ClientIdentity
 from duolog_runtime.connection import connect as connect_link
 
-from ..arguments import Acls, acl_entries, credentials
+from ..arguments import Acls, Names, acl_entries, comma_separated, credentials
 from ..clock import Clock, SystemClock
+from ..core.zk_request_check import check_data
 from ..core.zk_session import Session, SessionState, parse_hosts
-from ..core.zk_watches import WatchedEvent
+from ..core.zk_watches import WatchedEvent, Watcher, WatchKind
 from ..retry import Retry
 from .events import WatchStream
-from .keeper import Connect, Listener, SessionKeeper
-from .operations import ZkOperations
-from .transaction import MultiRead, Transaction
+from .keeper import ArmOn, Connect, Listener, SessionKeeper
+from .transaction import MultiRead, Transaction, create_request
 
 T = TypeVar("T")
 
@@ -46,7 +60,7 @@ __all__ = [
 ]
 
 
-class ZkClient(ZkOperations):
+class ZkClient:
     """A client of zkserver with one session.
 
         async with ZkClient("127.0.0.1:2181") as zk:
@@ -244,3 +258,375 @@ class ZkClient(ZkOperations):
     async def retry(self, func: Callable[..., Awaitable[T]], *args: Any, **kwargs: Any) -> T:
         """Await `func(*args, **kwargs)`, and repeat it while it raises retriable errors."""
         return await Retry(max_tries=None, rng=self.rng)(func, *args, **kwargs)
+
+    # ---- writes --------------------------------------------------------------------------------
+
+    async def create(
+        self,
+        path: str,
+        value: bytes | None = b"",
+        acl: Acls | None = None,
+        ephemeral: bool = False,
+        sequence: bool = False,
+        makepath: bool = False,
+        include_data: bool = False,
+        *,
+        container: bool = False,
+        ttl: float | None = None,
+        timeout: float | None = None,
+    ) -> Any:
+        """Create a znode and return its path.
+
+        - `acl`: ACL entries; default: `default_acl` of the client.
+        - `ephemeral`: delete the znode when the session ends.
+        - `sequence`: append a ten-digit sequence number to the name.
+        - `makepath`: create missing parents with the same ACL.
+        - `include_data`: return (path, Stat).
+        - `container`: the server deletes the znode some time after its last child was deleted.
+        - `ttl`: the server deletes the znode when it has no children and was not changed for this
+          time, in seconds.
+
+        Raises NodeExistsError, NoNodeError (no parent), NoChildrenForEphemeralsError, NoAuthError,
+        InvalidACLError, QuotaExceededError, and ValueError for options that exclude each other.
+        """
+        request = create_request(
+            self._keeper.real(path),
+            value,
+            self._keeper.default_acl if acl is None else acl,
+            ephemeral=ephemeral,
+            sequence=sequence,
+            container=container,
+            ttl=ttl,
+        )
+        try:
+            response = await self._keeper.call(zk.CREATE, request, timeout)
+        except NoNodeError:
+            if not makepath:
+                raise
+            await self.ensure_path(parent_of(path), acl, timeout=timeout)
+            response = await self._keeper.call(zk.CREATE, request, timeout)
+        found = self._keeper.shown(response.path)
+        return (found, response.stat) if include_data else found
+
+    async def ensure_path(
+        self, path: str, acl: Acls | None = None, *, timeout: float | None = None
+    ) -> None:
+        """Create a znode and its parents if they do not exist."""
+        if path == "/" and not self._keeper.chroot:
+            return
+        if await self.exists(path, timeout=timeout) is not None:
+            return
+        if path == "/":
+            await self._ensure_chroot(acl, timeout)
+            return
+        await self.ensure_path(parent_of(path), acl, timeout=timeout)
+        try:
+            await self.create(path, b"", acl, timeout=timeout)
+        except NodeExistsError:
+            return
+
+    async def _ensure_chroot(self, acl: Acls | None, timeout: float | None) -> None:
+        """Create the chroot, which this client cannot address by a path."""
+        path, acl = "", self._keeper.default_acl if acl is None else acl
+        for name in self._keeper.chroot.strip("/").split("/"):
+            path += f"/{name}"
+            seen = zk.ExistsRequest(path, False)
+            request = create_request(path, b"", acl, ephemeral=False, sequence=False)
+            try:
+                # Check first: without CREATE permission the server rejects a create even if the
+                # znode exists.
+                await self._keeper.call(zk.EXISTS, seen, timeout, reads=True)
+                continue
+            except NoNodeError:
+                pass
+            try:
+                await self._keeper.call(zk.CREATE, request, timeout)
+            except NodeExistsError:
+                continue
+
+    async def delete(
+        self,
+        path: str,
+        version: int = -1,
+        recursive: bool = False,
+        *,
+        timeout: float | None = None,
+    ) -> None:
+        """Delete a znode.
+
+        `version` must match the version of the znode; -1 matches any. `recursive` also deletes
+        everything below it, in separate transactions: after an error or a cancellation a part
+        remains. Raises NoNodeError, BadVersionError, NotEmptyError, NoAuthError.
+        """
+        request = zk.DeleteRequest(self._keeper.real(path), version)
+        while True:
+            if recursive:
+                for name in await self.get_children(path, timeout=timeout):
+                    try:
+                        child = f"{path.rstrip('/')}/{name}"
+                        await self.delete(child, recursive=True, timeout=timeout)
+                    except NoNodeError:
+                        continue
+            try:
+                await self._keeper.call(zk.DELETE, request, timeout)
+                return
+            except NotEmptyError:
+                if not recursive:
+                    raise
+
+    async def set(
+        self, path: str, value: bytes | None, version: int = -1, *, timeout: float | None = None
+    ) -> Stat:
+        """Replace the data of a znode and return its new Stat.
+
+        `version` must match the version of the znode; -1 matches any. Raises NoNodeError,
+        BadVersionError, NoAuthError, QuotaExceededError.
+        """
+        check_data(value)
+        request = zk.SetDataRequest(self._keeper.real(path), value, version)
+        stat: Stat = (await self._keeper.call(zk.SET_DATA, request, timeout)).stat
+        return stat
+
+    async def set_acls(
+        self,
+        path: str,
+        acls: Acls,
+        version: int = -1,
+        *,
+        timeout: float | None = None,
+    ) -> Stat:
+        """Replace the ACL of a znode and return its new Stat.
+
+        `version` must match the `aversion` of the Stat; -1 matches any. Raises NoNodeError,
+        BadVersionError, NoAuthError (without ADMIN permission), InvalidACLError.
+        """
+        request = zk.SetAclRequest(self._keeper.real(path), acl_entries(acls), version)
+        stat: Stat = (await self._keeper.call(zk.SET_ACL, request, timeout)).stat
+        return stat
+
+    def transaction(self) -> Transaction:
+        """Return a transaction: operations that are applied together or not at all."""
+        return Transaction(self._keeper)
+
+    # ---- reads ---------------------------------------------------------------------------------
+
+    async def exists(
+        self, path: str, watch: Watcher | None = None, *, timeout: float | None = None
+    ) -> Stat | None:
+        """Return the Stat of a znode, or None if it does not exist.
+
+        `watch` is called once, when the znode is created, changed or deleted.
+        """
+
+        def arm(code: int, _zxid: int) -> None:
+            if watch is not None:
+                kind = WatchKind.DATA if code == 0 else WatchKind.EXIST
+                self._keeper.watches.add(kind, path, watch)
+
+        request = zk.ExistsRequest(self._keeper.real(path), watch is not None)
+        try:
+            response = await self._keeper.call(
+                zk.EXISTS, request, timeout, reads=True, arm=arm, arm_on=(0, ZkErrorCode.NO_NODE)
+            )
+        except NoNodeError:
+            return None
+        stat: Stat = response.stat
+        return stat
+
+    async def get(
+        self, path: str, watch: Watcher | None = None, *, timeout: float | None = None
+    ) -> tuple[bytes | None, Stat]:
+        """Return the data and the Stat of a znode.
+
+        `watch` is called once, when the znode is changed or deleted. Raises NoNodeError, without
+        setting the watch, and NoAuthError.
+        """
+        request = zk.GetDataRequest(self._keeper.real(path), watch is not None)
+        arm = self._armer(WatchKind.DATA, path, watch)
+        response = await self._keeper.call(zk.GET_DATA, request, timeout, reads=True, arm=arm)
+        return response.data, response.stat
+
+    async def get_children(
+        self,
+        path: str,
+        watch: Watcher | None = None,
+        include_data: bool = False,
+        *,
+        timeout: float | None = None,
+    ) -> Any:
+        """Return the names of the children in no particular order.
+
+        With `include_data` returns (names, Stat of the znode). `watch` is called once, when a child
+        is created or deleted or the znode itself is deleted. Raises NoNodeError, NoAuthError.
+        """
+        request = zk.GetChildrenRequest(self._keeper.real(path), watch is not None)
+        arm = self._armer(WatchKind.CHILD, path, watch)
+        response = await self._keeper.call(zk.GET_CHILDREN, request, timeout, reads=True, arm=arm)
+        return (response.children, response.stat) if include_data else response.children
+
+    async def get_acls(
+        self, path: str, *, timeout: float | None = None
+    ) -> tuple[tuple[Acl, ...], Stat]:
+        """Return the ACL and the Stat of a znode.
+
+        Password digests are masked unless this client has ADMIN permission.
+        """
+        request = zk.GetAclRequest(self._keeper.real(path))
+        response = await self._keeper.call(zk.GET_ACL, request, timeout, reads=True)
+        return tuple(response.acl), response.stat
+
+    async def get_ephemerals(self, path: str = "/", *, timeout: float | None = None) -> list[str]:
+        """Return the paths of this session's ephemeral znodes that start with `path`, sorted."""
+        request = zk.PathRequest(self._keeper.real(path))
+        response = await self._keeper.call(zk.GET_EPHEMERALS, request, timeout, reads=True)
+        inside = f"{self._keeper.chroot}/"
+        return sorted(
+            self._keeper.shown(each)
+            for each in response.paths
+            if not self._keeper.chroot or each.startswith(inside)
+        )
+
+    async def get_all_children_number(self, path: str, *, timeout: float | None = None) -> int:
+        """Return the number of znodes below a znode, at all levels."""
+        request = zk.PathRequest(self._keeper.real(path))
+        response = await self._keeper.call(zk.GET_ALL_CHILDREN_NUMBER, request, timeout, reads=True)
+        count: int = response.number
+        return count
+
+    def multi_read(self) -> MultiRead:
+        """Return a multi-read: several reads that all show the state at the same zxid."""
+        return MultiRead(self._keeper)
+
+    async def sync(self, path: str = "/", *, timeout: float | None = None) -> str:
+        """Wait until the connected server has applied all writes committed before this call.
+
+        A read after it therefore returns these writes. Returns `path`.
+        """
+        request = zk.SyncRequest(self._keeper.real(path))
+        response = await self._keeper.call(zk.SYNC, request, timeout, reads=True)
+        return self._keeper.shown(response.path)
+
+    async def check(self, path: str, version: int = -1, *, timeout: float | None = None) -> None:
+        """Raise NoNodeError if the znode does not exist, BadVersionError if its version differs."""
+        request = zk.CheckRequest(self._keeper.real(path), version)
+        await self._keeper.call(zk.CHECK, request, timeout)
+
+    # ---- the ensemble --------------------------------------------------------------------------
+
+    async def reconfig(
+        self,
+        joining: Names | None = None,
+        leaving: Names | None = None,
+        new_members: Names | None = None,
+        from_config: int = -1,
+        *,
+        timeout: float | None = None,
+    ) -> tuple[bytes, Stat]:
+        """Change the members of the ensemble.
+
+        - `joining`: members to add, in the format of `/zookeeper/config`. A member with a known id
+          is replaced.
+        - `leaving`: ids of the members to remove.
+        - `new_members`: the complete new list, instead of `joining` and `leaving`.
+          Each of these is a list, or a text with commas.
+        - `from_config`: required version of the current configuration; -1 matches any.
+
+        Returns the new content of `/zookeeper/config` and its Stat. Raises NoAuthError without
+        WRITE permission on that znode, BadArgumentsError, BadVersionError, NewConfigNoQuorumError,
+        ReconfigInProgressError, and ReconfigDisabledError for a standalone server.
+        """
+        request = zk.ReconfigRequest(
+            comma_separated("joining", joining),
+            comma_separated("leaving", leaving),
+            comma_separated("new_members", new_members),
+            from_config,
+        )
+        response = await self._keeper.call(zk.RECONFIG, request, timeout)
+        return response.data or b"", response.stat
+
+    # ---- identity ------------------------------------------------------------------------------
+
+    async def add_auth(
+        self, scheme: str, credential: bytes | str, *, timeout: float | None = None
+    ) -> None:
+        """Add an identity to this connection and to all later ones.
+
+        For the scheme "digest" the credential is `user:password`. Raises AuthFailedError if the
+        server rejects the credential. The client is then in the state AUTH_FAILED and cannot be
+        used any more, as ZooKeeper's clients.
+        """
+        raw = credential.encode() if isinstance(credential, str) else credential
+        if len(raw) > zk.MAX_CREDENTIAL_BYTES:  # not left to the general check, which shows values
+            raise BadArgumentsError(
+                f"the credential has {len(raw)} bytes, the maximum is {zk.MAX_CREDENTIAL_BYTES}"
+            )
+        try:
+            await self._keeper.call(zk.AUTH, zk.AuthRequest(scheme, raw), timeout, reads=True)
+        except AuthFailedError as error:
+            self._keeper.on_credential_rejected(error)
+            raise
+        if (scheme, raw) not in self._keeper.credentials:
+            self._keeper.credentials.append((scheme, raw))
+
+    async def whoami(self, *, timeout: float | None = None) -> list[ClientIdentity]:
+        """Return the identities of this connection as (scheme, user), without secrets."""
+        response = await self._keeper.call(zk.WHO_AM_I, zk.Empty(), timeout, reads=True)
+        return list(response.identities)
+
+    # ---- watches -------------------------------------------------------------------------------
+
+    def events(
+        self, path: str, *, recursive: bool = False, after_zxid: int | None = None
+    ) -> WatchStream:
+        """Return all changes of a znode and of its list of children, as an async iterator.
+
+        With `recursive` it returns the changes of all znodes below it. `after_zxid` starts with the
+        events after that transaction, or with a COMPACTED event if the server no longer has them.
+        See WatchStream.
+        """
+        return WatchStream(self._keeper, path, recursive=recursive, after_zxid=after_zxid)
+
+    def forget_watch(self, path: str, watch: Watcher) -> None:
+        """Stop calling a one-shot `watch` for this path. Idempotent. The server is not informed."""
+        self._keeper.watches.forget(path, watch)
+
+    async def check_watches(
+        self,
+        path: str,
+        watcher_type: WatcherType = WatcherType.ANY,
+        *,
+        timeout: float | None = None,
+    ) -> bool:
+        """Return whether the server has a watch of this connection on the path."""
+        return await self._watches(zk.CHECK_WATCHES, path, watcher_type, timeout)
+
+    async def remove_watches(
+        self,
+        path: str,
+        watcher_type: WatcherType = WatcherType.ANY,
+        *,
+        timeout: float | None = None,
+    ) -> bool:
+        """Remove all watches of a type on a path. Returns False if the server had none.
+
+        Their watchers are called with DATA_WATCH_REMOVED, CHILD_WATCH_REMOVED or
+        PERSISTENT_WATCH_REMOVED.
+        """
+        found = await self._watches(zk.REMOVE_WATCHES, path, watcher_type, timeout)
+        self._keeper.notify_removed(path, self._keeper.watches.take_removed(path, watcher_type))
+        return found
+
+    async def _watches(
+        self, api: AnyApi, path: str, watcher_type: WatcherType, timeout: float | None
+    ) -> bool:
+        request = zk.WatchesRequest(self._keeper.real(path), watcher_type)
+        try:
+            await self._keeper.call(api, request, timeout, reads=True)
+        except NoWatcherError:
+            return False
+        return True
+
+    def _armer(self, kind: WatchKind, path: str, watch: Watcher | None) -> ArmOn | None:
+        if watch is None:
+            return None
+        return lambda _code, _zxid: self._keeper.watches.add(kind, path, watch)

@@ -113,7 +113,7 @@ def reason_of(error: BaseException) -> str:
 async def read_problems(admin: Admin, broker_id: int, timeout: float) -> Sequence[Problem]:
     """Return the problems that a broker reports; none if its release cannot. Raises Error."""
     try:
-        response = await admin._node(
+        response = await admin._calls.node(
             broker_id, DESCRIBE_PROBLEMS, DescribeProblemsRequest(), timeout
         )
     except LocalProtocolError:

@@ -7,8 +7,7 @@ from typing import Any
 
 import pytest
 
-from duolog.admin import Admin
-from duolog.admin.admin import TOPICS_PER_REQUEST
+from duolog.admin import TOPICS_PER_REQUEST, Admin
 from duolog.values import NewTopic, OffsetSpec
 from duolog_protocol.broker import broker_messages as m
 from duolog_protocol.error_codes import KafkaErrorCode as Code

@@ -1,0 +1,185 @@
+"""The connection of `Admin` to the cluster, and its ways to send a request."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from duolog_protocol.apis import AnyApi
+from duolog_protocol.broker.catalog import ALL_APIS
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import BrokerNotAvailableError, broker_error
+
+from ..arguments import several
+from ..brokers.cluster_client import ClusterClient, ClusterSettings
+from ..brokers.connection import Address
+from ..brokers.coordinator_calls import Coordinators, GroupResult
+from ..clock import Clock
+
+
+class AdminCalls:
+    """Sends the requests of one `Admin` to brokers, the controller and coordinators."""
+
+    def __init__(
+        self, addresses: list[Address], settings: ClusterSettings, rng: random.Random, clock: Clock
+    ) -> None:
+        self._addresses = addresses
+        self._settings = settings
+        self._rng = rng
+        self._clock = clock
+        self._cluster: ClusterClient | None = None
+        self._known_coordinators: Coordinators | None = None
+
+    async def start(self, timeout: float | None = None) -> None:
+        """Connect to the cluster."""
+        assert self._cluster is None, "the client was started already"
+        cluster = ClusterClient(
+            self._addresses,
+            self._settings,
+            owner="admin",
+            allow_auto_topic_creation=False,
+            clock=self._clock,
+            rng=self._rng,
+            on_change=lambda: None,
+            apis=ALL_APIS,
+        )
+        self._cluster = cluster
+        try:
+            await cluster.start(timeout)
+        except BaseException:
+            await cluster.stop()
+            raise
+
+    async def stop(self) -> None:
+        """Close all connections. Idempotent."""
+        if self._cluster is not None:
+            await self._cluster.stop()
+
+    def cluster(self) -> ClusterClient:
+        """Return the running client. Raises the error that has stopped it."""
+        assert self._cluster is not None, "the client was not started"
+        self._cluster.check()
+        return self._cluster
+
+    def timeout_ms(self, timeout: float | None) -> int:
+        """Convert the `timeout` of a call."""
+        return self._settings.request_timeout_ms if timeout is None else int(timeout * 1000)
+
+    async def metadata(self, names: tuple[str, ...] | None, timeout: float | None) -> Any:
+        """Ask any broker for topics; None means all."""
+        timeout_ms = self.timeout_ms(timeout)
+        return await self.cluster().fetch_metadata(names, timeout_ms=timeout_ms)
+
+    async def controller(self, api: Any, request: Any, timeout_ms: int) -> Any:
+        """Send a request to the controller."""
+        return await self.cluster().call_controller(api, request, timeout_ms=timeout_ms)
+
+    async def change_topics(self, api: Any, request: Any, timeout_ms: int) -> list[Any]:
+        """Return a result for each topic of a request; retry those over the quota (KIP-599).
+
+        The topics are the first field of the request. Each is a name, or begins with its name.
+        """
+        cluster, deadline_ms = self.cluster(), self._clock.now_ms() + timeout_ms
+        code = KafkaErrorCode.THROTTLING_QUOTA_EXCEEDED
+        done: list[Any] = []
+        while True:
+            results = (await self.controller(api, request, timeout_ms)).topics
+            over = {each[0] for each in results if each.error_code == code}
+            address = cluster.address_of(cluster.metadata.controller_id)
+            wait_ms = cluster.connections.throttle_ms(address) if address else 0
+            timeout_ms = deadline_ms - self._clock.now_ms()
+            if not over or wait_ms >= timeout_ms:
+                return [*done, *results]
+            done += [each for each in results if each.error_code != code]
+            again = [e for e in request[0] if (e if isinstance(e, str) else e[0]) in over]
+            request = request._make((tuple(again), *request[1:]))
+
+    async def node(self, node_id: int, api: Any, request: Any, timeout: float | None) -> Any:
+        """Send a request to one broker. Raises RequestTimeoutError after `timeout` seconds."""
+        timeout_ms = self.timeout_ms(timeout)
+        cluster = self.cluster()
+        if cluster.address_of(node_id) is None:
+            await cluster.fetch_metadata((), timeout_ms=timeout_ms)
+        address = cluster.address_of(node_id)
+        if address is None:
+            known = ", ".join(map(str, sorted(cluster.metadata.brokers))) or "none"
+            raise BrokerNotAvailableError(f"broker {node_id} is not running; running are {known}")
+        return await cluster.connections.call(address, api, request, timeout_ms=timeout_ms)
+
+    async def broker_ids(
+        self, broker_ids: int | Iterable[int] | None, timeout: float | None
+    ) -> list[int]:
+        """Return the given ids, or those of all live brokers."""
+        if broker_ids is not None:
+            return list(several("broker_ids", broker_ids, int))
+        response = await self.metadata((), timeout)
+        return sorted(each.node_id for each in response.brokers)
+
+    async def query(
+        self, api: AnyApi, request: Any, timeout: float | None, broker_id: int | None = None
+    ) -> Any:
+        """Send a request to the broker with `broker_id`, by default to the controller."""
+        if broker_id is not None:
+            return await self.node(broker_id, api, request, timeout)
+        return await self.controller(api, request, self.timeout_ms(timeout))
+
+    async def ask_groups(
+        self,
+        api: Any,
+        group_ids: Sequence[str],
+        request_for: Any,
+        timeout: float | None,
+        *,
+        is_idempotent: bool = True,
+    ) -> dict[str, GroupResult]:
+        """Send a request whose response has an entry for each group. Raises its first error."""
+        found = await self._coordinators().ask(
+            api,
+            group_ids,
+            request_for,
+            lambda response: [
+                GroupResult(each.group_id, each.error_code, each) for each in response.groups
+            ],
+            timeout_ms=self.timeout_ms(timeout),
+            is_idempotent=is_idempotent,
+        )
+        for each in group_ids:
+            if found[each].error_code:
+                raise _group_problem(found[each].error_code, each)
+        return found
+
+    async def ask_group(
+        self,
+        api: Any,
+        group_id: str,
+        request: Any,
+        timeout: float | None,
+        *,
+        is_idempotent: bool = True,
+    ) -> Any:
+        """Send a request about one group and return its response."""
+        found = await self._coordinators().ask_one(
+            api,
+            group_id,
+            request,
+            timeout_ms=self.timeout_ms(timeout),
+            is_idempotent=is_idempotent,
+        )
+        if found.error_code:
+            raise _group_problem(found.error_code, group_id)
+        return found.result
+
+    def _coordinators(self) -> Coordinators:
+        cluster = self.cluster()
+        if self._known_coordinators is None:
+            self._known_coordinators = Coordinators(cluster)
+        return self._known_coordinators
+
+
+def _group_problem(code: int, group_id: str) -> Exception:
+    advice = {
+        int(KafkaErrorCode.NON_EMPTY_GROUP): "has members: stop its consumers first",
+        int(KafkaErrorCode.GROUP_ID_NOT_FOUND): "does not exist",
+    }.get(code)
+    return broker_error(code, f"group {group_id!r} {advice}" if advice else "")

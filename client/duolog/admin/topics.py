@@ -1,0 +1,203 @@
+"""The operations of `Admin` on topics and the cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from duolog_protocol.broker import broker_messages as kb
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import (
+    Error,
+    InvalidReplicaAssignmentError,
+    broker_error,
+)
+from duolog_protocol.types import TopicPartition
+
+from ..arguments import Names, entries, names, several
+from ..brokers import offset_lookup
+from ..brokers.settings import ISOLATION_LEVELS
+from ..values import (
+    BrokerDescription,
+    ClusterDescription,
+    ConfigValue,
+    ListedOffset,
+    NewTopic,
+    PartitionDescription,
+    TopicDescription,
+)
+from .configs import setting_text
+
+if TYPE_CHECKING:
+    from .admin import Admin
+
+TOPICS_PER_REQUEST: Final = 100
+
+
+async def create_topics(
+    self: Admin,
+    topics: NewTopic | str | Iterable[NewTopic | str],
+    *,
+    timeout: float | None = None,
+    validate_only: bool = False,
+) -> None:
+    """Create topics. They can be used when this call returns.
+
+    A name creates a topic with the defaults of the broker.
+    With `validate_only` the broker checks the request but creates nothing. Raises
+    TopicAlreadyExistsError, InvalidTopicError, InvalidConfigError and other errors of the
+    broker.
+    """
+    timeout_ms = self._calls.timeout_ms(timeout)
+    for batch in _batches(_new_topics(topics)):
+        wanted = [_new_topic_request(topic) for topic in batch]
+        request = kb.CreateTopicsRequest(wanted, timeout_ms, validate_only)
+        _raise_first(await self._calls.change_topics(kb.CREATE_TOPICS, request, timeout_ms))
+
+
+async def delete_topics(self: Admin, names: Names, *, timeout: float | None = None) -> None:
+    """Delete one or more topics and their records. Raises UnknownTopicOrPartitionError."""
+    timeout_ms = self._calls.timeout_ms(timeout)
+    for batch in _batches(_topic_names(names)):
+        request = kb.DeleteTopicsRequest(tuple(batch), timeout_ms)
+        _raise_first(await self._calls.change_topics(kb.DELETE_TOPICS, request, timeout_ms))
+
+
+async def list_topics(self: Admin, *, timeout: float | None = None) -> list[str]:
+    """Return the names of all topics, sorted."""
+    response = await self._calls.metadata(None, timeout)
+    return sorted(topic.name for topic in response.topics)
+
+
+async def describe_topics(
+    self: Admin, names: Names, *, timeout: float | None = None, from_controller: bool = False
+) -> list[TopicDescription]:
+    """Return topics and their partitions, in the order of `names`.
+
+    Any broker answers, and may not know the latest changes; `from_controller` includes them.
+    Raises UnknownTopicOrPartitionError.
+    """
+    wanted = _topic_names(names)
+    if from_controller:
+        request = kb.MetadataRequest(wanted, False, False)
+        response = await self._calls.controller(
+            kb.METADATA, request, self._calls.timeout_ms(timeout)
+        )
+    else:
+        response = await self._calls.metadata(wanted, timeout)
+    partitions: dict[int, list[PartitionDescription]] = {}
+    for each in response.partitions:
+        partitions.setdefault(each.topic_index, []).append(
+            PartitionDescription(
+                each.partition,
+                each.leader_id,
+                each.leader_epoch,
+                each.replicas,
+                each.isr,
+                each.offline_replicas,
+            )
+        )
+    found: dict[str, TopicDescription] = {}
+    for index, topic in enumerate(response.topics):
+        if topic.error_code:
+            is_missing = topic.error_code == KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
+            problem = (
+                "does not exist"
+                if is_missing
+                else f"cannot be described: {broker_error(topic.error_code)}"
+            )
+            raise broker_error(topic.error_code, f"topic {topic.name!r} {problem}")
+        ordered = sorted(partitions.get(index, ()))
+        found[topic.name] = TopicDescription(
+            topic.name, topic.topic_id, topic.is_internal, tuple(ordered)
+        )
+    return [found[name] for name in wanted]
+
+
+async def describe_configs(
+    self: Admin, names: Names, *, timeout: float | None = None
+) -> dict[str, dict[str, ConfigValue]]:
+    """Return all settings of each topic, including defaults, as topic -> name -> value."""
+    found: dict[str, dict[str, ConfigValue]] = {}
+    for batch in _batches(_topic_names(names)):
+        request = kb.DescribeConfigsRequest(tuple(batch))
+        response = await self._calls.cluster().call_any(
+            kb.DESCRIBE_CONFIGS, request, timeout_ms=self._calls.timeout_ms(timeout)
+        )
+        _raise_first(response.results)
+        for result in response.results:
+            found[result.topic] = {
+                entry.name: ConfigValue(entry.value, entry.is_default, entry.documentation)
+                for entry in result.entries
+            }
+    return found
+
+
+async def list_offsets(
+    self: Admin, queries: dict[TopicPartition, int], *, timeout: float | None = None
+) -> dict[TopicPartition, ListedOffset]:
+    """Look up an offset for each partition.
+
+    The value for a partition is a constant of `OffsetSpec`, or a timestamp in ms since the Unix
+    epoch: that finds the first record at or after it.
+    """
+    found = await offset_lookup.list_offsets(
+        self._calls.cluster(),
+        {TopicPartition(*each): timestamp for each, timestamp in entries("queries", queries)},
+        isolation_level=ISOLATION_LEVELS["read_uncommitted"],
+        timeout_ms=self._calls.timeout_ms(timeout),
+    )
+    return {
+        each: ListedOffset(answer.offset, answer.timestamp_ms, answer.leader_epoch)
+        for each, answer in found.items()
+    }
+
+
+async def describe_cluster(self: Admin, *, timeout: float | None = None) -> ClusterDescription:
+    """Return the id of the cluster, its brokers and the id of its controller."""
+    response = await self._calls.metadata((), timeout)
+    brokers = tuple(BrokerDescription(*each) for each in response.brokers)
+    return ClusterDescription(response.cluster_id, response.controller_id, brokers)
+
+
+def _batches(items: Sequence[Any]) -> Iterable[Sequence[Any]]:
+    for start in range(0, len(items), TOPICS_PER_REQUEST):
+        yield items[start : start + TOPICS_PER_REQUEST]
+
+
+def _topic_names(given: Names) -> tuple[str, ...]:
+    return names("names", given)
+
+
+def _new_topics(given: NewTopic | str | Iterable[NewTopic | str]) -> list[NewTopic]:
+    """Return the topics to create. Raises TypeError."""
+    found: tuple[NewTopic | str, ...] = several("topics", given, NewTopic, str)
+    return [NewTopic(each) if isinstance(each, str) else each for each in found]
+
+
+def _new_topic_request(topic: NewTopic) -> kb.NewTopicRequest:
+    assignments = topic.replica_assignments or {}
+    if assignments and (topic.num_partitions, topic.replication_factor) != (-1, -1):
+        raise InvalidReplicaAssignmentError(
+            f"topic {topic.name!r}: give replica_assignments, or num_partitions and "
+            "replication_factor, not both"
+        )
+    return kb.NewTopicRequest(
+        topic.name,
+        topic.num_partitions,
+        topic.replication_factor,
+        tuple(kb.ReplicaAssignment(each, tuple(assignments[each])) for each in sorted(assignments)),
+        tuple(
+            [
+                kb.TopicConfig(name, setting_text(value))
+                for name, value in entries("topic_configs", topic.topic_configs or {})
+            ]
+        ),
+    )
+
+
+def _raise_first(results: Iterable[Any]) -> None:
+    for result in results:
+        if result.error_code:
+            error: Error = broker_error(result.error_code, result.error_message or "")
+            raise error
