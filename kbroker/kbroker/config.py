@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from functools import lru_cache
 from typing import Final, Literal
 
@@ -12,12 +12,22 @@ from duolog.core.zk_session import parse_hosts
 from duolog_protocol.errors import ConfigError
 
 from .controller.listeners import ALL_INTERFACES, PLAINTEXT, Listener, parse_listeners
+from .controller.topic_names import MAX_NEW_PARTITIONS
 from .groups.settings import GroupSettings
 from .groups.shares.settings import ShareSettings
-from .partitions.setting_types import INT64_MAX, InvalidSettingError, text_of
+from .partitions.setting_types import (
+    INT32_MAX,
+    INT64_MAX,
+    LONG,
+    SHORT,
+    InvalidSettingError,
+    apply_ranges,
+    same_as,
+    setting,
+    text_of,
+)
 from .partitions.topic_config import TopicConfig
 from .settings.security_config import KafkaSecrets, check_security
-from .settings.setting_ranges import apply_ranges
 
 TOPIC_DEFAULTS: Final = {
     "cleanup.policy": "log.cleanup.policy",
@@ -54,6 +64,7 @@ TOPIC_DEFAULTS: Final = {
     "unclean.leader.election.enable": "unclean.leader.election.enable",
 }
 """Topic setting -> broker setting with its default. Source: Kafka `ServerTopicConfigSynonyms`."""
+_TOPIC: Final = TopicConfig()
 
 
 def field_of(name: str) -> str:
@@ -67,7 +78,7 @@ class BrokerConfig:
 
     host: str = "127.0.0.1"
     """Address to listen on."""
-    port: int = 9092
+    port: int = setting(9092, 0, 65_535)
     """Port to listen on; 0 means any free port."""
     advertised_host: str = ""
     """Address that clients use to connect; empty means `host`."""
@@ -86,14 +97,14 @@ class BrokerConfig:
     """Directory for the logs (Kafka: `log.dirs` with a single directory)."""
     zookeeper: str = "127.0.0.1:2181"
     """Addresses of zkserver: HOST:PORT[,HOST:PORT...][/chroot] (Kafka: `zookeeper.connect`)."""
-    zookeeper_session_timeout_ms: int = 18_000
+    zookeeper_session_timeout_ms: int = setting(18_000, 1, INT32_MAX)
     """Timeout of the zkserver session (Kafka: `zookeeper.session.timeout.ms`)."""
-    zookeeper_connection_timeout_ms: int = 18_000
+    zookeeper_connection_timeout_ms: int = setting(18_000, 1)
     """Maximum time for the first connection to zkserver."""
-    broker_session_timeout_ms: int = 2_500
+    broker_session_timeout_ms: int = setting(2_500, 1)
     """Time without an answer after which another broker takes over the leaderships of this one;
     9000 in Kafka (`broker.session.timeout.ms`)."""
-    broker_id: int = -1
+    broker_id: int = setting(-1, -1, INT32_MAX)
     """Id of this broker; -1 means a generated id of 1001 or higher (Kafka: `broker.id`)."""
     rack: str = ""
     """Rack of this broker (Kafka: `broker.rack`)."""
@@ -104,143 +115,155 @@ class BrokerConfig:
     """Event loop; `auto` means uvloop if it is installed."""
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """Minimum level of log messages on stderr."""
-    metrics_port: int = -1
+    metrics_port: int = setting(-1, -INT64_MAX, 65_535, clamps="low")
     """Port for HTTP metrics on `host`; -1 disables them, 0 means any free port."""
-    num_partitions: int = 1
+    num_partitions: int = setting(1, 1, MAX_NEW_PARTITIONS)
     """Default number of partitions of a new topic (Kafka: `num.partitions`)."""
     auto_create_topics_enable: bool = True
     """Create missing topics on first use (Kafka: `auto.create.topics.enable`)."""
-    default_replication_factor: int = 1
+    default_replication_factor: int = setting(1, 1, 32_767)
     """Default number of replicas of a new topic (Kafka: `default.replication.factor`)."""
     auto_leader_rebalance_enable: bool = True
     """Give partitions back to their preferred leaders (Kafka: `auto.leader.rebalance.enable`)."""
-    leader_imbalance_check_interval_seconds: int = 300
+    leader_imbalance_check_interval_seconds: int = setting(300, 1)
     """Time between elections of preferred leaders (Kafka: same name)."""
     delete_topic_enable: bool = True
     """Allow the deletion of topics (Kafka: `delete.topic.enable`)."""
-    max_connections: int = 10_000
+    max_connections: int = setting(10_000, 1, dynamic_from=1)
     """Maximum number of client connections (Kafka: `max.connections`)."""
-    max_connections_per_ip: int = 1_000
+    max_connections_per_ip: int = setting(1_000, 1, dynamic_from=1)
     """Maximum number of connections from one address (Kafka: `max.connections.per.ip`)."""
-    connections_max_idle_ms: int = 600_000
+    connections_max_idle_ms: int = setting(600_000, 1, kafka=LONG)
     """Idle time after which a connection is closed (Kafka: `connections.max.idle.ms`)."""
-    max_in_flight_requests_per_connection: int = 64
+    max_in_flight_requests_per_connection: int = setting(64, 1)
     """Maximum number of unanswered requests per connection; it is not read above that."""
-    socket_request_max_bytes: int = 100 * 1024 * 1024
+    socket_request_max_bytes: int = setting(100 * 1024 * 1024, 1)
     """Maximum size of a request, in bytes (Kafka: `socket.request.max.bytes`)."""
-    max_unsent_bytes: int = 128 * 1024 * 1024
+    max_unsent_bytes: int = setting(128 * 1024 * 1024, 0)
     """Maximum size of unsent responses per connection, in bytes; it is closed above that. A
     fetch response for a consumer gets an eighth of this size, and at least 1 MiB."""
-    fetch_max_bytes: int = 55 * 1024 * 1024
+    fetch_max_bytes: int = setting(55 * 1024 * 1024, 0, clamps="low")
     """Maximum size of a fetch response, in bytes (Kafka: `fetch.max.bytes`)."""
-    max_delayed_operations: int = 100_000
+    max_delayed_operations: int = setting(100_000, 1)
     """Maximum number of requests that wait for acknowledgements or data."""
-    memory_tail_bytes: int = 2 * 1024 * 1024
+    memory_tail_bytes: int = setting(2 * 1024 * 1024, 0, clamps="low")
     """Maximum size of the newest records of one partition kept in memory, in bytes."""
-    memory_tails_bytes: int = 64 * 1024 * 1024
+    memory_tails_bytes: int = setting(64 * 1024 * 1024, 0)
     """Maximum size of the newest records of all partitions kept in memory, in bytes."""
-    max_producer_ids_per_partition: int = 2_147_483_647
+    max_producer_ids_per_partition: int = setting(2_147_483_647, 1)
     """Maximum number of idempotent producers whose state a partition keeps. Above it, a retry of
     the least recently active one can be stored twice, and the broker reports a warning."""
-    producer_id_expiration_ms: int = 86_400_000
+    producer_id_expiration_ms: int = setting(86_400_000, 0, clamps="low", dynamic_from=1)
     """Idle time after which a producer's state expires (Kafka: `producer.id.expiration.ms`)."""
-    log_retention_check_interval_ms: int = 300_000
+    log_retention_check_interval_ms: int = setting(300_000, 1, kafka=LONG)
     """Time between searches for old segments (Kafka: `log.retention.check.interval.ms`)."""
-    log_flush_offset_checkpoint_interval_ms: int = 60_000
+    log_flush_offset_checkpoint_interval_ms: int = setting(60_000, 1)
     """Time between checkpoints of the synced offsets (Kafka: same name)."""
-    log_cleaner_backoff_ms: int = 15_000
+    log_cleaner_backoff_ms: int = setting(15_000, 1, kafka=LONG, dynamic_from=0)
     """Time between searches for logs to compact (Kafka: `log.cleaner.backoff.ms`)."""
-    log_cleaner_dedupe_buffer_size: int = 128 * 1024 * 1024
+    log_cleaner_dedupe_buffer_size: int = setting(128 * 1024 * 1024, 1, kafka=LONG, dynamic_from=1)
     """Maximum memory for the keys of a compaction, in bytes (Kafka: same name)."""
-    log_cleaner_io_max_bytes_per_second: float = 0
+    log_cleaner_io_max_bytes_per_second: float = setting(
+        0, 0, float("inf"), clamps="low", dynamic_from=0
+    )
     """Maximum bytes that compaction reads and writes per second; 0 means unlimited (Kafka: same
     name)."""
     durability: Literal["fsync", "replicated"] = "fsync"
     """Default of the topic setting `durability`."""
-    message_max_bytes: int = 1_048_588
+    message_max_bytes: int = _TOPIC.max_message_bytes
     """Default of `max.message.bytes` (Kafka: `message.max.bytes`)."""
-    log_segment_bytes: int = 1 << 30
+    log_segment_bytes: int = _TOPIC.segment_bytes
     """Default of `segment.bytes` (Kafka: `log.segment.bytes`)."""
-    log_roll_ms: int = 604_800_000
+    log_roll_ms: int = _TOPIC.segment_ms
     """Default of `segment.ms` (Kafka: `log.roll.ms`)."""
-    log_retention_ms: int = 604_800_000
+    log_retention_ms: int = _TOPIC.retention_ms
     """Default of `retention.ms` (Kafka: `log.retention.ms`)."""
-    log_retention_bytes: int = -1
+    log_retention_bytes: int = _TOPIC.retention_bytes
     """Default of `retention.bytes` (Kafka: `log.retention.bytes`)."""
-    log_index_interval_bytes: int = 4096
+    log_index_interval_bytes: int = _TOPIC.index_interval_bytes
     """Default of `index.interval.bytes` (Kafka: `log.index.interval.bytes`)."""
     log_message_timestamp_type: Literal["CreateTime", "LogAppendTime"] = "CreateTime"
     """Default of `message.timestamp.type` (Kafka: `log.message.timestamp.type`)."""
-    log_cleanup_policy: str = "delete"
+    log_cleanup_policy: str = _TOPIC.cleanup_policy
     """Default of `cleanup.policy` (Kafka: `log.cleanup.policy`)."""
-    log_cleaner_delete_retention_ms: int = 86_400_000
+    log_cleaner_delete_retention_ms: int = _TOPIC.delete_retention_ms
     """Default of `delete.retention.ms` (Kafka: `log.cleaner.delete.retention.ms`)."""
-    log_cleaner_max_compaction_lag_ms: int = INT64_MAX
+    log_cleaner_max_compaction_lag_ms: int = _TOPIC.max_compaction_lag_ms
     """Default of `max.compaction.lag.ms` (Kafka: `log.cleaner.max.compaction.lag.ms`)."""
-    log_cleaner_min_compaction_lag_ms: int = 0
+    log_cleaner_min_compaction_lag_ms: int = _TOPIC.min_compaction_lag_ms
     """Default of `min.compaction.lag.ms` (Kafka: `log.cleaner.min.compaction.lag.ms`)."""
-    log_cleaner_min_cleanable_ratio: float = 0.5
+    log_cleaner_min_cleanable_ratio: float = _TOPIC.min_cleanable_dirty_ratio
     """Default of `min.cleanable.dirty.ratio` (Kafka: `log.cleaner.min.cleanable.ratio`)."""
-    log_index_size_max_bytes: int = 10 * 1024 * 1024
+    log_index_size_max_bytes: int = _TOPIC.segment_index_bytes
     """Default of `segment.index.bytes` (Kafka: `log.index.size.max.bytes`)."""
-    log_message_timestamp_after_max_ms: int = INT64_MAX
+    log_message_timestamp_after_max_ms: int = _TOPIC.message_timestamp_after_max_ms
     """Default of `message.timestamp.after.max.ms` (Kafka: with `log.` before it)."""
-    log_message_timestamp_before_max_ms: int = INT64_MAX
+    log_message_timestamp_before_max_ms: int = _TOPIC.message_timestamp_before_max_ms
     """Default of `message.timestamp.before.max.ms` (Kafka: with `log.` before it)."""
-    log_message_timestamp_difference_max_ms: int = INT64_MAX
+    log_message_timestamp_difference_max_ms: int = _TOPIC.message_timestamp_difference_max_ms
     """Default of `message.timestamp.difference.max.ms` (Kafka: with `log.` before it)."""
-    log_roll_jitter_ms: int = 0
+    log_roll_jitter_ms: int = _TOPIC.segment_jitter_ms
     """Default of `segment.jitter.ms` (Kafka: `log.roll.jitter.ms`)."""
-    log_segment_delete_delay_ms: int = 60_000
+    log_segment_delete_delay_ms: int = _TOPIC.file_delete_delay_ms
     """Default of `file.delete.delay.ms` (Kafka: `log.segment.delete.delay.ms`)."""
-    min_insync_replicas: int = 1
+    min_insync_replicas: int = _TOPIC.min_insync_replicas
     """Default of `min.insync.replicas` (Kafka: same name)."""
-    unclean_leader_election_enable: bool = False
+    unclean_leader_election_enable: bool = _TOPIC.unclean_leader_election_enable
     """Default of `unclean.leader.election.enable` (Kafka: same name)."""
-    group_initial_rebalance_delay_ms: int = 0
+    group_initial_rebalance_delay_ms: int = same_as(
+        GroupSettings, "group_initial_rebalance_delay_ms"
+    )
     """Time that a new group waits for more members before its first rebalance; 3000 in Kafka
     (`group.initial.rebalance.delay.ms`)."""
-    group_max_session_timeout_ms: int = 1_800_000
+    group_max_session_timeout_ms: int = same_as(GroupSettings, "group_max_session_timeout_ms")
     """Maximum session timeout of a group member (Kafka: `group.max.session.timeout.ms`)."""
-    group_max_size: int = (1 << 31) - 1
+    group_max_size: int = same_as(GroupSettings, "group_max_size")
     """Maximum number of members of a group (Kafka: `group.max.size`)."""
-    group_min_session_timeout_ms: int = 6_000
+    group_min_session_timeout_ms: int = same_as(GroupSettings, "group_min_session_timeout_ms")
     """Minimum session timeout of a group member (Kafka: `group.min.session.timeout.ms`)."""
-    group_consumer_assignors: str = "uniform,range"
+    group_consumer_assignors: str = same_as(GroupSettings, "group_consumer_assignors")
     """Assignors of consumer groups; the first one is the default (Kafka: same name)."""
-    group_consumer_heartbeat_interval_ms: int = 1_000
+    group_consumer_heartbeat_interval_ms: int = same_as(
+        GroupSettings, "group_consumer_heartbeat_interval_ms"
+    )
     """Heartbeat interval in the consumer protocol; 5000 in Kafka (Kafka: same name)."""
-    group_consumer_session_timeout_ms: int = 45_000
+    group_consumer_session_timeout_ms: int = same_as(
+        GroupSettings, "group_consumer_session_timeout_ms"
+    )
     """Session timeout in the consumer protocol (Kafka: same name)."""
-    group_consumer_max_size: int = (1 << 31) - 1
+    group_consumer_max_size: int = same_as(GroupSettings, "group_consumer_max_size")
     """Maximum number of members of a consumer group (Kafka: same name)."""
-    group_consumer_migration_policy: str = "bidirectional"
+    group_consumer_migration_policy: str = same_as(GroupSettings, "group_consumer_migration_policy")
     """Changes between the classic and the consumer protocol that a group with members may make:
     bidirectional, upgrade, downgrade or disabled (Kafka: same name)."""
-    group_consumer_regex_refresh_interval_ms: int = 600_000
+    group_consumer_regex_refresh_interval_ms: int = same_as(
+        GroupSettings, "group_consumer_regex_refresh_interval_ms"
+    )
     """Time after which changed ACLs apply to a subscription by pattern (Kafka: same name)."""
-    group_consumer_min_heartbeat_interval_ms: int = 1_000
+    group_consumer_min_heartbeat_interval_ms: int = setting(1_000, 1)
     """Minimum `consumer.heartbeat.interval.ms` of a group; 5000 in Kafka (Kafka: same name)."""
-    group_consumer_max_heartbeat_interval_ms: int = 15_000
+    group_consumer_max_heartbeat_interval_ms: int = setting(15_000, 1)
     """Maximum `consumer.heartbeat.interval.ms` of a group (Kafka: same name)."""
-    group_consumer_min_session_timeout_ms: int = 45_000
+    group_consumer_min_session_timeout_ms: int = setting(45_000, 1)
     """Minimum `consumer.session.timeout.ms` of a group (Kafka: same name)."""
-    group_consumer_max_session_timeout_ms: int = 60_000
+    group_consumer_max_session_timeout_ms: int = setting(60_000, 1)
     """Maximum `consumer.session.timeout.ms` of a group (Kafka: same name)."""
-    group_share_delivery_count_limit: int = 5
+    group_share_delivery_count_limit: int = same_as(ShareSettings, "delivery_count_limit")
     """Maximum number of deliveries of a record to a share group (Kafka: same name)."""
-    group_share_heartbeat_interval_ms: int = 5_000
+    group_share_heartbeat_interval_ms: int = same_as(ShareSettings, "heartbeat_interval_ms")
     """Interval of the heartbeats of a share group's members (Kafka: same name)."""
-    group_share_max_share_sessions: int = 2_000
+    group_share_max_share_sessions: int = same_as(ShareSettings, "max_share_sessions")
     """Maximum number of share consumers that fetch from this broker (Kafka: same name)."""
-    group_share_max_size: int = 200
+    group_share_max_size: int = same_as(ShareSettings, "max_size")
     """Maximum number of members of a share group (Kafka: same name)."""
-    group_share_partition_max_record_locks: int = 2_000
+    group_share_partition_max_record_locks: int = same_as(
+        ShareSettings, "partition_max_record_locks"
+    )
     """Maximum number of offsets of a partition from the oldest unfinished record of a share group
     to the newest delivered one (Kafka: same name)."""
-    group_share_record_lock_duration_ms: int = 30_000
+    group_share_record_lock_duration_ms: int = same_as(ShareSettings, "record_lock_duration_ms")
     """Time in which a share consumer must acknowledge or renew a record (Kafka: same name)."""
-    group_share_session_timeout_ms: int = 45_000
+    group_share_session_timeout_ms: int = same_as(ShareSettings, "session_timeout_ms")
     """Time without a heartbeat after which a member leaves its share group (Kafka: same name)."""
     group_share_min_delivery_count_limit: int = 2
     """Minimum `share.delivery.count.limit` of a group (Kafka: same name)."""
@@ -262,60 +285,60 @@ class BrokerConfig:
     """Minimum `share.session.timeout.ms` of a group (Kafka: same name)."""
     group_share_max_session_timeout_ms: int = 60_000
     """Maximum `share.session.timeout.ms` of a group (Kafka: same name)."""
-    offset_metadata_max_bytes: int = 4096
+    offset_metadata_max_bytes: int = same_as(GroupSettings, "offset_metadata_max_bytes")
     """Maximum length of the text committed with an offset (Kafka: `offset.metadata.max.bytes`)."""
-    offsets_commit_timeout_ms: int = 5_000
+    offsets_commit_timeout_ms: int = setting(5_000, 1)
     """Maximum time for the replicas to store a commit of offsets or a step of a transaction (Kafka:
     `offsets.commit.timeout.ms`)."""
-    offsets_retention_check_interval_ms: int = 600_000
+    offsets_retention_check_interval_ms: int = setting(600_000, 1, kafka=LONG)
     """Time between searches for expired offsets (Kafka: `offsets.retention.check.interval.ms`)."""
-    offsets_retention_minutes: int = 7 * 24 * 60
+    offsets_retention_minutes: int = setting(7 * 24 * 60, 1, INT64_MAX // 60_000)
     """Time for which offsets are kept after their group is empty (Kafka:
     `offsets.retention.minutes`)."""
-    offsets_topic_num_partitions: int = 50
+    offsets_topic_num_partitions: int = setting(50, 1, MAX_NEW_PARTITIONS)
     """Partitions of `__consumer_offsets` (Kafka: `offsets.topic.num.partitions`)."""
-    offsets_topic_replication_factor: int = 3
+    offsets_topic_replication_factor: int = setting(3, 1, kafka=SHORT)
     """Replicas of `__consumer_offsets`, or one on each broker while there are fewer brokers
     (Kafka: `offsets.topic.replication.factor`)."""
-    offsets_topic_segment_bytes: int = 100 * 1024 * 1024
+    offsets_topic_segment_bytes: int = setting(100 * 1024 * 1024, 14, INT32_MAX)
     """Segment size of `__consumer_offsets` (Kafka: `offsets.topic.segment.bytes`)."""
-    transaction_max_timeout_ms: int = 900_000
+    transaction_max_timeout_ms: int = setting(900_000, 1)
     """Maximum timeout of a producer's transactions (Kafka: `transaction.max.timeout.ms`)."""
-    transactional_id_expiration_ms: int = 604_800_000
+    transactional_id_expiration_ms: int = setting(604_800_000, 1)
     """Time without transactions after which a transactional id is deleted (Kafka:
     `transactional.id.expiration.ms`)."""
-    transaction_remove_expired_transaction_cleanup_interval_ms: int = 3_600_000
+    transaction_remove_expired_transaction_cleanup_interval_ms: int = setting(3_600_000, 1)
     """Time between searches for expired transactional ids (Kafka: same name)."""
-    transaction_state_log_min_isr: int = 2
+    transaction_state_log_min_isr: int = setting(2, 1, INT32_MAX)
     """`min.insync.replicas` of `__transaction_state` (Kafka: `transaction.state.log.min.isr`)."""
-    transaction_state_log_num_partitions: int = 50
+    transaction_state_log_num_partitions: int = setting(50, 1, MAX_NEW_PARTITIONS)
     """Partitions of `__transaction_state` (Kafka: `transaction.state.log.num.partitions`)."""
-    transaction_state_log_replication_factor: int = 3
+    transaction_state_log_replication_factor: int = setting(3, 1, kafka=SHORT)
     """Replicas of `__transaction_state`, or one on each broker while there are fewer brokers
     (Kafka: `transaction.state.log.replication.factor`)."""
-    transaction_state_log_segment_bytes: int = 100 * 1024 * 1024
+    transaction_state_log_segment_bytes: int = setting(100 * 1024 * 1024, 14, INT32_MAX)
     """Segment size of `__transaction_state` (Kafka: `transaction.state.log.segment.bytes`)."""
-    replica_fetch_backoff_ms: int = 1_000
+    replica_fetch_backoff_ms: int = setting(1_000, 1)
     """Maximum delay before a follower fetches again after an error (Kafka:
     `replica.fetch.backoff.ms`)."""
-    replica_fetch_max_bytes: int = 1024 * 1024
+    replica_fetch_max_bytes: int = setting(1024 * 1024, 1, INT32_MAX, clamps="high")
     """Maximum bytes of one partition that a follower fetches at a time (Kafka:
     `replica.fetch.max.bytes`)."""
-    replica_fetch_response_max_bytes: int = 10 * 1024 * 1024
+    replica_fetch_response_max_bytes: int = setting(10 * 1024 * 1024, 1, INT32_MAX, clamps="high")
     """Maximum bytes that a follower fetches from one broker at a time (Kafka:
     `replica.fetch.response.max.bytes`)."""
-    replica_fetch_wait_max_ms: int = 500
+    replica_fetch_wait_max_ms: int = setting(500, 1, INT32_MAX, clamps="high")
     """Maximum time that a follower waits for new records (Kafka: `replica.fetch.wait.max.ms`)."""
     replica_selector_class: str = ""
     """RackAwareReplicaSelector lets consumers with `client.rack` read from a follower in their
     rack; empty means that they read from the leader (Kafka: `replica.selector.class`)."""
-    leader_replication_throttled_rate: int = INT64_MAX
+    leader_replication_throttled_rate: int = setting(INT64_MAX, 1, kafka=LONG, dynamic_from=1)
     """Maximum bytes per second that throttled leaders send to replicas that are not in sync
     (Kafka: same name)."""
-    follower_replication_throttled_rate: int = INT64_MAX
+    follower_replication_throttled_rate: int = setting(INT64_MAX, 1, kafka=LONG, dynamic_from=1)
     """Maximum bytes per second that throttled followers fetch while they are not in sync (Kafka:
     same name)."""
-    replica_lag_time_max_ms: int = 30_000
+    replica_lag_time_max_ms: int = setting(30_000, 1, kafka=LONG)
     """Time after which a follower that has not caught up is out of sync (Kafka:
     `replica.lag.time.max.ms`)."""
     seed: int = -1
@@ -384,7 +407,7 @@ class BrokerConfig:
     """Maximum time for the TLS handshake and the login of a connection."""
     max_unauthenticated_connections: int = 1_000
     """Maximum number of unfinished logins; above it, the address with the most loses its oldest."""
-    max_connections_per_ip_overrides: str = ""
+    max_connections_per_ip_overrides: str = setting("", dynamic_from=0)
     """`max_connections_per_ip` of single addresses: IP_ADDRESS:COUNT[,...] (Kafka: same name)."""
     authorizer_class_name: str = ""
     """StandardAuthorizer or AclAuthorizer enables ACLs; empty disables them (Kafka: same name)."""
@@ -409,22 +432,22 @@ class BrokerConfig:
     subject of the certificate is the identity."""
     zookeeper_set_acl: bool = False
     """Close new and existing znodes of the cluster to other identities (Kafka: same name)."""
-    log_journal_bytes: int = 64 * 1024 * 1024
+    log_journal_bytes: int = setting(64 * 1024 * 1024, 0, 2**30)
     """Size of the journal, which makes small appends to many partitions durable with one write, in
     bytes; 0 means that each partition syncs its own files."""
-    log_reserve_bytes: int = 8 * 1024 * 1024
+    log_reserve_bytes: int = setting(8 * 1024 * 1024, 0, 2**28)
     """Disk space that the broker keeps for commits, recovery and deletions on a full disk, in
     bytes. It takes at most a twentieth of the disk."""
     accept_older_metadata: bool = False
     """Start although zkserver was restored from a backup that is older than the data directory.
     Partitions with several replicas then wait for an unclean election."""
-    log_max_open_files: int = 0
+    log_max_open_files: int = setting(0, 0, 2**30)
     """Maximum number of file descriptors for logs; 0 means an eighth of the process's limit."""
-    max_request_elements: int = 200_000
+    max_request_elements: int = setting(200_000, 1, INT32_MAX)
     """Maximum number of elements in all lists of one request in Kafka's protocol."""
-    max_partitions_per_topic: int = 10_000
+    max_partitions_per_topic: int = setting(10_000, MAX_NEW_PARTITIONS, INT32_MAX)
     """Maximum number of partitions to which a topic can grow; a request adds at most 10000."""
-    group_max_pending_members: int = 10_000
+    group_max_pending_members: int = same_as(GroupSettings, "group_max_pending_members")
     """Maximum number of member ids of a group with which no client has joined yet."""
     ipv6_loopback: bool = False
     """Also accept clients on ::1, if possible, for those that resolve localhost to it."""
@@ -464,10 +487,10 @@ class BrokerConfig:
             if each.host in ALL_INTERFACES:
                 rule = "must have a host to which clients can connect"
                 raise ConfigError("advertised_listeners", str(each), rule)
-        for setting in ("inter_broker_listener_name", "security_inter_broker_protocol"):
-            name = getattr(self, setting)
+        for option in ("inter_broker_listener_name", "security_inter_broker_protocol"):
+            name = getattr(self, option)
             if name and name.upper() not in opened:
-                raise ConfigError(setting, name, unknown)
+                raise ConfigError(option, name, unknown)
 
     def inter_broker_listener(self) -> str:
         """Return the name of the listener to which other brokers connect."""
@@ -500,28 +523,17 @@ class BrokerConfig:
         try:
             return _topic_config(tuple(given.items()))
         except InvalidSettingError as error:
-            setting = field_of(TOPIC_DEFAULTS[error.field])
-            raise ConfigError(setting, error.value, error.rule) from None
+            option = field_of(TOPIC_DEFAULTS[error.field])
+            raise ConfigError(option, error.value, error.rule) from None
 
     def group_settings(self) -> GroupSettings:
         """Settings of the group coordinator. Raises ConfigError."""
+        same = [each.name for each in fields(GroupSettings) if hasattr(self, each.name)]
+        shares = [getattr(self, f"group_share_{each.name}") for each in fields(ShareSettings)]
         return GroupSettings(
-            group_initial_rebalance_delay_ms=self.group_initial_rebalance_delay_ms,
-            group_max_session_timeout_ms=self.group_max_session_timeout_ms,
-            group_max_size=self.group_max_size,
-            group_min_session_timeout_ms=self.group_min_session_timeout_ms,
-            offset_metadata_max_bytes=self.offset_metadata_max_bytes,
+            **{name: getattr(self, name) for name in same},
             offsets_retention_ms=self.offsets_retention_minutes * 60_000,
-            group_max_pending_members=self.group_max_pending_members,
-            group_consumer_assignors=self.group_consumer_assignors,
-            group_consumer_heartbeat_interval_ms=self.group_consumer_heartbeat_interval_ms,
-            group_consumer_session_timeout_ms=self.group_consumer_session_timeout_ms,
-            group_consumer_max_size=self.group_consumer_max_size,
-            group_consumer_migration_policy=self.group_consumer_migration_policy,
-            group_consumer_regex_refresh_interval_ms=self.group_consumer_regex_refresh_interval_ms,
-            shares=ShareSettings(
-                *[getattr(self, f"group_share_{name}") for name in ShareSettings._fields]
-            ),
+            shares=ShareSettings(*shares),
         )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.broker.catalog import ALL_APIS
@@ -175,6 +175,12 @@ class AdminCalls:
         if self._known_coordinators is None:
             self._known_coordinators = Coordinators(cluster)
         return self._known_coordinators
+
+
+class Caller(Protocol):
+    """All that an operation uses of its `Admin`."""
+
+    _calls: AdminCalls
 
 
 def _group_problem(code: int, group_id: str) -> Exception:

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from duolog_protocol.broker import admin_messages as am
 from duolog_protocol.errors import broker_error
 
 from ..arguments import entries
 from ..values import AppendValue, BrokerConfigValue, SubtractValue
-
-if TYPE_CHECKING:
-    from .admin import Admin
+from .calls import Caller
 
 SettingChange = str | int | float | bool | AppendValue | SubtractValue | None
 """A new value of a setting; None restores the default."""
@@ -20,7 +18,7 @@ ALL_BROKERS: Final = ""
 
 
 async def alter_configs(
-    self: Admin,
+    self: Caller,
     topics: Mapping[str, Mapping[str, SettingChange]],
     *,
     timeout: float | None = None,
@@ -42,7 +40,7 @@ async def alter_configs(
 
 
 async def alter_group_configs(
-    self: Admin,
+    self: Caller,
     groups: Mapping[str, Mapping[str, SettingChange]],
     *,
     timeout: float | None = None,
@@ -60,7 +58,7 @@ async def alter_group_configs(
 
 
 async def alter_broker_configs(
-    self: Admin,
+    self: Caller,
     brokers: Mapping[int | None, Mapping[str, SettingChange]],
     *,
     timeout: float | None = None,
@@ -85,7 +83,7 @@ async def alter_broker_configs(
 
 
 async def describe_broker_configs(
-    self: Admin, broker_ids: int | Iterable[int] | None = None, *, timeout: float | None = None
+    self: Caller, broker_ids: int | Iterable[int] | None = None, *, timeout: float | None = None
 ) -> dict[int, dict[str, BrokerConfigValue]]:
     """Return all settings of brokers, as broker id -> name -> value. None means all brokers."""
     found: dict[int, dict[str, BrokerConfigValue]] = {}

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from duolog_protocol.broker import consumer_group_messages as cm
 from duolog_protocol.broker import group_messages as gm
@@ -30,15 +30,13 @@ from ..values import (
     OffsetAndMetadata,
     PartitionLag,
 )
-
-if TYPE_CHECKING:
-    from .admin import Admin
+from .calls import Caller
 
 REMOVED: Final = "removed by an administrator"
 
 
 async def list_consumer_groups(
-    self: Admin, *, states: Names = (), timeout: float | None = None
+    self: Caller, *, states: Names = (), timeout: float | None = None
 ) -> list[GroupListing]:
     """Return all groups, sorted by name.
 
@@ -59,7 +57,7 @@ async def list_consumer_groups(
 
 
 async def describe_consumer_groups(
-    self: Admin, group_ids: Names, *, timeout: float | None = None
+    self: Caller, group_ids: Names, *, timeout: float | None = None
 ) -> list[GroupDescription]:
     """Return groups with their members, in the order of `group_ids`.
 
@@ -88,7 +86,7 @@ async def describe_consumer_groups(
 
 
 async def delete_consumer_groups(
-    self: Admin, group_ids: Names, *, timeout: float | None = None
+    self: Caller, group_ids: Names, *, timeout: float | None = None
 ) -> None:
     """Delete groups with their committed offsets.
 
@@ -102,7 +100,7 @@ async def delete_consumer_groups(
 
 
 async def remove_members_from_consumer_group(
-    self: Admin, group_id: str, group_instance_ids: Names, *, timeout: float | None = None
+    self: Caller, group_id: str, group_instance_ids: Names, *, timeout: float | None = None
 ) -> None:
     """Remove static members from a group, so that others get their partitions at once.
 
@@ -121,7 +119,7 @@ async def remove_members_from_consumer_group(
 
 
 async def list_consumer_group_offsets(
-    self: Admin,
+    self: Caller,
     group_id: str,
     partitions: Partitions | None = None,
     *,
@@ -154,7 +152,7 @@ async def list_consumer_group_offsets(
 
 
 async def alter_consumer_group_offsets(
-    self: Admin,
+    self: Caller,
     group_id: str,
     offsets: Mapping[TopicPartition, int | OffsetAndMetadata],
     *,
@@ -182,7 +180,7 @@ async def alter_consumer_group_offsets(
 
 
 async def delete_consumer_group_offsets(
-    self: Admin,
+    self: Caller,
     group_id: str,
     partitions: Partitions,
     *,
@@ -202,15 +200,15 @@ async def delete_consumer_group_offsets(
 
 
 async def consumer_group_lag(
-    self: Admin, group_id: str, *, timeout: float | None = None
+    self: Caller, group_id: str, *, timeout: float | None = None
 ) -> dict[TopicPartition, PartitionLag]:
     """Return how many records of each partition the group has not committed yet.
 
     The result has all partitions with a committed offset, and all that are assigned to a
     member. Raises GroupIdNotFoundError.
     """
-    (group,) = await self.describe_consumer_groups([group_id], timeout=timeout)
-    committed = await self.list_consumer_group_offsets(group_id, timeout=timeout)
+    (group,) = await describe_consumer_groups(self, [group_id], timeout=timeout)
+    committed = await list_consumer_group_offsets(self, group_id, timeout=timeout)
     assigned = {tp for member in group.members for tp in member.assignment}
     ends = await list_offsets(
         self._calls.cluster(),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from duolog_protocol.broker import admin_messages as am
 from duolog_protocol.error_codes import KafkaErrorCode
@@ -14,16 +14,14 @@ from ..arguments import Partitions, entries, several
 from ..arguments import partitions as as_partitions
 from ..brokers.leader_calls import ask_leaders
 from ..values import LogDirDescription, NewPartitions, ReplicaDescription
-
-if TYPE_CHECKING:
-    from .admin import Admin
+from .calls import Caller
 
 PREFERRED: Final = 0
 UNCLEAN: Final = 1
 
 
 async def create_partitions(
-    self: Admin,
+    self: Caller,
     topics: Mapping[str, int | NewPartitions],
     *,
     timeout: float | None = None,
@@ -51,7 +49,7 @@ async def create_partitions(
 
 
 async def delete_records(
-    self: Admin, offsets: Mapping[TopicPartition, int], *, timeout: float | None = None
+    self: Caller, offsets: Mapping[TopicPartition, int], *, timeout: float | None = None
 ) -> dict[TopicPartition, int]:
     """Delete the records before an offset of each partition; -1 deletes all records.
 
@@ -78,7 +76,7 @@ async def delete_records(
 
 
 async def elect_leaders(
-    self: Admin,
+    self: Caller,
     partitions: Partitions | None = None,
     *,
     unclean: bool = False,
@@ -113,7 +111,7 @@ async def elect_leaders(
 
 
 async def alter_partition_reassignments(
-    self: Admin,
+    self: Caller,
     replicas: Mapping[TopicPartition, Iterable[int] | None],
     *,
     timeout: float | None = None,
@@ -140,7 +138,7 @@ async def alter_partition_reassignments(
 
 
 async def list_partition_reassignments(
-    self: Admin, partitions: Partitions | None = None, *, timeout: float | None = None
+    self: Caller, partitions: Partitions | None = None, *, timeout: float | None = None
 ) -> dict[TopicPartition, am.Reassignment]:
     """Return the reassignments in progress; None means those of all partitions."""
     timeout_ms = self._calls.timeout_ms(timeout)
@@ -155,7 +153,7 @@ async def list_partition_reassignments(
 
 
 async def describe_log_dirs(
-    self: Admin, broker_ids: int | Iterable[int] | None = None, *, timeout: float | None = None
+    self: Caller, broker_ids: int | Iterable[int] | None = None, *, timeout: float | None = None
 ) -> dict[int, tuple[LogDirDescription, ...]]:
     """Return the log directories of brokers and the size of each partition in them.
 

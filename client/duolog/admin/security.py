@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping
 from enum import IntEnum
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from duolog_protocol.broker import acl_types as kinds
 from duolog_protocol.broker import security_messages as sm
@@ -18,9 +18,7 @@ from duolog_protocol.errors import ConfigError, broker_error
 
 from ..access_values import DEFAULT_ENTITY, AclBinding, AclFilter, QuotaEntity
 from ..arguments import Names, entries, names, one_name, several
-
-if TYPE_CHECKING:
-    from .admin import Admin
+from .calls import Caller
 
 ACLS_PER_REQUEST: Final = 100
 _ENTITY_TYPES: Final = ("user", "client-id", "ip")
@@ -29,7 +27,7 @@ _SCRAM_CODES: Final = {name: code for code, name in sm.SCRAM_MECHANISMS.items()}
 
 
 async def set_password(
-    self: Admin,
+    self: Caller,
     user: str,
     password: str,
     *,
@@ -60,9 +58,9 @@ async def set_password(
         await _alter_user(self, sm.AlterUserScramCredentialsRequest((), (new,)), timeout)
 
 
-async def delete_user(self: Admin, user: str, *, timeout: float | None = None) -> None:
+async def delete_user(self: Caller, user: str, *, timeout: float | None = None) -> None:
     """Delete the credentials of a user, but not its ACLs. Raises BrokerError if it has none."""
-    stored = (await self.describe_users(timeout=timeout)).get(user)
+    stored = (await describe_users(self, timeout=timeout)).get(user)
     if not stored:
         text = f"user {user!r} does not exist, or only in the brokers' sasl_users_file"
         raise broker_error(KafkaErrorCode.RESOURCE_NOT_FOUND, text)
@@ -72,7 +70,7 @@ async def delete_user(self: Admin, user: str, *, timeout: float | None = None) -
 
 
 async def describe_users(
-    self: Admin, *, broker_id: int | None = None, timeout: float | None = None
+    self: Caller, *, broker_id: int | None = None, timeout: float | None = None
 ) -> dict[str, dict[str, int]]:
     """Return user -> mechanism -> iterations, without the users of `sasl_users_file`."""
     request = sm.DescribeUserScramCredentialsRequest(None)
@@ -87,7 +85,7 @@ async def describe_users(
 
 
 async def create_acls(
-    self: Admin, acls: AclBinding | Iterable[AclBinding], *, timeout: float | None = None
+    self: Caller, acls: AclBinding | Iterable[AclBinding], *, timeout: float | None = None
 ) -> None:
     """Create ACLs; existing ones are no error. Raises ConfigError, SecurityDisabledError."""
     wanted = [sm.AclBinding(*_encoded(each)) for each in several("acls", acls, AclBinding)]
@@ -97,7 +95,7 @@ async def create_acls(
 
 
 async def describe_acls(
-    self: Admin,
+    self: Caller,
     acl_filter: AclFilter | None = None,
     *,
     broker_id: int | None = None,
@@ -111,7 +109,7 @@ async def describe_acls(
 
 
 async def delete_acls(
-    self: Admin,
+    self: Caller,
     acl_filters: AclFilter | AclBinding | Iterable[AclFilter | AclBinding],
     *,
     timeout: float | None = None,
@@ -129,7 +127,7 @@ async def delete_acls(
 
 
 async def alter_client_quotas(
-    self: Admin,
+    self: Caller,
     entity: QuotaEntity,
     quotas: Mapping[str, float | None],
     *,
@@ -153,7 +151,7 @@ async def alter_client_quotas(
 
 
 async def describe_client_quotas(
-    self: Admin, *, timeout: float | None = None
+    self: Caller, *, timeout: float | None = None
 ) -> dict[QuotaEntity, dict[str, float]]:
     """Return all quotas."""
     request = sm.DescribeClientQuotasRequest((), False)
@@ -167,7 +165,7 @@ async def describe_client_quotas(
 
 
 async def _alter_user(
-    self: Admin, request: sm.AlterUserScramCredentialsRequest, timeout: float | None
+    self: Caller, request: sm.AlterUserScramCredentialsRequest, timeout: float | None
 ) -> None:
     _check(*(await self._calls.query(sm.ALTER_USER_SCRAM_CREDENTIALS, request, timeout)).results)
 

@@ -4,7 +4,7 @@ include them."""
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from duolog_protocol.broker import share_messages as share
 from duolog_protocol.errors import broker_error
@@ -12,9 +12,7 @@ from duolog_protocol.types import TopicPartition
 
 from ..arguments import Names, entries, names
 from ..values import GroupDescription, GroupMember
-
-if TYPE_CHECKING:
-    from .admin import Admin
+from .calls import Caller
 
 
 class ShareOffset(NamedTuple):
@@ -27,7 +25,7 @@ class ShareOffset(NamedTuple):
 
 
 async def describe_share_groups(
-    self: Admin, group_ids: Names, *, timeout: float | None = None
+    self: Caller, group_ids: Names, *, timeout: float | None = None
 ) -> list[GroupDescription]:
     """Return share groups with their members. Raises GroupIdNotFoundError."""
     wanted = names("group_ids", group_ids)
@@ -38,7 +36,7 @@ async def describe_share_groups(
 
 
 async def list_share_group_offsets(
-    self: Admin, group_id: str, *, timeout: float | None = None
+    self: Caller, group_id: str, *, timeout: float | None = None
 ) -> dict[TopicPartition, ShareOffset]:
     """Return the progress in the partitions from which the group has fetched."""
     request = share.DescribeShareGroupOffsetsRequest((share.WantedShareOffsets(group_id),))
@@ -56,7 +54,7 @@ async def list_share_group_offsets(
 
 
 async def alter_share_group_offsets(
-    self: Admin,
+    self: Caller,
     group_id: str,
     offsets: Mapping[TopicPartition, int],
     *,
@@ -80,7 +78,7 @@ async def alter_share_group_offsets(
 
 
 async def delete_share_group_offsets(
-    self: Admin, group_id: str, topics: Names, *, timeout: float | None = None
+    self: Caller, group_id: str, topics: Names, *, timeout: float | None = None
 ) -> None:
     """Delete the progress that a share group without members has in these topics.
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.error_codes import KafkaErrorCode
@@ -26,16 +26,14 @@ from ..values import (
     PartitionDescription,
     TopicDescription,
 )
+from .calls import Caller
 from .configs import setting_text
-
-if TYPE_CHECKING:
-    from .admin import Admin
 
 TOPICS_PER_REQUEST: Final = 100
 
 
 async def create_topics(
-    self: Admin,
+    self: Caller,
     topics: NewTopic | str | Iterable[NewTopic | str],
     *,
     timeout: float | None = None,
@@ -55,7 +53,7 @@ async def create_topics(
         _raise_first(await self._calls.change_topics(kb.CREATE_TOPICS, request, timeout_ms))
 
 
-async def delete_topics(self: Admin, names: Names, *, timeout: float | None = None) -> None:
+async def delete_topics(self: Caller, names: Names, *, timeout: float | None = None) -> None:
     """Delete one or more topics and their records. Raises UnknownTopicOrPartitionError."""
     timeout_ms = self._calls.timeout_ms(timeout)
     for batch in _batches(_topic_names(names)):
@@ -63,14 +61,14 @@ async def delete_topics(self: Admin, names: Names, *, timeout: float | None = No
         _raise_first(await self._calls.change_topics(kb.DELETE_TOPICS, request, timeout_ms))
 
 
-async def list_topics(self: Admin, *, timeout: float | None = None) -> list[str]:
+async def list_topics(self: Caller, *, timeout: float | None = None) -> list[str]:
     """Return the names of all topics, sorted."""
     response = await self._calls.metadata(None, timeout)
     return sorted(topic.name for topic in response.topics)
 
 
 async def describe_topics(
-    self: Admin, names: Names, *, timeout: float | None = None, from_controller: bool = False
+    self: Caller, names: Names, *, timeout: float | None = None, from_controller: bool = False
 ) -> list[TopicDescription]:
     """Return topics and their partitions, in the order of `names`.
 
@@ -115,7 +113,7 @@ async def describe_topics(
 
 
 async def describe_configs(
-    self: Admin, names: Names, *, timeout: float | None = None
+    self: Caller, names: Names, *, timeout: float | None = None
 ) -> dict[str, dict[str, ConfigValue]]:
     """Return all settings of each topic, including defaults, as topic -> name -> value."""
     found: dict[str, dict[str, ConfigValue]] = {}
@@ -134,7 +132,7 @@ async def describe_configs(
 
 
 async def list_offsets(
-    self: Admin, queries: dict[TopicPartition, int], *, timeout: float | None = None
+    self: Caller, queries: dict[TopicPartition, int], *, timeout: float | None = None
 ) -> dict[TopicPartition, ListedOffset]:
     """Look up an offset for each partition.
 
@@ -153,7 +151,7 @@ async def list_offsets(
     }
 
 
-async def describe_cluster(self: Admin, *, timeout: float | None = None) -> ClusterDescription:
+async def describe_cluster(self: Caller, *, timeout: float | None = None) -> ClusterDescription:
     """Return the id of the cluster, its brokers and the id of its controller."""
     response = await self._calls.metadata((), timeout)
     brokers = tuple(BrokerDescription(*each) for each in response.brokers)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from duolog_protocol.broker import transaction_messages as tm
 from duolog_protocol.broker.broker_messages import INIT_PRODUCER_ID, InitProducerIdRequest
@@ -18,15 +18,13 @@ from ..brokers.coordinator_calls import Coordinators, GroupResult
 from ..brokers.leader_calls import ask_leaders
 from ..errors import InvalidTxnStateError, TransactionalIdNotFoundError
 from ..values import ProducerState, TransactionDescription, TransactionListing
-
-if TYPE_CHECKING:
-    from .admin import Admin
+from .calls import Caller
 
 OPEN_STATES = ("Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence")
 
 
 async def list_transactions(
-    self: Admin,
+    self: Caller,
     *,
     states: Names = (),
     producer_ids: int | Iterable[int] = (),
@@ -61,7 +59,7 @@ async def list_transactions(
 
 
 async def describe_transactions(
-    self: Admin, transactional_ids: Names, *, timeout: float | None = None
+    self: Caller, transactional_ids: Names, *, timeout: float | None = None
 ) -> list[TransactionDescription]:
     """Return the states of transactional ids, in order. Raises TransactionalIdNotFoundError."""
     wanted = names("transactional_ids", transactional_ids)
@@ -79,14 +77,14 @@ async def describe_transactions(
 
 
 async def fence_producers(
-    self: Admin, transactional_ids: Names, *, timeout: float | None = None
+    self: Caller, transactional_ids: Names, *, timeout: float | None = None
 ) -> None:
     """Abort the open transactions of these ids; their producers get ProducerFencedError.
 
     A commit that the coordinator has stored is completed. Raises TransactionalIdNotFoundError.
     """
     coordinators = _coordinators(self)
-    for each in await self.describe_transactions(transactional_ids, timeout=timeout):
+    for each in await describe_transactions(self, transactional_ids, timeout=timeout):
         await coordinators.ask_one(
             INIT_PRODUCER_ID,
             each.transactional_id,
@@ -96,7 +94,7 @@ async def fence_producers(
 
 
 async def describe_producers(
-    self: Admin, partitions: Partitions, *, timeout: float | None = None
+    self: Caller, partitions: Partitions, *, timeout: float | None = None
 ) -> dict[TopicPartition, list[ProducerState]]:
     """Return the producers that each partition remembers, with their open transactions."""
     cluster = self._calls.cluster()
@@ -114,7 +112,7 @@ async def describe_producers(
 
 
 async def abort_transaction(
-    self: Admin, partition: TopicPartition, start_offset: int, *, timeout: float | None = None
+    self: Caller, partition: TopicPartition, start_offset: int, *, timeout: float | None = None
 ) -> None:
     """Abort a hanging transaction: one that is open in a partition, but has no coordinator.
 
@@ -123,7 +121,7 @@ async def abort_transaction(
     it, which could commit it in other partitions; `fence_producers` ends such a transaction.
     """
     cluster = self._calls.cluster()
-    ((tp, producers),) = (await self.describe_producers(partition, timeout=timeout)).items()
+    ((tp, producers),) = (await describe_producers(self, partition, timeout=timeout)).items()
     where = f"offset {start_offset} of {tp.topic}-{tp.partition}"
     by_start = {each.transaction_start_offset: each for each in producers}
     by_start.pop(None, None)
@@ -133,11 +131,11 @@ async def abort_transaction(
         raise InvalidTxnStateError(
             f"no open transaction starts at {where}; start offsets of open ones: {starts}"
         )
-    listed = await self.list_transactions(
-        states=OPEN_STATES, producer_ids=owner.producer_id, timeout=timeout
+    listed = await list_transactions(
+        self, states=OPEN_STATES, producer_ids=owner.producer_id, timeout=timeout
     )
     ids = [each.transactional_id for each in listed]
-    for known in await self.describe_transactions(ids, timeout=timeout):
+    for known in await describe_transactions(self, ids, timeout=timeout):
         if tp in known.partitions:
             raise InvalidTxnStateError(
                 f"the transaction at {where} belongs to transactional id "
@@ -158,7 +156,7 @@ async def abort_transaction(
     await ask_leaders(cluster, [tp], ask, timeout_ms=timeout_ms, late=late)
 
 
-def _coordinators(self: Admin) -> Coordinators:
+def _coordinators(self: Caller) -> Coordinators:
     return Coordinators(self._calls.cluster(), key_type=TRANSACTION_KEY_TYPE)
 
 

@@ -124,8 +124,8 @@ async def _take_sample(admin: Admin) -> Sample:
 
 async def read_layout(admin: Admin, cluster: ClusterDescription) -> Layout:
     """Read the metadata of all topics. Raises Error."""
-    await admin._cluster_client().fetch_metadata(None, timeout_ms=ANSWER_SECONDS * 1000)
-    topics = sorted(admin._cluster_client().metadata.topics.items())
+    await admin._calls.cluster().fetch_metadata(None, timeout_ms=ANSWER_SECONDS * 1000)
+    topics = sorted(admin._calls.cluster().metadata.topics.items())
     return Layout(cluster, {name: each for name, each in topics if each.partitions})
 
 
@@ -135,14 +135,14 @@ async def read_offsets(
     """Ask each leader once. `which` is a constant of `OffsetSpec`, or a timestamp."""
     by_leader: defaultdict[int, Offsets] = defaultdict(dict)
     for each in partitions:
-        by_leader[admin._cluster_client().metadata.leader_of(*each)][each] = which
+        by_leader[admin._calls.cluster().metadata.leader_of(*each)][each] = which
     found: Offsets = {}
 
     async def ask(leader_id: int, queries: Offsets) -> None:
         with contextlib.suppress(Error, TimeoutError):
             async with asyncio.timeout(ANSWER_SECONDS):
                 results = await request_offsets(
-                    admin._cluster_client(), leader_id, queries, int(committed)
+                    admin._calls.cluster(), leader_id, queries, int(committed)
                 )
             found.update({tp: each.offset for tp, each in results.items() if not each.error_code})
 
@@ -168,7 +168,7 @@ async def _with_offsets(
     kinds |= {each.group_id: each.group_type for each in listed}
     unlisted = {name: each.state for name, each in known.items() if name not in states}
     states = dict(sorted((states | unlisted).items()))
-    found = await Coordinators(admin._cluster_client()).ask(
+    found = await Coordinators(admin._calls.cluster()).ask(
         gm.OFFSET_FETCH,
         list(states),
         lambda part: gm.OffsetFetchRequest(
@@ -198,7 +198,7 @@ async def read_settings(
         part = topics[start : start + 100]
         wanted = tuple([am.ConfigResource(am.ResourceType.TOPIC, each, names) for each in part])
         request = am.DescribeResourcesRequest(wanted, False, False)
-        response = await admin._cluster_client().look_up(
+        response = await admin._calls.cluster().look_up(
             am.DESCRIBE_RESOURCES, request, take_turns=False
         )
         for topic in response.resources:

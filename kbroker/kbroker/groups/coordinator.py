@@ -48,6 +48,7 @@ from ..coordinator_common.event_log import EventLog
 from ..coordinator_common.record_fields import UnreadableRecordError
 from ..coordinator_common.record_writer import InTransaction, RecordWriter
 from ..coordinator_common.timers import Clock, Timers
+from ..partitions.setting_types import INT32_MAX
 from .classic.arrivals import Arrivals
 from .classic.errors import join_error, sync_error
 from .classic.members import Client, JoinReply, SyncReply
@@ -71,7 +72,7 @@ from .offsets_topic_records import (
     encode_record,
 )
 from .pending_values import PendingValues
-from .settings import MAX_TIMEOUT_MS, GroupSettings
+from .settings import GroupSettings
 from .shares.group import ShareGroup
 from .surroundings import Surroundings
 
@@ -585,7 +586,7 @@ class PartitionCoordinator:
 
 
 def _fits_into_records(request: JoinGroupRequest, client: Client) -> bool:
-    if request.rebalance_timeout_ms > MAX_TIMEOUT_MS:
+    if request.rebalance_timeout_ms > INT32_MAX:
         return False
     names = (
         client.client_id,

@@ -46,25 +46,29 @@ def _reset_problem(text: str) -> str | None:
 
 
 class Setting(NamedTuple):
-    """One setting of a group. `default` and `bounds` apply unless the broker has its own."""
+    """One setting of a group.
+
+    For `share.x`, the broker has the default in `group.share.x`, and the bounds in
+    `group.share.min.x` and `group.share.max.x`. `default` and `bounds` are for the other settings.
+    """
 
     rule: Rule
     default: str
     documentation: str
-    bounds: tuple[int, int] | None = None
-    """For `share.x`, the broker's settings are `group.share.min.x` and `group.share.max.x`."""
+    bounds: tuple[int, int] = (0, 0)
 
 
-def _number(default: int, least: int, bounds: tuple[int, int], documentation: str) -> Setting:
-    return Setting(Rule(ConfigType.INT, least), str(default), documentation, bounds)
+def _number(least: int, documentation: str) -> Setting:
+    return Setting(Rule(ConfigType.INT, least), "", documentation)
 
 
-_SESSION: Final = _number(
-    45_000, 1, (45_000, 60_000), "Time without a heartbeat after which a member is removed, in ms."
-)
-_HEARTBEAT: Final = _number(5000, 1, (5000, 15_000), "Time between two heartbeats, in ms.")
-_ASSIGNMENT: Final = _number(
-    1000, 0, (0, 15_000), "Exists for Kafka's tools, and has no effect: assignments never wait."
+_SESSION: Final = _number(1, "Time without a heartbeat after which a member is removed, in ms.")
+_HEARTBEAT: Final = _number(1, "Time between two heartbeats, in ms.")
+_ASSIGNMENT: Final = Setting(
+    Rule(ConfigType.INT, 0),
+    "1000",
+    "Exists for Kafka's tools, and has no effect: assignments never wait.",
+    bounds=(0, 15_000),
 )
 SETTINGS: Final = {
     "consumer.assignment.interval.ms": _ASSIGNMENT,
@@ -76,7 +80,7 @@ SETTINGS: Final = {
         "latest",
         "First offset of a partition that the group has never read.",
     ),
-    "share.delivery.count.limit": _number(5, 2, (2, 10), "Maximum deliveries of a record."),
+    "share.delivery.count.limit": _number(2, "Maximum deliveries of a record."),
     "share.heartbeat.interval.ms": _HEARTBEAT,
     "share.isolation.level": Setting(
         Rule(ConfigType.STRING, choices=("read_committed", "read_uncommitted")),
@@ -84,10 +88,10 @@ SETTINGS: Final = {
         "Whether the group gets the records of open and aborted transactions.",
     ),
     "share.partition.max.record.locks": _number(
-        2000, 100, (100, 4000), "Maximum number of records in flight in one partition."
+        100, "Maximum number of records in flight in one partition."
     ),
     "share.record.lock.duration.ms": _number(
-        30_000, 1000, (15_000, 60_000), "Time for which a member holds a record, in ms."
+        1000, "Time for which a member holds a record, in ms."
     ),
     "share.renew.acknowledge.enable": Setting(
         Rule(ConfigType.BOOLEAN), "true", "Whether a member may renew its locks."
@@ -117,7 +121,8 @@ def check(texts: Mapping[str, str], broker: BrokerValue) -> None:
     """Raise ConfigError unless the settings of a group are valid and within the broker's bounds."""
     values = {name: rule_of(name).parse(name, text) for name, text in texts.items()}
     for name, value in values.items():
-        if (bounds := SETTINGS[name].bounds) is not None:
+        if SETTINGS[name].rule.config_type is ConfigType.INT:
+            bounds = SETTINGS[name].bounds
             kind, _, rest = name.partition(".")
             names = f"group.{kind}.min.{rest}", f"group.{kind}.max.{rest}"
             low, high = int(broker(names[0]) or bounds[0]), int(broker(names[1]) or bounds[1])

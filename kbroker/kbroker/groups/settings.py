@@ -8,12 +8,12 @@ from typing import Final
 from duolog_protocol.errors import ConfigError
 
 from ..coordinator_common.record_fields import MAX_STRING_BYTES
+from ..partitions.setting_types import INT32_MAX, apply_ranges, setting
 from .consumers.assignors import ASSIGNORS
 from .shares.settings import ShareSettings
 
 MAX_METADATA_LIMIT: Final = MAX_STRING_BYTES // 3
 """A UTF-16 unit takes up to three bytes of UTF-8."""
-MAX_TIMEOUT_MS: Final = 2**31 - 1
 _POLICIES: Final = ("bidirectional", "upgrade", "downgrade", "disabled")
 
 
@@ -21,35 +21,35 @@ _POLICIES: Final = ("bidirectional", "upgrade", "downgrade", "disabled")
 class GroupSettings:
     """Limits and timeouts of all groups. Raises ConfigError for an invalid value."""
 
-    group_min_session_timeout_ms: int = 6_000
+    group_min_session_timeout_ms: int = setting(6_000, 1, INT32_MAX)
     """Minimum session timeout of a member (`group.min.session.timeout.ms`)."""
-    group_max_session_timeout_ms: int = 1_800_000
+    group_max_session_timeout_ms: int = setting(1_800_000, 1, INT32_MAX)
     """Maximum session timeout of a member (`group.max.session.timeout.ms`)."""
-    group_max_size: int = 2**31 - 1
+    group_max_size: int = setting(INT32_MAX, 1, INT32_MAX)
     """Maximum number of members of a group (`group.max.size`)."""
-    group_initial_rebalance_delay_ms: int = 0
+    group_initial_rebalance_delay_ms: int = setting(0, 0, INT32_MAX)
     """Time that an empty group waits for more members after the first one joined
     (`group.initial.rebalance.delay.ms`; Kafka's default is 3000)."""
-    offset_metadata_max_bytes: int = 4096
+    offset_metadata_max_bytes: int = setting(4096, 0, MAX_METADATA_LIMIT)
     """Maximum length of the text committed with an offset, in UTF-16 units
     (`offset.metadata.max.bytes`)."""
-    offsets_retention_ms: int = 7 * 24 * 60 * 60_000
+    offsets_retention_ms: int = setting(7 * 24 * 60 * 60_000, 1)
     """Time for which offsets are kept after the last member left (`offsets.retention.minutes`)."""
-    group_max_pending_members: int = 10_000
+    group_max_pending_members: int = setting(10_000, 1)
     """Maximum number of unused member ids of a group."""
-    group_consumer_session_timeout_ms: int = 45_000
+    group_consumer_session_timeout_ms: int = setting(45_000, 2, INT32_MAX)
     """Session timeout of members with the consumer protocol."""
-    group_consumer_heartbeat_interval_ms: int = 1_000
+    group_consumer_heartbeat_interval_ms: int = setting(1_000, 1, INT32_MAX)
     """Their heartbeat interval; Kafka's default is 5000."""
-    group_consumer_max_size: int = 2**31 - 1
+    group_consumer_max_size: int = setting(INT32_MAX, 1, INT32_MAX)
     """Maximum number of members of a consumer group."""
     group_consumer_assignors: str = "uniform,range"
     """The assignors that members may choose; the first one is the default."""
     group_consumer_migration_policy: str = "bidirectional"
     """The directions in which a group with members may change its kind."""
-    group_consumer_regex_refresh_interval_ms: int = 600_000
+    group_consumer_regex_refresh_interval_ms: int = setting(600_000, 1, INT32_MAX)
     """Time after which an expression is matched again although the topics are the same."""
-    shares: ShareSettings = ShareSettings()  # noqa: RUF009 - a tuple
+    shares: ShareSettings = ShareSettings()  # noqa: RUF009 - frozen
 
     @property
     def consumer_assignors(self) -> list[str]:
@@ -58,21 +58,13 @@ class GroupSettings:
         return [each.strip().rpartition(".")[2].removesuffix("assignor") for each in names]
 
     def __post_init__(self) -> None:
-        for name, lowest, highest in (
-            ("group_max_session_timeout_ms", 1, MAX_TIMEOUT_MS),
-            ("group_min_session_timeout_ms", 1, self.group_max_session_timeout_ms),
-            ("group_max_size", 1, 2**31 - 1),
-            ("group_initial_rebalance_delay_ms", 0, MAX_TIMEOUT_MS),
-            ("offset_metadata_max_bytes", 0, MAX_METADATA_LIMIT),
-            ("offsets_retention_ms", 1, 2**63 - 1),
-            ("group_consumer_session_timeout_ms", 2, MAX_TIMEOUT_MS),
-            ("group_consumer_heartbeat_interval_ms", 1, self.group_consumer_session_timeout_ms - 1),
-            ("group_consumer_max_size", 1, 2**31 - 1),
-            ("group_consumer_regex_refresh_interval_ms", 1, MAX_TIMEOUT_MS),
+        apply_ranges(self)
+        for name, highest in (
+            ("group_min_session_timeout_ms", self.group_max_session_timeout_ms),
+            ("group_consumer_heartbeat_interval_ms", self.group_consumer_session_timeout_ms - 1),
         ):
-            value = getattr(self, name)
-            if not lowest <= value <= highest:
-                raise ConfigError(name, value, f"must be between {lowest} and {highest}")
+            if (value := getattr(self, name)) > highest:
+                raise ConfigError(name, value, f"must be between 1 and {highest}")
         if not set(self.consumer_assignors) <= ASSIGNORS.keys():
             rule = f"must be a list of {' and '.join(ASSIGNORS)}"
             raise ConfigError("group_consumer_assignors", self.group_consumer_assignors, rule)

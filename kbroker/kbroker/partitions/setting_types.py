@@ -8,18 +8,25 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from dataclasses import Field, field, fields
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from duolog_protocol.broker.admin_messages import ConfigType
 from duolog_protocol.errors import ConfigError
 
 INT32_MAX: Final = (1 << 31) - 1
 INT64_MAX: Final = (1 << 63) - 1
+LONG: Final = ConfigType.LONG
+SHORT: Final = ConfigType.SHORT
+LIST: Final = ConfigType.LIST
+_TYPES: Final = {"int": ConfigType.INT, "bool": ConfigType.BOOLEAN, "float": ConfigType.DOUBLE}
 _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,30}")
 _DECIMAL: Final = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _BITS: Final = {ConfigType.SHORT: 16, ConfigType.INT: 32, ConfigType.LONG: 64}
 _SHOWN_CHARS: Final = 200
 """Maximum length of a value in an error message, which has at most 1 KiB."""
+
+T = TypeVar("T")
 
 
 class InvalidSettingError(ConfigError):
@@ -96,6 +103,63 @@ class Rule(NamedTuple):
 
     def _not_a_number(self, name: str, value: object) -> InvalidSettingError:
         return InvalidSettingError(name, value, f"Not a number of type {self.config_type.name}")
+
+
+def setting(
+    default: T,
+    low: float | None = None,
+    high: float | None = None,
+    *,
+    kafka: ConfigType | None = None,
+    choices: tuple[str, ...] = (),
+    problem: Callable[[Any], str | None] | None = None,
+    clamps: Literal["low", "high", None] = None,
+    dynamic_from: int | None = None,
+) -> T:
+    """Declare a field of a dataclass of settings, with the parts of its `Rule`.
+
+    `kafka` is Kafka's type, if the annotation does not give it. A value beyond the limit `clamps`
+    counts as that limit. With `dynamic_from`, a broker's setting can change at run time, to that
+    value or a higher one.
+    """
+    rule = {"low": low, "high": high, "choices": choices, "problem": problem}
+    notes = {"rule": rule, "kafka": kafka, "clamps": clamps, "dynamic_from": dynamic_from}
+    return field(default=default, metadata=notes)
+
+
+def same_as(owner: Any, name: str) -> Any:
+    """Declare a field with the default and the limits of the field of another dataclass."""
+    source = owner.__dataclass_fields__[name]
+    return field(default=source.default, metadata=source.metadata)
+
+
+def rule_of_field(declared: Field[Any]) -> Rule:
+    """Return the type and the limits of a field."""
+    config_type = declared.metadata.get("kafka") or _TYPES.get(str(declared.type))
+    return Rule(config_type or ConfigType.STRING, **declared.metadata.get("rule", {}))
+
+
+def range_of(declared: Field[Any]) -> tuple[Any, Any]:
+    """Return the minimum and the maximum of a numeric field."""
+    rule = declared.metadata.get("rule", {})
+    low, high = rule.get("low"), rule.get("high")
+    return -INT64_MAX - 1 if low is None else low, INT64_MAX if high is None else high
+
+
+def apply_ranges(config: Any) -> None:
+    """Move the numbers of a new frozen dataclass into their ranges, or raise ConfigError."""
+    for each in fields(config):
+        if each.type in {"int", "float"} and (name := each.name) != "seed":
+            value, (low, high) = getattr(config, name), range_of(each)
+            if low <= value <= high:
+                continue
+            if value < low and each.metadata.get("clamps") == "low":
+                object.__setattr__(config, name, low)
+            elif value > high and (high == INT64_MAX or each.metadata.get("clamps") == "high"):
+                object.__setattr__(config, name, high)
+            else:
+                rule = f"must be at most {high}" if value > high else f"must be at least {low}"
+                raise ConfigError(name, value, rule)
 
 
 def elements(text: str) -> list[str]:

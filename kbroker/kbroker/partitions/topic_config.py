@@ -13,19 +13,25 @@ from enum import Enum
 from functools import cache
 from typing import Any, Final
 
-from duolog_protocol.broker.admin_messages import ConfigType
-
 from .setting_types import (
     INT64_MAX,
+    LIST,
+    LONG,
     InvalidSettingError,
     Rule,
     UnknownSettingError,
     elements,
     nearest_name,
+    rule_of_field,
+    setting,
     text_of,
 )
 
 COMPRESSION_TYPES: Final = ("uncompressed", "zstd", "lz4", "snappy", "gzip", "producer")
+_THROTTLED: Final = re.compile(r"([0-9]+:[0-9]+)?")
+_FORMAT: Final = re.compile(
+    r"(0\.8\.[012]|0\.9\.0|0\.10\.[012]|0\.11\.0|1\.[01]|2\.[0-8]|3\.[0-9])(\..*|-IV[0-4])?"
+)
 
 
 class Durability(Enum):
@@ -45,86 +51,110 @@ class TimestampType(Enum):
     LOG_APPEND_TIME = "LogAppendTime"
 
 
+def _replicas_problem(text: str) -> str | None:
+    if text == "*" or all(_THROTTLED.fullmatch(each) for each in text.split(",")):
+        return None
+    return "Value must be '*' or a list [partitionId]:[brokerId],[partitionId]:[brokerId],..."
+
+
+def _gzip_problem(level: int) -> str | None:
+    return None if level else "Value must be between 1 and 9 or equal to -1"
+
+
+def _format_problem(text: str) -> str | None:
+    return None if _FORMAT.fullmatch(text) else f"Version {text[:40]} is not a valid version"
+
+
+def _tiering_problem(value: bool) -> str | None:
+    return "Tiered Storage functionality is disabled in the broker" if value else None
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TopicConfig:
     """Effective settings of one topic. Field `a_b` is Kafka's setting `a.b`."""
 
-    cleanup_policy: str = "delete"
+    cleanup_policy: str = setting("delete", kafka=LIST, choices=("compact", "delete"))
     """`delete` (delete old segments), `compact` (keep the newest record of each key), or both."""
-    compression_gzip_level: int = -1
+    compression_gzip_level: int = setting(-1, -1, 9, problem=_gzip_problem)
     """Level of `compression.type=gzip`. No effect."""
-    compression_lz4_level: int = 9
+    compression_lz4_level: int = setting(9, 1, 17)
     """Level of `compression.type=lz4`. No effect."""
-    compression_type: str = "producer"
+    compression_type: str = setting("producer", choices=COMPRESSION_TYPES)
     """Codec of stored batches. Batches keep the producer's compression; `zstd` only refuses
     consumers that do not support it."""
-    compression_zstd_level: int = 3
+    compression_zstd_level: int = setting(3, -131_072, 22)
     """Level of `compression.type=zstd`. No effect."""
-    delete_retention_ms: int = 86_400_000
+    delete_retention_ms: int = setting(86_400_000, 0, kafka=LONG)
     """Time for which a compacted log keeps tombstones, in ms."""
-    durability: Durability = Durability.FSYNC
+    durability: Durability = setting(  # noqa: RUF009
+        Durability.FSYNC, choices=tuple(each.value for each in Durability)
+    )
     """`fsync` or `replicated`. Not in Kafka, where it is always `replicated`."""
-    file_delete_delay_ms: int = 60_000
+    file_delete_delay_ms: int = setting(60_000, 0, kafka=LONG)
     """Delay between removing a segment from the log and deleting its files, in ms."""
-    flush_messages: int = INT64_MAX
+    flush_messages: int = setting(INT64_MAX, 1, kafka=LONG)
     """Number of records after which the log is synced. No effect: `durability` decides."""
-    flush_ms: int = INT64_MAX
+    flush_ms: int = setting(INT64_MAX, 0, kafka=LONG)
     """Time after which the log is synced. No effect: `durability` decides."""
-    follower_replication_throttled_replicas: str = ""
+    follower_replication_throttled_replicas: str = setting(
+        "", kafka=LIST, problem=_replicas_problem
+    )
     """Followers whose replication is throttled: PARTITION:BROKER,... or `*`."""
-    index_interval_bytes: int = 4096
+    index_interval_bytes: int = setting(4096, 0)
     """Bytes of log between two entries of the offset index."""
-    leader_replication_throttled_replicas: str = ""
+    leader_replication_throttled_replicas: str = setting("", kafka=LIST, problem=_replicas_problem)
     """Leaders whose replication is throttled: PARTITION:BROKER,... or `*`."""
-    local_retention_bytes: int = -2
+    local_retention_bytes: int = setting(-2, -2, kafka=LONG)
     """Size of the local part of a tiered log. No effect: tiered storage is not available."""
-    local_retention_ms: int = -2
+    local_retention_ms: int = setting(-2, -2, kafka=LONG)
     """Age of the local part of a tiered log. No effect: tiered storage is not available."""
-    max_compaction_lag_ms: int = INT64_MAX
+    max_compaction_lag_ms: int = setting(INT64_MAX, 1, kafka=LONG)
     """Maximum time that a record remains uncompacted, in ms."""
-    max_message_bytes: int = 1_048_588
+    max_message_bytes: int = setting(1_048_588, 0)
     """Maximum size of a record batch after compression, in bytes."""
     message_downconversion_enable: bool = True
     """Convert records for consumers that need an old format. If false, these consumers get the
     error UNSUPPORTED_VERSION."""
-    message_format_version: str = "3.0-IV1"
+    message_format_version: str = setting("3.0-IV1", problem=_format_problem)
     """Format of stored records. No effect: it is always format 2, as in Kafka 3."""
-    message_timestamp_after_max_ms: int = INT64_MAX
+    message_timestamp_after_max_ms: int = setting(INT64_MAX, 0, kafka=LONG)
     """Maximum time that a record's timestamp may be ahead of the broker's clock, in ms."""
-    message_timestamp_before_max_ms: int = INT64_MAX
+    message_timestamp_before_max_ms: int = setting(INT64_MAX, 0, kafka=LONG)
     """Maximum time that a record's timestamp may be behind the broker's clock, in ms."""
-    message_timestamp_difference_max_ms: int = INT64_MAX
+    message_timestamp_difference_max_ms: int = setting(INT64_MAX, 0, kafka=LONG)
     """Value of `message.timestamp.after.max.ms` and `message.timestamp.before.max.ms` if they are
     unlimited. Deprecated in Kafka."""
-    message_timestamp_type: TimestampType = TimestampType.CREATE_TIME
+    message_timestamp_type: TimestampType = setting(  # noqa: RUF009
+        TimestampType.CREATE_TIME, choices=tuple(each.value for each in TimestampType)
+    )
     """`CreateTime` (the producer's timestamp) or `LogAppendTime` (the broker's)."""
-    min_cleanable_dirty_ratio: float = 0.5
+    min_cleanable_dirty_ratio: float = setting(0.5, 0, 1)
     """Minimum ratio of uncompacted bytes to all bytes of a log for compaction to start."""
-    min_compaction_lag_ms: int = 0
+    min_compaction_lag_ms: int = setting(0, 0, kafka=LONG)
     """Minimum time that a record remains uncompacted, in ms."""
-    min_insync_replicas: int = 1
+    min_insync_replicas: int = setting(1, 1)
     """Minimum number of replicas in sync for a produce request with acks=all."""
     preallocate: bool = False
     """Reserve disk space when a segment is created. No effect."""
-    remote_log_copy_disable: bool = False
+    remote_log_copy_disable: bool = setting(False, problem=_tiering_problem)
     """Stop copying to tiered storage. Must be false: tiered storage is not available."""
-    remote_log_delete_on_disable: bool = False
+    remote_log_delete_on_disable: bool = setting(False, problem=_tiering_problem)
     """Delete tiered segments when tiered storage is disabled. Must be false: tiered storage is not
     available."""
-    remote_storage_enable: bool = False
+    remote_storage_enable: bool = setting(False, problem=_tiering_problem)
     """Use tiered storage. Must be false: it is not available."""
-    retention_bytes: int = -1
+    retention_bytes: int = setting(-1, kafka=LONG)
     """Maximum size of a partition, in bytes; old segments above it are deleted. A negative
     value means unlimited."""
-    retention_ms: int = 604_800_000
+    retention_ms: int = setting(604_800_000, -1, kafka=LONG)
     """Maximum age of records, in ms; older segments are deleted. -1 means unlimited."""
-    segment_bytes: int = 1 << 30
+    segment_bytes: int = setting(1 << 30, 14)
     """Maximum size of a segment, in bytes; a new segment then starts."""
-    segment_index_bytes: int = 10 * 1024 * 1024
+    segment_index_bytes: int = setting(10 * 1024 * 1024, 4)
     """Maximum size of an index file, in bytes; a new segment then starts."""
-    segment_jitter_ms: int = 0
+    segment_jitter_ms: int = setting(0, 0, kafka=LONG)
     """Maximum random reduction of `segment.ms`, in ms, so that segments do not all roll at once."""
-    segment_ms: int = 604_800_000
+    segment_ms: int = setting(604_800_000, 1, kafka=LONG)
     """Maximum age of the active segment, in ms; a new segment then starts."""
     unclean_leader_election_enable: bool = False
     """Allow a replica that is not in sync to become leader if no other is available. Records can
@@ -194,71 +224,8 @@ def _limited(limit_ms: int, difference_ms: int) -> int:
     return difference_ms if limit_ms == INT64_MAX else limit_ms
 
 
-def _replicas_problem(text: str) -> str | None:
-    if text == "*" or all(_THROTTLED.fullmatch(each) for each in text.split(",")):
-        return None
-    return "Value must be '*' or a list [partitionId]:[brokerId],[partitionId]:[brokerId],..."
-
-
-def _gzip_problem(level: int) -> str | None:
-    return None if level else "Value must be between 1 and 9 or equal to -1"
-
-
-def _format_problem(text: str) -> str | None:
-    return None if _FORMAT.fullmatch(text) else f"Version {text[:40]} is not a valid version"
-
-
-def _tiering_problem(value: bool) -> str | None:
-    return "Tiered Storage functionality is disabled in the broker" if value else None
-
-
-_THROTTLED: Final = re.compile(r"([0-9]+:[0-9]+)?")
-_FORMAT: Final = re.compile(
-    r"(0\.8\.[012]|0\.9\.0|0\.10\.[012]|0\.11\.0|1\.[01]|2\.[0-8]|3\.[0-9])(\..*|-IV[0-4])?"
-)
-_BOOLEAN: Final = Rule(ConfigType.BOOLEAN)
-_TIERING: Final = Rule(ConfigType.BOOLEAN, problem=_tiering_problem)
-_REPLICAS: Final = Rule(ConfigType.LIST, problem=_replicas_problem)
 RULES: Final[Mapping[str, Rule]] = {
-    "cleanup.policy": Rule(ConfigType.LIST, choices=("compact", "delete")),
-    "compression.gzip.level": Rule(ConfigType.INT, -1, 9, problem=_gzip_problem),
-    "compression.lz4.level": Rule(ConfigType.INT, 1, 17),
-    "compression.type": Rule(ConfigType.STRING, choices=COMPRESSION_TYPES),
-    "compression.zstd.level": Rule(ConfigType.INT, -131_072, 22),
-    "delete.retention.ms": Rule(ConfigType.LONG, 0),
-    "durability": Rule(ConfigType.STRING, choices=tuple(each.value for each in Durability)),
-    "file.delete.delay.ms": Rule(ConfigType.LONG, 0),
-    "flush.messages": Rule(ConfigType.LONG, 1),
-    "flush.ms": Rule(ConfigType.LONG, 0),
-    "follower.replication.throttled.replicas": _REPLICAS,
-    "index.interval.bytes": Rule(ConfigType.INT, 0),
-    "leader.replication.throttled.replicas": _REPLICAS,
-    "local.retention.bytes": Rule(ConfigType.LONG, -2),
-    "local.retention.ms": Rule(ConfigType.LONG, -2),
-    "max.compaction.lag.ms": Rule(ConfigType.LONG, 1),
-    "max.message.bytes": Rule(ConfigType.INT, 0),
-    "message.downconversion.enable": _BOOLEAN,
-    "message.format.version": Rule(ConfigType.STRING, problem=_format_problem),
-    "message.timestamp.after.max.ms": Rule(ConfigType.LONG, 0),
-    "message.timestamp.before.max.ms": Rule(ConfigType.LONG, 0),
-    "message.timestamp.difference.max.ms": Rule(ConfigType.LONG, 0),
-    "message.timestamp.type": Rule(
-        ConfigType.STRING, choices=tuple(each.value for each in TimestampType)
-    ),
-    "min.cleanable.dirty.ratio": Rule(ConfigType.DOUBLE, 0, 1),
-    "min.compaction.lag.ms": Rule(ConfigType.LONG, 0),
-    "min.insync.replicas": Rule(ConfigType.INT, 1),
-    "preallocate": _BOOLEAN,
-    "remote.log.copy.disable": _TIERING,
-    "remote.log.delete.on.disable": _TIERING,
-    "remote.storage.enable": _TIERING,
-    "retention.bytes": Rule(ConfigType.LONG),
-    "retention.ms": Rule(ConfigType.LONG, -1),
-    "segment.bytes": Rule(ConfigType.INT, 14),
-    "segment.index.bytes": Rule(ConfigType.INT, 4),
-    "segment.jitter.ms": Rule(ConfigType.LONG, 0),
-    "segment.ms": Rule(ConfigType.LONG, 1),
-    "unclean.leader.election.enable": _BOOLEAN,
+    each.name.replace("_", "."): rule_of_field(each) for each in fields(TopicConfig)
 }
 """Type and limits of every setting, by Kafka's name. Source: Kafka `LogConfig`."""
 

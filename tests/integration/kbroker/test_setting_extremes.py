@@ -10,7 +10,7 @@ from duolog import Consumer, Producer
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import ConfigError, Error
 from kbroker.config import BrokerConfig
-from kbroker.settings.setting_ranges import RANGES
+from kbroker.partitions.setting_types import range_of
 
 pytestmark = pytest.mark.one_loop
 
@@ -48,6 +48,7 @@ REFUSING = {
     ],
 }
 """The purpose of these values is to refuse, delay or time out the requests of the workload."""
+RANGES = {each.name: range_of(each) for each in fields(BrokerConfig) if "rule" in each.metadata}
 FEW_PARTITIONS = {"offsets_topic_num_partitions": 1, "transaction_state_log_num_partitions": 1}
 
 

@@ -3,38 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from dataclasses import dataclass, fields, replace
 
-MAX_MS: Final = 2**31 - 1
-RANGES: Final = {
-    "record_lock_duration_ms": (1, MAX_MS),
-    "delivery_count_limit": (1, 1_000),
-    "partition_max_record_locks": (1, 10_000),
-    "heartbeat_interval_ms": (1, MAX_MS),
-    "session_timeout_ms": (1, MAX_MS),
-    "max_size": (1, 1_000),
-    "max_share_sessions": (1, MAX_MS),
-}
+from ...partitions.setting_types import INT32_MAX, range_of, setting
 
 
-class ShareSettings(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class ShareSettings:
     """The broker's settings that begin with `group.share.`."""
 
-    record_lock_duration_ms: int = 30_000
-    delivery_count_limit: int = 5
-    partition_max_record_locks: int = 2_000
-    heartbeat_interval_ms: int = 5_000
-    session_timeout_ms: int = 45_000
-    max_size: int = 200
-    max_share_sessions: int = 2_000
+    record_lock_duration_ms: int = setting(30_000, 1, INT32_MAX)
+    delivery_count_limit: int = setting(5, 1, 1_000)
+    partition_max_record_locks: int = setting(2_000, 1, 10_000)
+    heartbeat_interval_ms: int = setting(5_000, 1, INT32_MAX)
+    session_timeout_ms: int = setting(45_000, 1, INT32_MAX)
+    max_size: int = setting(200, 1, 1_000)
+    max_share_sessions: int = setting(2_000, 1, INT32_MAX)
 
     def of_group(self, configs: Mapping[str, str]) -> ShareSettings:
         """Return the settings of a group that has these valid settings of its own."""
         if not configs:
             return self
-        own = {
-            field: min(max(int(text), low), high)
-            for field, (low, high) in RANGES.items()
-            if (text := configs.get("share." + field.replace("_", ".")))
-        }
-        return self._replace(**own)
+        own = {}
+        for each in fields(self):
+            if text := configs.get("share." + each.name.replace("_", ".")):
+                low, high = range_of(each)
+                own[each.name] = min(max(int(text), low), high)
+        return replace(self, **own)

@@ -25,6 +25,7 @@ from ...partitions.setting_types import (
     Rule,
     UnknownSettingError,
     nearest_name,
+    rule_of_field,
     text_of,
 )
 from ...partitions.throttle import Throttle
@@ -39,28 +40,17 @@ _RATES: Final = ("leader.replication.throttled.rate", "follower.replication.thro
 _TYPES: Final = {
     **dict.fromkeys([*TUNING, *DURATIONS], ConfigType.INT),
     "sasl.kerberos.min.time.before.relogin": ConfigType.LONG,
-    **dict.fromkeys(_RATES, ConfigType.LONG),
-    "connections.max.idle.ms": ConfigType.LONG,
-    "log.cleaner.backoff.ms": ConfigType.LONG,
-    "log.cleaner.dedupe.buffer.size": ConfigType.LONG,
-    "log.retention.check.interval.ms": ConfigType.LONG,
-    "offsets.retention.check.interval.ms": ConfigType.LONG,
-    "offsets.topic.replication.factor": ConfigType.SHORT,
-    "replica.lag.time.max.ms": ConfigType.LONG,
-    "transaction.state.log.replication.factor": ConfigType.SHORT,
 }
-"""Types of whole numbers other than `INT`."""
+"""Types of the settings that have no field."""
 _TOPIC_SETTINGS: Final = {broker: topic for topic, broker in TOPIC_DEFAULTS.items()}
 _LIMITS: Final = {
-    "log.cleaner.backoff.ms": Rule(ConfigType.LONG, 0),
-    "log.cleaner.dedupe.buffer.size": Rule(ConfigType.LONG, 1),
-    "log.cleaner.io.max.bytes.per.second": Rule(ConfigType.DOUBLE, 0),
-    "max.connections": Rule(ConfigType.INT, 1),
-    "max.connections.per.ip": Rule(ConfigType.INT, 1),
-    "max.connections.per.ip.overrides": Rule(ConfigType.STRING),
-    "producer.id.expiration.ms": Rule(ConfigType.INT, 1),
+    each.name.replace("_", "."): Rule(
+        rule_of_field(each).config_type, None if each.type == "str" else low
+    )
+    for each in fields(BrokerConfig)
+    if (low := each.metadata.get("dynamic_from")) is not None
 }
-DYNAMIC: Final = frozenset([*TOPIC_DEFAULTS.values(), *_RATES, *_LIMITS, *TUNING]) - {
+DYNAMIC: Final = frozenset([*TOPIC_DEFAULTS.values(), *_LIMITS, *TUNING]) - {
     "log.message.format.version"
 }
 """Settings that can be changed at run time: defaults of topics, throttles, limits, `TUNING`."""
@@ -186,9 +176,8 @@ def type_of(name: str) -> ConfigType:
         return RULES[_TOPIC_SETTINGS[name]].config_type
     if name in _TYPES:
         return _TYPES[name]
-    annotation = BrokerConfig.__dataclass_fields__.get(field_of(name))
-    by_annotation = {"int": ConfigType.INT, "bool": ConfigType.BOOLEAN, "float": ConfigType.DOUBLE}
-    return by_annotation.get(str(annotation.type) if annotation else "", ConfigType.STRING)
+    declared = BrokerConfig.__dataclass_fields__.get(field_of(name))
+    return ConfigType.STRING if declared is None else rule_of_field(declared).config_type
 
 
 @cache

@@ -12,7 +12,8 @@ from duolog_protocol.broker.cluster_messages import (
 from duolog_protocol.errors import BrokerError
 from duolog_runtime.logs import Logger
 
-from ...controller.features import SUPPORTED, requested_levels, upgrade_problem
+from ...controller.feature_upgrades import requested_levels, upgrade_problem
+from ...controller.features import SUPPORTED
 from ...controller.metadata_image import MetadataImage
 from .admin_queue import Job
 from .controller_link import ControllerLink

@@ -268,7 +268,10 @@ class SharePartitions:
     def limits_of(self, group_id: str) -> Limits:
         """Return the current settings of a group."""
         configs = self._replicas.image.group_configs.get(group_id, {})
-        return Limits(*self._settings.of_group(configs)[:3])
+        own = self._settings.of_group(configs)
+        return Limits(
+            own.record_lock_duration_ms, own.delivery_count_limit, own.partition_max_record_locks
+        )
 
     def text_of(self, group_id: str, name: str) -> str:
         """Return a setting of a group; empty if the group has the default."""
