@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from time import perf_counter_ns
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from duolog_protocol.broker.broker_messages import FETCH
 from duolog_protocol.codec import Piece
@@ -13,11 +13,9 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import LocalProtocolError, RemoteProtocolError
 from duolog_runtime.connection import ServerLink
 
+from ..counters import ApiCounters
 from .client_codecs import Call, ClientCodec, Encoder
 from .requests import Address, Attachment
-
-if TYPE_CHECKING:
-    from .connections import Client, Connections
 
 LARGE_RESPONSE_BYTES: Final = 64 * 1024
 """Minimum size of a response whose request ends only when the client has read it."""
@@ -53,6 +51,25 @@ class Replies:
                 self._link.write_now(ready)  # no other response can join it
 
 
+class RequestOwner(Protocol):
+    """The part of `Connections` that keeps account of the requests in flight."""
+
+    counters: dict[int, ApiCounters]
+    received_ns: int
+
+    def failed(self, api: str, error: Exception) -> None:
+        """Log an error of the broker."""
+
+    def waits(self, link: ServerLink, request: Request, forget: Callable[[], None]) -> None:
+        """Register a delayed request."""
+
+    def finished(self, link: ServerLink, request: Request) -> None:
+        """End a request."""
+
+    def sent(self, link: ServerLink, request: Request, size_bytes: int) -> None:
+        """End a request once the client has read its large response."""
+
+
 class Request:
     """A request in flight. The handler uses it as its `RequestContext`."""
 
@@ -72,16 +89,17 @@ class Request:
 
     def __init__(
         self,
-        connections: Connections,
+        connections: RequestOwner,
         link: ServerLink,
         codec: ClientCodec,
-        client: Client,
         call: Call,
+        attachments: dict[object, Attachment],
+        replies: Replies | None,
     ) -> None:
         self._connections = connections
         self._link = link
-        self.attachments: dict[object, Attachment] = client.attachments
-        self._replies = replies = client.replies
+        self.attachments = attachments
+        self._replies = replies
         self._place = None if replies is None else replies.expect()
         self._open = True
         self._received_ns = connections.received_ns

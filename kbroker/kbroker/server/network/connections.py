@@ -569,7 +569,7 @@ class Connections:
                 link.close()  # only then do Kafka's clients ask another broker
                 return
         client.in_flight += 1
-        request = Request(self, link, codec, client, call)
+        request = Request(self, link, codec, call, client.attachments, client.replies)
         message = call.message
         try:
             handler = self.handlers[call.key]
