@@ -1,8 +1,7 @@
 """Run zkserver and kbroker as child processes on this machine.
 
 This module owns the lifetime of the processes: start, the machine-readable first line, stop, and
-kill. Its context managers leave no process behind. `duolog up`, the demo, the chaos tests, and the
-benchmarks use it.
+kill. Its context managers leave no process behind. `duolog up`, the demo and tests use it.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from tests.harness.documents import blocks, programs_of
 
 
 async def test_the_examples_of_consumer_groups_run(capsys: pytest.CaptureFixture[str]) -> None:
-    bill, ship, count, audit, show_last = programs_of("docs/use/consumer-groups.md")
+    bill, ship, count, audit, show_last = programs_of("docs/python/consumer-groups.md")
     async with asyncio.timeout(60), Cluster() as cluster:
         await bill["bill"](cluster.bootstrap_servers)
         await ship["ship"](cluster.bootstrap_servers)
@@ -32,8 +32,8 @@ async def test_the_examples_of_consumer_groups_run(capsys: pytest.CaptureFixture
 
 
 async def test_the_examples_of_producer_and_admin_run(capsys: pytest.CaptureFixture[str]) -> None:
-    order, upload = programs_of("docs/use/producer.md")
-    prepare, replay = programs_of("docs/use/admin.md")
+    order, upload = programs_of("docs/python/producer.md")
+    prepare, replay = programs_of("docs/python/admin.md")
     async with asyncio.timeout(60), Cluster() as cluster:
         for example in (order["order"], upload["upload"], prepare["prepare"], replay["replay"]):
             await example(cluster.bootstrap_servers)
@@ -47,7 +47,7 @@ async def test_the_examples_of_producer_and_admin_run(capsys: pytest.CaptureFixt
 
 
 def test_the_guide_of_admin_names_all_its_methods() -> None:
-    named = set(re.findall(r"`(\w+)`", (ROOT / "docs/use/admin.md").read_text()))
+    named = set(re.findall(r"`(\w+)`", (ROOT / "docs/python/admin.md").read_text()))
     assert {each for each in dir(Admin) if each[0] != "_"} - named == {"start", "stop"}
 
 
@@ -59,7 +59,7 @@ async def test_the_example_of_share_groups_runs(capsys: pytest.CaptureFixture[st
 
 
 async def test_the_examples_of_transactions_run() -> None:
-    transfer, notify = programs_of("docs/use/transactions.md")
+    transfer, notify = programs_of("docs/python/transactions.md")
     async with asyncio.timeout(60), Cluster() as cluster, asyncio.TaskGroup() as tasks:
         await transfer["transfer"](cluster.bootstrap_servers)
         pipeline = tasks.create_task(notify["notify"](cluster.bootstrap_servers))
@@ -80,7 +80,7 @@ def test_the_example_for_kafka_programs_runs(capsys: pytest.CaptureFixture[str])
 
 
 async def test_the_examples_of_the_recipes_run() -> None:
-    text = (ROOT / "docs/use/zk-recipes.md").read_text()
+    text = (ROOT / "docs/python/zk-recipes.md").read_text()
     programs = blocks(text, "python")
     assert len(programs) == 7
     for program in programs:

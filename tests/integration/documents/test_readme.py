@@ -14,7 +14,7 @@ from tests.harness.documents import programs_of
 
 async def test_the_programs_run(capsys: pytest.CaptureFixture[str]) -> None:
     kafka, kazoo, _test = programs_of("README.md")
-    (native,) = programs_of("docs/use/python-client.md")
+    (native,) = programs_of("docs/python/README.md")
     async with asyncio.timeout(30), Cluster() as cluster:
         await kafka["main"](cluster.bootstrap_servers)
         await asyncio.to_thread(kazoo["main"], cluster.zookeeper)

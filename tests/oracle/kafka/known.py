@@ -16,7 +16,7 @@ from duolog_protocol.error_codes import KafkaErrorCode as Code
 from .normal import ABSENT, Difference
 from .steps import INT32_MAX
 
-GUIDE = Path(__file__).parents[3] / "docs/use/point-your-kafka-program-at-kbroker.md"
+GUIDE = Path(__file__).parents[3] / "docs/reference/kafka-differences.md"
 DENIED = [each for each in Code if each.name.endswith("_AUTHORIZATION_FAILED")]
 SHARE_GROUP = 2
 CLUSTER_DEFAULT, BUILT_IN = 3, 5
