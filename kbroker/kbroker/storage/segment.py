@@ -443,10 +443,6 @@ class Segment:
                 if self._time_index is None and self.sealed:
                     self._offset_index, self._time_index = offsets, times
 
-    @property
-    def indexes_loaded(self) -> bool:
-        return self._offset_index is not None
-
     def drop_indexes(self) -> None:
         """Free the memory of a sealed segment's indexes; they are loaded again when needed."""
         assert self.sealed, self.path

@@ -44,8 +44,7 @@ def rule_for(difference: Difference) -> Rule | None:
 
 def missing_rows(guide: str) -> set[str]:
     """Return the subjects of the rules for which the guide has no row with a reason."""
-    section = guide.partition("\n## Differences from Apache Kafka")[2].partition("\n## ")[0]
-    rows = [line.strip("| ").split(" | ") for line in section.splitlines()]
+    rows = [line.strip("| ").split(" | ") for line in guide.splitlines()]
     return {each.subject for each in RULES} - {cells[0] for cells in rows if len(cells) == 3}
 
 

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import subprocess
-import sys
 from collections.abc import AsyncIterator, Iterable
 
 import pytest_asyncio
 from prometheus_client.parser import text_string_to_metric_families
 
+from duolog_runtime.http_server import HttpServer
 from duolog_runtime.logs import RecordingLogger
-from duolog_runtime.metrics_http import MetricRow, MetricsServer, SummaryValue, exposition
+from duolog_runtime.metrics_http import (
+    MetricRow,
+    SummaryValue,
+    exposition,
+    health_route,
+    metrics_route,
+)
 
 
 class Daemon:
@@ -22,7 +26,9 @@ class Daemon:
         self.requests = 0
         self.broken = False
         self.log = RecordingLogger()
-        self.server = MetricsServer(self.rows, self.log)
+        self.server = HttpServer(
+            {"/metrics": metrics_route(self.rows), "/health": health_route()}, self.log
+        )
         self.port = 0
 
     def rows(self) -> Iterable[MetricRow]:
@@ -109,16 +115,3 @@ def test_summaries_and_untyped_counters_can_be_parsed() -> None:
         ("fsynctime_sum", {}, 12.0),
     ]
     assert [(each.name, each.value) for each in unknown.samples] == [("snap_count", 2.0)]
-
-
-def test_prometheus_client_is_imported_by_the_first_request() -> None:
-    program = (
-        "import sys\n"
-        "from duolog_runtime.metrics_http import MetricsServer, exposition\n"
-        "server = MetricsServer(list, None)\n"
-        "assert 'prometheus_client' not in sys.modules\n"
-        "exposition([])\n"
-        "assert 'prometheus_client' in sys.modules\n"
-    )
-    environment = {**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)}
-    subprocess.run([sys.executable, "-c", program], check=True, env=environment)

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator
 from http import HTTPStatus
 from time import perf_counter, perf_counter_ns
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_runtime.http_server import (
     HttpRequest,
@@ -21,76 +21,18 @@ from duolog_runtime.http_server import (
     text_response,
 )
 from duolog_runtime.logs import Logger
-from duolog_runtime.metrics_http import EXPOSITION_KIND, health_route
+from duolog_runtime.metrics_http import EXPOSITION_KIND, Histogram, Row, health_route, text_of
 
 from ..counters import Durations
 
 SLICE_SECONDS: Final = 0.003
 DELAY_CHECK_SECONDS: Final = 0.1
 """Interval at which the delay of the event loop is measured."""
-BUCKETS: Final = range(7, 26)
-"""Upper limits of histogram buckets: 2**n us, from 0.1 ms to 34 s."""
-
-
-class Histogram(NamedTuple):
-    """Durations at one moment."""
-
-    counts: tuple[int, ...]
-    """As in `Durations`."""
-    total_us: int
-
-
-Row = tuple[str, str, str, Iterable[tuple[str, float | Histogram]]]
-"""Name, help text, type (counter, gauge, histogram or untyped), and samples: labels and value.
-
-The labels are text that `labels` returns, or empty. Many rows have the same labels.
-"""
-
-
-def labels(**values: str) -> str:
-    """Return labels in the text format."""
-    return ",".join([f'{name}="{_escaped(value)}"' for name, value in values.items()])
 
 
 def histogram(durations: Durations) -> Histogram:
     """Return the current values of `durations`."""
     return Histogram(tuple(durations.counts), durations.total_us)
-
-
-def text_of(rows: Iterable[Row]) -> Iterator[str]:
-    """Yield the text of the rows, at most one sample at a time."""
-    for name, text, kind, samples in rows:
-        yield f"# HELP {name} {text}\n# TYPE {name} {kind}\n"
-        for pairs, value in samples:
-            if isinstance(value, Histogram):
-                yield _histogram_text(name, pairs, value)
-            elif kind == "summary" and pairs in ("_count", "_sum"):
-                yield f"{name}{pairs} {float(value)}\n"
-            elif pairs:
-                yield f"{name}{{{pairs}}} {float(value)}\n"
-            else:
-                yield f"{name} {float(value)}\n"
-
-
-def _escaped(value: str) -> str:
-    if value.isalnum():
-        return value
-    return value.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")
-
-
-def _histogram_text(name: str, pairs: str, value: Histogram) -> str:
-    before = f"{pairs}," if pairs else ""
-    lines = [
-        f'{name}_bucket{{{before}le="{(1 << each) / 1e6}"}} {sum(value.counts[: each + 1])}\n'
-        for each in BUCKETS
-    ]
-    count, end = sum(value.counts), f"{{{pairs}}}" if pairs else ""
-    lines += [
-        f'{name}_bucket{{{before}le="+Inf"}} {count}\n',
-        f"{name}_sum{end} {value.total_us / 1e6}\n",
-        f"{name}_count{end} {count}\n",
-    ]
-    return "".join(lines)
 
 
 class MetricsEndpoint(HttpServer):

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final
 from duolog_protocol.broker.broker_messages import FETCH, PRODUCE
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.heap import resident_bytes
+from duolog_runtime.metrics_http import Row, labels
 
 from ...groups.classic.membership import GroupState
 from ...groups.consumers.group import STATES as CONSUMER_STATES
@@ -25,7 +26,7 @@ from ...groups.consumers.group import ConsumerGroup
 from ...groups.kinds import KINDS
 from ...transactions.state_records import State
 from ..counters import quantile_us
-from .endpoint import MetricsEndpoint, Row, histogram, labels
+from .endpoint import MetricsEndpoint, histogram
 from .problems import (
     CHECKS,
     Problems,
