@@ -45,7 +45,11 @@ class Worker:
     async def _exchange(self, request: bytes) -> Any:
         if self._process is None or self._process.returncode is not None:
             self._process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-m", "duolog_registry.formats", str(self._cpu_seconds)),
+                sys.executable,
+                "-P",
+                "-m",
+                "duolog_registry.formats",
+                str(self._cpu_seconds),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 start_new_session=True,

@@ -66,8 +66,12 @@ class Admin:
             reconnect_backoff_max_ms=reconnect_backoff_max_ms,
             socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
             security=checked_security(
-                *(security_protocol, ssl_context, sasl_mechanism),
-                *(sasl_plain_username, sasl_plain_password, sasl_oauth_token_provider),
+                security_protocol,
+                ssl_context,
+                sasl_mechanism,
+                user=sasl_plain_username,
+                password=sasl_plain_password,
+                token_provider=sasl_oauth_token_provider,
             ),
         )
         self._calls = AdminCalls(servers, settings, random_source(rng), clock or SystemClock())

@@ -250,9 +250,12 @@ def _consumer_description(found: cm.DescribedConsumerGroup) -> GroupDescription:
         names = {*each.subscribed_topic_names, *[each.topic_name for each in topics]}
         members.append(
             GroupMember(
-                *(each.member_id, each.instance_id, each.client_id),
-                *(each.client_host.removeprefix("/"), tuple(sorted(names))),
-                tuple(sorted(partitions)),
+                each.member_id,
+                group_instance_id=each.instance_id,
+                client_id=each.client_id,
+                host=each.client_host.removeprefix("/"),
+                topics=tuple(sorted(names)),
+                assignment=tuple(sorted(partitions)),
             )
         )
     return ConsumerProtocolGroup(

@@ -97,9 +97,12 @@ async def delete_share_group_offsets(
 def _description(found: share.DescribedShareGroup) -> GroupDescription:
     members = [
         GroupMember(
-            *(each.member_id, None, each.client_id, each.client_host.removeprefix("/")),
-            each.subscribed_topics,
-            tuple(
+            each.member_id,
+            group_instance_id=None,
+            client_id=each.client_id,
+            host=each.client_host.removeprefix("/"),
+            topics=each.subscribed_topics,
+            assignment=tuple(
                 [TopicPartition(x.topic, n) for x in each.assignment.topics for n in x.partitions]
             ),
         )

@@ -142,8 +142,11 @@ async def abort_transaction(
                 f"{known.transactional_id!r}: abort it by this id, in all its partitions"
             )
     marker = tm.TxnMarker(
-        *(owner.producer_id, owner.producer_epoch, False),
-        *((TopicPartitionName(*tp),), max(owner.coordinator_epoch, 0)),
+        owner.producer_id,
+        owner.producer_epoch,
+        is_committed=False,
+        partitions=(TopicPartitionName(*tp),),
+        coordinator_epoch=max(owner.coordinator_epoch, 0),
     )
 
     async def ask(node_id: int, _part: list[TopicPartition]) -> dict[TopicPartition, Any]:
@@ -167,9 +170,13 @@ def _description(found: tm.DescribedTransaction) -> TransactionDescription:
     if found.error_code:
         raise broker_error(found.error_code, f"transactional id {name!r}")
     return TransactionDescription(
-        *(name, found.state, found.producer_id, found.producer_epoch, found.timeout_ms),
-        None if found.start_time_ms < 0 else found.start_time_ms,
-        tuple(sorted(map(TopicPartition._make, found.partitions))),
+        transactional_id=name,
+        state=found.state,
+        producer_id=found.producer_id,
+        producer_epoch=found.producer_epoch,
+        timeout_ms=found.timeout_ms,
+        start_time_ms=None if found.start_time_ms < 0 else found.start_time_ms,
+        partitions=tuple(sorted(map(TopicPartition._make, found.partitions))),
     )
 
 

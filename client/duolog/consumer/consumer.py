@@ -200,8 +200,12 @@ class Consumer:
             reconnect_backoff_max_ms=reconnect_backoff_max_ms,
             socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
             security=checked_security(
-                *(security_protocol, ssl_context, sasl_mechanism),
-                *(sasl_plain_username, sasl_plain_password, sasl_oauth_token_provider),
+                security_protocol,
+                ssl_context,
+                sasl_mechanism,
+                user=sasl_plain_username,
+                password=sasl_plain_password,
+                token_provider=sasl_oauth_token_provider,
             ),
         )
         self._reset_timestamp = RESET_TIMESTAMPS[auto_offset_reset]

@@ -205,8 +205,13 @@ class Fetcher:
         if last_epoch >= leader_epoch or each.read_replica is not None:
             last_epoch = NO_EPOCH  # only a later leader can lack the fetched records
         return FetchPartition(
-            *(each.topic, each.partition, leader_epoch, each.fetch_offset, last_epoch),
-            *(-1, self._settings.max_partition_fetch_bytes),
+            each.topic,
+            each.partition,
+            current_leader_epoch=leader_epoch,
+            fetch_offset=each.fetch_offset,
+            last_fetched_epoch=last_epoch,
+            log_start_offset=-1,
+            partition_max_bytes=self._settings.max_partition_fetch_bytes,
         )
 
     def _abandon_if_stale(

@@ -593,8 +593,12 @@ class GroupMember:
         if member.generation_id == NO_GENERATION:
             raise self._commit_failed([])
         return GroupOffsets(
-            *(settings.group_id, offsets, states),
-            *(member.generation_id, member.member_id, settings.group_instance_id),
+            settings.group_id,
+            offsets,
+            states,
+            member.generation_id,
+            member.member_id,
+            settings.group_instance_id,
         )
 
     def on_committed_elsewhere(self, offsets: Offsets) -> None:

@@ -150,13 +150,21 @@ class ShareConsumer:
             reconnect_backoff_max_ms=1000,
             socket_connection_setup_timeout_ms=10_000,
             security=checked_security(
-                *(security_protocol, ssl_context, sasl_mechanism),
-                *(sasl_plain_username, sasl_plain_password, sasl_oauth_token_provider),
+                security_protocol,
+                ssl_context,
+                sasl_mechanism,
+                user=sasl_plain_username,
+                password=sasl_plain_password,
+                token_provider=sasl_oauth_token_provider,
             ),
         )
         self._limits = FetchLimits(
-            *(fetch_max_wait_ms, 1, fetch_max_bytes, max_poll_records, max_poll_records),
-            _MODES[share_acquire_mode],
+            max_wait_ms=fetch_max_wait_ms,
+            min_bytes=1,
+            max_bytes=fetch_max_bytes,
+            max_records=max_poll_records,
+            batch_size=max_poll_records,
+            acquire_mode=_MODES[share_acquire_mode],
         )
         self._is_explicit = share_acknowledgement_mode == "explicit"
         self._rng, self._clock = random_source(rng), clock or SystemClock()

@@ -66,7 +66,8 @@ class ShareSession:
         if not unsent and (not closes or self._epoch == FIRST_EPOCH):
             return {}
         request = share.ShareAcknowledgeRequest(
-            *(*self._names, FINAL_EPOCH if closes else self._epoch),
+            *self._names,
+            FINAL_EPOCH if closes else self._epoch,
             any(share.RENEW in each.values() for each in unsent.values()),
             _topics({key: _batches(types) for key, types in unsent.items()}),
         )

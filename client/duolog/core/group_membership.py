@@ -372,7 +372,7 @@ class GroupMembership:
         self._is_beating = True
         settings = self._settings
         request = HeartbeatRequest(
-            *(settings.group_id, self.generation_id, self.member_id, settings.group_instance_id)
+            settings.group_id, self.generation_id, self.member_id, settings.group_instance_id
         )
         return [Send(request, 0)]
 

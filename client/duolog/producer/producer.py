@@ -188,8 +188,12 @@ class Producer:
             reconnect_backoff_max_ms=reconnect_backoff_max_ms,
             socket_connection_setup_timeout_ms=socket_connection_setup_timeout_ms,
             security=checked_security(
-                *(security_protocol, ssl_context, sasl_mechanism),
-                *(sasl_plain_username, sasl_plain_password, sasl_oauth_token_provider),
+                security_protocol,
+                ssl_context,
+                sasl_mechanism,
+                user=sasl_plain_username,
+                password=sasl_plain_password,
+                token_provider=sasl_oauth_token_provider,
             ),
         )
         self._sender_settings = SenderSettings(
@@ -274,7 +278,9 @@ class Producer:
         from .transactions import Transactions
 
         self._transactions = Transactions(
-            *(self._cluster, self._accumulator, self._sender),
+            self._cluster,
+            self._accumulator,
+            self._sender,
             transactional_id=transactional_id,
             transaction_timeout_ms=self._transaction_timeout_ms,
         )

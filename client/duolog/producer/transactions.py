@@ -338,8 +338,12 @@ class Transactions:
                 await self._ask(tm.ADD_OFFSETS_TO_TXN, addition, current)
                 current.groups.add(group_id)
             request = tm.TxnOffsetCommitRequest(
-                *(self._id, group_id, *self._producer),
-                *(sent.generation_id, sent.member_id, sent.group_instance_id),
+                self._id,
+                group_id,
+                *self._producer,
+                sent.generation_id,
+                sent.member_id,
+                sent.group_instance_id,
                 tuple(partitions),
                 is_v2,
             )

@@ -135,7 +135,11 @@ class Questions:
                 self._producer = producer
         pairs = headers.items() if isinstance(headers, Mapping) else headers
         return await self._producer.send_and_wait(
-            *(topic, _bytes_of(value), _bytes_of(key), partition, timestamp_ms),
+            topic,
+            _bytes_of(value),
+            _bytes_of(key),
+            partition,
+            timestamp_ms,
             [(name, _bytes_of(each)) for name, each in pairs],
             timeout=timeout,
         )

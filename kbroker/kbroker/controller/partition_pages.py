@@ -78,8 +78,13 @@ def _missing(name: str) -> DescribedTopic:
 def _described(image: MetadataImage, number: int, state: PartitionImage) -> DescribedPartition:
     leader_id = state.leader_id if state.leader_id in image.brokers else NO_LEADER
     return DescribedPartition(
-        *(0, number, leader_id, state.leader_epoch, state.replicas, state.isr),
-        tuple([broker_id for broker_id, _ in state.eligible]),
-        (),
-        tuple([each for each in state.replicas if each not in image.brokers]),
+        error_code=0,
+        partition_index=number,
+        leader_id=leader_id,
+        leader_epoch=state.leader_epoch,
+        replica_nodes=state.replicas,
+        isr_nodes=state.isr,
+        eligible_leader_replicas=tuple([broker_id for broker_id, _ in state.eligible]),
+        last_known_elr=(),
+        offline_replicas=tuple([each for each in state.replicas if each not in image.brokers]),
     )

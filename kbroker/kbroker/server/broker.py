@@ -466,8 +466,13 @@ class Broker:
         _, host, port = next(each for each in listeners if each.name == name)
         protocols = {key: each.protocol for key, each in listener_security(self.config).items()}
         return Registration(
-            *(broker_id, host, port, self.config.rack or None, listeners, self._continuity),
-            protocols,
+            broker_id,
+            host,
+            port,
+            rack=self.config.rack or None,
+            listeners=listeners,
+            continuity=self._continuity,
+            protocols=protocols,
             holds_features=not self.config.auto_feature_upgrade_enable,
         )
 
@@ -553,7 +558,11 @@ class Broker:
         )
         group_apis = GroupApis(groups, control, self._addresses, transactions.coordinator)
         shares = self.shares = ShareApis(
-            *(self.replicas, groups, control, self._purgatory, config),
+            self.replicas,
+            groups,
+            control,
+            self._purgatory,
+            config,
             addresses=self._addresses,
             cold_reads=data_apis.cold_reads,
             arm_timer=self._timer.arm,

@@ -216,7 +216,10 @@ class _Recovery:
             # Only the index needs the whole log: a snapshot also has producers without batches.
             run_now(
                 restore_producers(
-                    *(self.files, self.directory, producers, self.segments),
+                    self.files,
+                    self.directory,
+                    producers,
+                    self.segments,
                     aborted=self.aborted,
                     end_offset=end_offset,
                     from_start=True,
@@ -224,7 +227,10 @@ class _Recovery:
             )
         run_now(
             restore_producers(
-                *(self.files, self.directory, producers, self.segments),
+                self.files,
+                self.directory,
+                producers,
+                self.segments,
                 aborted=self.aborted,
                 end_offset=end_offset,
             )

@@ -145,7 +145,12 @@ def decode_record(key: bytes, value: bytes) -> Record | None:
         if tag in _TAGS and len(data) == _TAGS[tag].size
     }
     return transactional_id, Transaction(
-        *(producer_id, epoch, timeout_ms, State(state), frozenset(partitions), *times),
+        producer_id,
+        epoch,
+        timeout_ms,
+        State(state),
+        frozenset(partitions),
+        *times,
         previous=tags.get(_PREVIOUS_TAG),
         version=tags.get(_VERSION_TAG, (0,))[0],
         next_producer_id=tags.get(_NEXT_ID_TAG, (-1,))[0],

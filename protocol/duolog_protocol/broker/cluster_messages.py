@@ -171,25 +171,33 @@ DESCRIBE_PROBLEMS: Final = DeclaredApi(
     needs=(Needs(AclOperation.DESCRIBE),),
 )
 DESCRIBE_TOPIC_PARTITIONS: Final = DeclaredApi(
-    *(75, "DescribeTopicPartitions"),
-    *(DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse),
+    75,
+    "DescribeTopicPartitions",
+    DescribeTopicPartitionsRequest,
+    DescribeTopicPartitionsResponse,
     kafka_versions=range(1),
     flexible_from=0,
-    needs=(),  # the broker's table of permissions has a function for it
+    needs=(),
     refusal=lambda request, code, _text: DescribeTopicPartitionsResponse(
         tuple([DescribedTopic(code, x.name, "", False, (), -(1 << 31)) for x in request.topics]),
         None,
     ),
 )
 LIST_CONFIG_RESOURCES: Final = DeclaredApi(
-    *(74, "ListConfigResources", ListConfigResourcesRequest, ListConfigResourcesResponse),
+    74,
+    "ListConfigResources",
+    ListConfigResourcesRequest,
+    ListConfigResourcesResponse,
     kafka_versions=range(2),
     flexible_from=0,
     needs=(Needs(AclOperation.DESCRIBE_CONFIGS),),
     refusal=lambda _request, code, _text: ListConfigResourcesResponse(code, ()),
 )
 UPDATE_FEATURES: Final = DeclaredApi(
-    *(57, "UpdateFeatures", UpdateFeaturesRequest, UpdateFeaturesResponse),
+    57,
+    "UpdateFeatures",
+    UpdateFeaturesRequest,
+    UpdateFeaturesResponse,
     kafka_versions=range(3),
     flexible_from=0,
     needs=(Needs(AclOperation.ALTER),),

@@ -124,14 +124,20 @@ class ConsumerGroupDescribeResponse(NamedTuple):
 
 
 CONSUMER_GROUP_HEARTBEAT: Final = DeclaredApi(
-    *(68, "ConsumerGroupHeartbeat", ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse),
+    68,
+    "ConsumerGroupHeartbeat",
+    ConsumerGroupHeartbeatRequest,
+    ConsumerGroupHeartbeatResponse,
     kafka_versions=range(2),
     flexible_from=0,
     needs=(Needs(AclOperation.READ, AclResourceType.GROUP, "group_id"),),
     refusal=lambda _request, code, text: ConsumerGroupHeartbeatResponse(code, text),
 )
 CONSUMER_GROUP_DESCRIBE: Final = DeclaredApi(
-    *(69, "ConsumerGroupDescribe", ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse),
+    69,
+    "ConsumerGroupDescribe",
+    ConsumerGroupDescribeRequest,
+    ConsumerGroupDescribeResponse,
     kafka_versions=range(2),
     flexible_from=0,
     needs=(

@@ -121,14 +121,20 @@ class DeleteAclsResponse(NamedTuple):
 
 
 DESCRIBE_ACLS: Final = DeclaredApi(
-    *(29, "DescribeAcls", AclFilter, DescribeAclsResponse),
+    29,
+    "DescribeAcls",
+    AclFilter,
+    DescribeAclsResponse,
     kafka_versions=range(4),
     flexible_from=2,
     needs=(Needs(AclOperation.DESCRIBE),),
     refusal=lambda _request, code, text: DescribeAclsResponse(code, text, ()),
 )
 CREATE_ACLS: Final = DeclaredApi(
-    *(30, "CreateAcls", CreateAclsRequest, CreateAclsResponse),
+    30,
+    "CreateAcls",
+    CreateAclsRequest,
+    CreateAclsResponse,
     kafka_versions=range(4),
     flexible_from=2,
     needs=(Needs(AclOperation.ALTER),),
@@ -137,7 +143,10 @@ CREATE_ACLS: Final = DeclaredApi(
     ),
 )
 DELETE_ACLS: Final = DeclaredApi(
-    *(31, "DeleteAcls", DeleteAclsRequest, DeleteAclsResponse),
+    31,
+    "DeleteAcls",
+    DeleteAclsRequest,
+    DeleteAclsResponse,
     kafka_versions=range(4),
     flexible_from=2,
     needs=(Needs(AclOperation.ALTER),),
@@ -238,14 +247,20 @@ class AlterClientQuotasResponse(NamedTuple):
 
 
 DESCRIBE_CLIENT_QUOTAS: Final = DeclaredApi(
-    *(48, "DescribeClientQuotas", DescribeClientQuotasRequest, DescribeClientQuotasResponse),
+    48,
+    "DescribeClientQuotas",
+    DescribeClientQuotasRequest,
+    DescribeClientQuotasResponse,
     kafka_versions=range(2),
     flexible_from=1,
     needs=(Needs(AclOperation.DESCRIBE_CONFIGS),),
     refusal=lambda _request, code, text: DescribeClientQuotasResponse(code, text, None),
 )
 ALTER_CLIENT_QUOTAS: Final = DeclaredApi(
-    *(49, "AlterClientQuotas", AlterClientQuotasRequest, AlterClientQuotasResponse),
+    49,
+    "AlterClientQuotas",
+    AlterClientQuotasRequest,
+    AlterClientQuotasResponse,
     kafka_versions=range(2),
     flexible_from=1,
     needs=(Needs(AclOperation.ALTER_CONFIGS),),
@@ -337,8 +352,10 @@ class AlterUserScramCredentialsResponse(NamedTuple):
 
 
 DESCRIBE_USER_SCRAM_CREDENTIALS: Final = DeclaredApi(
-    *(50, "DescribeUserScramCredentials"),
-    *(DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse),
+    50,
+    "DescribeUserScramCredentials",
+    DescribeUserScramCredentialsRequest,
+    DescribeUserScramCredentialsResponse,
     kafka_versions=range(1),
     flexible_from=0,
     needs=(Needs(AclOperation.DESCRIBE),),
@@ -347,8 +364,10 @@ DESCRIBE_USER_SCRAM_CREDENTIALS: Final = DeclaredApi(
     ),
 )
 ALTER_USER_SCRAM_CREDENTIALS: Final = DeclaredApi(
-    *(51, "AlterUserScramCredentials"),
-    *(AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse),
+    51,
+    "AlterUserScramCredentials",
+    AlterUserScramCredentialsRequest,
+    AlterUserScramCredentialsResponse,
     kafka_versions=range(1),
     flexible_from=0,
     needs=(Needs(AclOperation.ALTER),),

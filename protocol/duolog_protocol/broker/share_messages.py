@@ -114,14 +114,20 @@ class ShareGroupDescribeResponse(NamedTuple):
 
 
 SHARE_GROUP_HEARTBEAT: Final = DeclaredApi(
-    *(76, "ShareGroupHeartbeat", ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse),
+    76,
+    "ShareGroupHeartbeat",
+    ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse,
     kafka_versions=range(1, 2),
     flexible_from=0,
     needs=(_READ_GROUP,),
     refusal=lambda _request, code, text: ShareGroupHeartbeatResponse(code, text),
 )
 SHARE_GROUP_DESCRIBE: Final = DeclaredApi(
-    *(77, "ShareGroupDescribe", ShareGroupDescribeRequest, ShareGroupDescribeResponse),
+    77,
+    "ShareGroupDescribe",
+    ShareGroupDescribeRequest,
+    ShareGroupDescribeResponse,
     kafka_versions=range(1, 2),
     flexible_from=0,
     needs=(Needs(AclOperation.DESCRIBE, AclResourceType.GROUP, each="groups"),),
@@ -274,14 +280,20 @@ class ShareAcknowledgeResponse(NamedTuple):
 
 
 SHARE_FETCH: Final = DeclaredApi(
-    *(78, "ShareFetch", ShareFetchRequest, ShareFetchResponse),
+    78,
+    "ShareFetch",
+    ShareFetchRequest,
+    ShareFetchResponse,
     kafka_versions=range(1, 3),
     flexible_from=0,
     needs=(_READ_GROUP,),
     refusal=lambda _request, code, text: ShareFetchResponse(code, text),
 )
 SHARE_ACKNOWLEDGE: Final = DeclaredApi(
-    *(79, "ShareAcknowledge", ShareAcknowledgeRequest, ShareAcknowledgeResponse),
+    79,
+    "ShareAcknowledge",
+    ShareAcknowledgeRequest,
+    ShareAcknowledgeResponse,
     kafka_versions=range(1, 3),
     flexible_from=0,
     needs=(_READ_GROUP,),
@@ -423,8 +435,10 @@ class DeleteShareGroupOffsetsResponse(NamedTuple):
 
 
 DESCRIBE_SHARE_GROUP_OFFSETS: Final = DeclaredApi(
-    *(90, "DescribeShareGroupOffsets"),
-    *(DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse),
+    90,
+    "DescribeShareGroupOffsets",
+    DescribeShareGroupOffsetsRequest,
+    DescribeShareGroupOffsetsResponse,
     kafka_versions=range(2),
     flexible_from=0,
     needs=(Needs(AclOperation.DESCRIBE, AclResourceType.GROUP, each="groups"),),
@@ -433,15 +447,20 @@ DESCRIBE_SHARE_GROUP_OFFSETS: Final = DeclaredApi(
     ),
 )
 ALTER_SHARE_GROUP_OFFSETS: Final = DeclaredApi(
-    *(91, "AlterShareGroupOffsets", AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse),
+    91,
+    "AlterShareGroupOffsets",
+    AlterShareGroupOffsetsRequest,
+    AlterShareGroupOffsetsResponse,
     kafka_versions=range(1),
     flexible_from=0,
     needs=(_READ_GROUP,),
     refusal=lambda _request, code, text: AlterShareGroupOffsetsResponse(code, text),
 )
 DELETE_SHARE_GROUP_OFFSETS: Final = DeclaredApi(
-    *(92, "DeleteShareGroupOffsets"),
-    *(DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse),
+    92,
+    "DeleteShareGroupOffsets",
+    DeleteShareGroupOffsetsRequest,
+    DeleteShareGroupOffsetsResponse,
     kafka_versions=range(1),
     flexible_from=0,
     needs=(Needs(AclOperation.DELETE, AclResourceType.GROUP, "group_id"),),

@@ -292,7 +292,7 @@ def _compile(layout: Layout, version: int, max_elements: int) -> Plan:
     read = reader.compile(conversion.request or native.request.cls, parse(layout.request))
     write = writer.compile(conversion.response or native.response.cls, parse(layout.response))
     plan = Plan(
-        *(key, layout.name, version, is_flexible, read, write, reader.has_topic_ids, conversion)
+        key, layout.name, version, is_flexible, read, write, reader.has_topic_ids, conversion
     )
     _PLANS[layout.key, version, max_elements] = plan
     return plan
@@ -359,6 +359,12 @@ def _write_token(
 
 
 _TOKEN_PLAN: Final = Plan(
-    *(SASL_AUTHENTICATE.key, SASL_AUTHENTICATE.name, 0, False, _read_token, _write_token),
-    *(False, Conversion()),
+    SASL_AUTHENTICATE.key,
+    SASL_AUTHENTICATE.name,
+    version=0,
+    is_flexible=False,
+    read=_read_token,
+    write=_write_token,
+    has_topic_ids=False,
+    conversion=Conversion(),
 )

@@ -437,18 +437,20 @@ PEER_MESSAGES: Final[dict[type[Any], PeerMessageType]] = {
         (
             2001,
             Schema(
-                *(PeerHello, _SERVER_ID, _ENSEMBLE_ID, _one_of(PeerPurpose), _VERSION),
-                *(string(MAX_HOST_BYTES), integer(0, PORT_LAST)),
+                PeerHello,
+                _SERVER_ID,
+                _ENSEMBLE_ID,
+                _one_of(PeerPurpose),
+                _VERSION,
+                string(MAX_HOST_BYTES),
+                integer(0, PORT_LAST),
             ),
         ),
         (2002, Schema(PeerWelcome, _SERVER_ID, _VERSION)),
         (2003, Schema(PeerRefusal, INT16, string(MAX_REFUSAL_BYTES))),
         (
             2004,
-            Schema(
-                *(Notification, _one_of(PeerState), _VOTE, _COUNT),
-                since(1, BOOL, False),
-            ),
+            Schema(Notification, _one_of(PeerState), _VOTE, _COUNT, since(1, BOOL, False)),
         ),
         (2005, Schema(FollowerInfo, _SERVER_ID, _EPOCH_OR_NONE, integer(0, 255))),
         (2006, Schema(LeaderInfo, _EPOCH)),

@@ -244,8 +244,15 @@ class Forwarder:
             context = Failure(code, message, failed_at, op_count)
         self._callbacks.answer(
             Pending(
-                *(own.zxid, session_id, wall_ms, body, connection),
-                *(correlation_id, api_key, context, size),
+                own.zxid,
+                session_id,
+                wall_ms,
+                body,
+                connection,
+                correlation_id,
+                api_key,
+                context,
+                size,
             ),
             result,
         )

@@ -66,8 +66,14 @@ class ClassicMembers:
         group.update(member, profile, set(with_ids(group, subscription.owned)))
         group.around.timers.arm(member.rebalance_timer, profile.rebalance_timeout_ms)
         joined = messages.JoinGroupResponse(
-            *(0, member.progress.epoch, CONSUMER_PROTOCOL_TYPE, request.protocols[0].name),
-            *("", False, member_id, ()),
+            error_code=0,
+            generation_id=member.progress.epoch,
+            protocol_type=CONSUMER_PROTOCOL_TYPE,
+            protocol_name=request.protocols[0].name,
+            leader="",
+            skip_assignment=False,
+            member_id=member_id,
+            members=(),
         )
         if instance_id is not None:
             group.on_removed()  # it may have replaced the last member with the consumer protocol

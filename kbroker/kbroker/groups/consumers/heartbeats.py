@@ -265,16 +265,27 @@ def describe(group: ConsumerGroup) -> messages.DescribedConsumerGroup:
 
     members = [
         messages.DescribedConsumer(
-            *(each.member_id, each.profile.instance_id, each.profile.rack_id, each.progress.epoch),
-            *(each.profile.client_id, each.profile.client_host),
-            *(tuple(sorted(each.profile.topic_names)), each.profile.regex),
-            named([*each.progress.assigned, *each.progress.revoking]),
-            named(each.target),
-            int(each.profile.classic is None),
+            each.member_id,
+            each.profile.instance_id,
+            each.profile.rack_id,
+            member_epoch=each.progress.epoch,
+            client_id=each.profile.client_id,
+            client_host=each.profile.client_host,
+            subscribed_topic_names=tuple(sorted(each.profile.topic_names)),
+            subscribed_topic_regex=each.profile.regex,
+            assignment=named([*each.progress.assigned, *each.progress.revoking]),
+            target_assignment=named(each.target),
+            member_type=int(each.profile.classic is None),
         )
         for each in group.members.values()
     ]
     return messages.DescribedConsumerGroup(
-        *(0, None, group.group_id, group.state, group.epoch, group.assignment_epoch),
-        *(group.assignor, tuple(members)),
+        error_code=0,
+        error_message=None,
+        group_id=group.group_id,
+        group_state=group.state,
+        group_epoch=group.epoch,
+        assignment_epoch=group.assignment_epoch,
+        assignor_name=group.assignor,
+        members=tuple(members),
     )

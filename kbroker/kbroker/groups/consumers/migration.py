@@ -65,8 +65,12 @@ def upgrade(group: ConsumerGroup, migrants: list[Migrant], generation_id: int) -
     for old, subscription, assignment in migrants:
         member = group.add(old.member_id)
         profile = Profile(
-            *(old.group_instance_id, subscription.rack_id or None, *old.client),
-            *(frozenset(subscription.topics), "", old.rebalance_timeout_ms),
+            old.group_instance_id,
+            subscription.rack_id or None,
+            *old.client,
+            frozenset(subscription.topics),
+            "",
+            old.rebalance_timeout_ms,
             classic=Classic(old.session_timeout_ms, old.protocols),
         )
         group.set_profile(member, profile)
@@ -108,10 +112,16 @@ def downgrade(group: ConsumerGroup, classic: Membership) -> None:
         protocols[member.member_id] = profile.classic.protocols
         stored.append(
             StoredMember(
-                *(member.member_id, profile.instance_id, profile.client_id, profile.client_host),
-                *(profile.rebalance_timeout_ms, profile.classic.session_timeout_ms),
-                next(each.metadata for each in profile.classic.protocols if each.name == name),
-                encoded_assignment(group, member),
+                member.member_id,
+                group_instance_id=profile.instance_id,
+                client_id=profile.client_id,
+                client_host=profile.client_host,
+                rebalance_timeout_ms=profile.rebalance_timeout_ms,
+                session_timeout_ms=profile.classic.session_timeout_ms,
+                subscription=next(
+                    each.metadata for each in profile.classic.protocols if each.name == name
+                ),
+                assignment=encoded_assignment(group, member),
             )
         )
     # A record cannot describe a rebalance. A member that does not exist stands for it: it leaves
@@ -122,8 +132,12 @@ def downgrade(group: ConsumerGroup, classic: Membership) -> None:
         for each in absent
     ]
     value = GroupValue(
-        *(CONSUMER_PROTOCOL_TYPE, group.assignment_epoch, name, stored[0].member_id),
-        *(around.clock.wall_ms(), tuple(stored)),
+        protocol_type=CONSUMER_PROTOCOL_TYPE,
+        generation_id=group.assignment_epoch,
+        protocol_name=name,
+        leader=stored[0].member_id,
+        state_timestamp_ms=around.clock.wall_ms(),
+        members=tuple(stored),
     )
     group.store.add([(encode_group_key(group.group_id), encode_group_value(value))])
     classic.apply(value)

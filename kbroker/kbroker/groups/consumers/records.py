@@ -99,8 +99,14 @@ def decode_profile(value: bytes) -> Profile:
     """Decode the result of `encode_profile`."""
     reader = _reader(value)
     found = Profile(
-        *(reader.nullable(), reader.nullable(), reader.string(), reader.string()),
-        *(_read_texts(reader), reader.nullable() or "", reader.i32(), reader.nullable()),
+        instance_id=reader.nullable(),
+        rack_id=reader.nullable(),
+        client_id=reader.string(),
+        client_host=reader.string(),
+        topic_names=_read_texts(reader),
+        regex=reader.nullable() or "",
+        rebalance_timeout_ms=reader.i32(),
+        assignor=reader.nullable(),
     )
     tagged = reader.tagged_fields().get(0)
     if tagged is None or (reader := _reader(_VERSION + tagged)).i8() != 1:

@@ -182,8 +182,12 @@ class ShareGroup:
         """Describe the group with its members."""
         members = [
             DescribedShareMember(
-                *(member_id, each.subscriber.rack_id, each.epoch, *each.subscriber[:2]),
-                *(each.subscriber.topics, DescribedAssignment(each.assignment)),
+                member_id,
+                each.subscriber.rack_id,
+                each.epoch,
+                *each.subscriber[:2],
+                each.subscriber.topics,
+                DescribedAssignment(each.assignment),
             )
             for member_id, each in self.members.items()
         ]

@@ -48,7 +48,10 @@ class ShareApis:
             replicas, states, purgatory, settings, clock=clock, log=log
         )
         records = ShareRecordApis(
-            *(replicas, control, addresses, Sources(self.partitions, cold_reads)),
+            replicas,
+            control,
+            addresses,
+            sources=Sources(self.partitions, cold_reads),
             max_sessions=settings.max_share_sessions,
             max_fetch_bytes=config.fetch_max_bytes,
             arm_timer=arm_timer,

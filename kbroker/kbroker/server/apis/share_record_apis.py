@@ -286,9 +286,13 @@ class ShareRecordApis:
             topics.setdefault(key[0], []).append(found)
         context.answer(
             share.ShareFetchResponse(
-                *(0, None, self.partitions.limits_of(session.group_id).lock_duration_ms),
-                tuple([share.FetchedTopic(name, tuple(each)) for name, each in topics.items()]),
-                tuple(endpoints.values()),
+                error_code=0,
+                error_message=None,
+                lock_duration_ms=self.partitions.limits_of(session.group_id).lock_duration_ms,
+                topics=tuple(
+                    [share.FetchedTopic(name, tuple(each)) for name, each in topics.items()]
+                ),
+                endpoints=tuple(endpoints.values()),
             )
         )
 
@@ -303,9 +307,13 @@ class ShareRecordApis:
             topics.setdefault(key[0], []).append(found)
         context.answer(
             share.ShareAcknowledgeResponse(
-                *(0, None, self.partitions.limits_of(session.group_id).lock_duration_ms),
-                tuple([share.AcknowledgedTopic(name, tuple(x)) for name, x in topics.items()]),
-                tuple(endpoints.values()),
+                error_code=0,
+                error_message=None,
+                lock_duration_ms=self.partitions.limits_of(session.group_id).lock_duration_ms,
+                topics=tuple(
+                    [share.AcknowledgedTopic(name, tuple(x)) for name, x in topics.items()]
+                ),
+                endpoints=tuple(endpoints.values()),
             )
         )
 

@@ -321,9 +321,14 @@ class TransactionApis:
             code = coordinator
         elif (found := coordinator.transactions.get(transactional_id)) is not None:
             return txn.DescribedTransaction(
-                *(0, transactional_id, found.state.label, found.timeout_ms),
-                found.start_timestamp_ms if found.state in OPEN else -1,
-                *(found.producer_id, found.producer_epoch, tuple(sorted(found.partitions))),
+                error_code=0,
+                transactional_id=transactional_id,
+                state=found.state.label,
+                timeout_ms=found.timeout_ms,
+                start_time_ms=found.start_timestamp_ms if found.state in OPEN else -1,
+                producer_id=found.producer_id,
+                producer_epoch=found.producer_epoch,
+                partitions=tuple(sorted(found.partitions)),
             )
         return txn.DescribedTransaction(int(code), transactional_id, "", 0, -1, -1, -1, ())
 

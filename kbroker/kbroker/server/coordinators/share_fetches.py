@@ -244,8 +244,11 @@ class DelayedShareFetch:
         room = self._wanted_count if self._request.acquire_mode == RECORD_LIMIT else WHOLE_BATCHES
         try:
             delivery.add(
-                *(shared.window, self._session.member_id, (found.start_offset, pieces, aborted)),
-                *(room, self._sources.partitions.clock.now_ms()),
+                shared.window,
+                self._session.member_id,
+                (found.start_offset, pieces, aborted),
+                room,
+                self._sources.partitions.clock.now_ms(),
                 is_first=not self._deliveries,
             )
         except CorruptBatchError as error:

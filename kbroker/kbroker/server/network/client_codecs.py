@@ -123,8 +123,7 @@ class NativeCodec:
             # The client software name contains the client id: duolog-python/CLIENT_ID.
             self._client_id = message.client_software_name.partition("/")[2]
         return NativeCall(
-            *(api.key, api.name, message),
-            *(self._client_id, header.correlation_id, header.api_version),
+            api.key, api.name, message, self._client_id, header.correlation_id, header.api_version
         )
 
     def response(self, call: NativeCall, message: Any, throttle_time_ms: int = 0) -> list[Piece]:
