@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -15,6 +14,7 @@ from aiohttp import web
 from duolog import Error, ZkClient
 from duolog_protocol.errors import BadVersionError, NoAuthError, NoNodeError
 from duolog_protocol.types import Acl, Perms, Stat
+from duolog_protocol.zk.stored_keys import USERS, without_keys
 from duolog_registry.schemas import Json
 
 from .calls import INT32_MAX, Arguments
@@ -25,8 +25,6 @@ _NEIGHBOURS: Final = 20
 _CACHED_NAMES: Final = 300_000
 _WATCHES: Final = 8
 _WATCH_SECONDS: Final = 10
-_KEYS: Final = re.compile(rb"\b(salt|stored_key|server_key)(=|\\u003[dD])[^,\"]*")
-_USERS: Final = re.compile(r"/config/users(/|$)")
 _LETTERS: Final = dict(
     zip("cdrwa", (Perms.CREATE, Perms.DELETE, Perms.READ, Perms.WRITE, Perms.ADMIN), strict=True)
 )
@@ -98,8 +96,7 @@ async def _znode(tree: Tree, call: Arguments) -> Any:
     else:
         ids = ("czxid", "mzxid", "pzxid", "ephemeral_owner")  # too large for JavaScript's numbers
         found["stat"] = stat._asdict() | {n: hex(getattr(stat, n) % 2**64) for n in ids}
-        if data and _USERS.search(path):
-            data = _KEYS.sub(rb"\1=(hidden)", data)
+        data = without_keys(zk.chroot + path, data)
         found["data"] = rendered(data, "auto", 4 << 20)
         if data and (found["data"]["format"] == "msgpack" or b"\r" in data):
             found["hex"] = data.hex(" ")  # the editor's text would not give the same bytes
@@ -135,7 +132,7 @@ def _path(call: Arguments) -> str:
 
 def _editable_path(call: Arguments) -> str:
     """The editor would store hidden keys, and another ACL would reveal them."""
-    if _USERS.search(path := _path(call)):
+    if USERS.search(path := _path(call)):
         raise web.HTTPForbidden(text="This znode has credentials: use `duolog user` to change them")
     return path
 

@@ -24,8 +24,9 @@ from duolog_protocol.errors import (
     SessionExpiredError,
 )
 from duolog_protocol.types import OPEN_ACL_UNSAFE
+from duolog_protocol.zk.stored_keys import without_keys
 
-from ..common.notices import notice
+from ..common.notices import notice, say
 from ..common.text_input import read_lines, read_stdin, text_of
 from .held_command import run_held
 
@@ -132,7 +133,10 @@ def show_event(options: argparse.Namespace, event: WatchedEvent) -> None:
 async def get(zk: ZkClient, options: argparse.Namespace) -> None:
     """Print the data."""
     change = _FirstChange() if options.watch else None
-    data, found = await zk.get(options.path, change)
+    stored, found = await zk.get(options.path, change)
+    if (data := without_keys(zk.chroot + options.path, stored)) != stored:
+        text = "the SCRAM keys are hidden: do not write this data back; use `duolog user set`"
+        say(text, as_json=options.json)
     if options.json:
         shown = data_json(data) | ({"stat": found._asdict()} if options.stat else {})
         print(json.dumps(shown), flush=True)
@@ -216,7 +220,7 @@ async def _tree_json(zk: ZkClient, path: str) -> dict[str, Any] | None:
     children = [await _tree_json(zk, _child(path, name)) for name in names]
     ephemeral = bool(found.ephemeral_owner)
     shown = {"path": path, "ephemeral": ephemeral, "children": [each for each in children if each]}
-    return shown | data_json(data)
+    return shown | data_json(without_keys(zk.chroot + path, data))
 
 
 async def _add_branch(zk: ZkClient, path: str, name: str, parent: Any) -> Any:
@@ -229,7 +233,7 @@ async def _add_branch(zk: ZkClient, path: str, name: str, parent: Any) -> Any:
     except NoNodeError:
         return parent
     label = Text(name)
-    if data:
+    if data := without_keys(zk.chroot + path, data):
         text = data[:_SHOWN_BYTES].decode(errors="replace")
         label.append(f"  {text}{'…' if len(data) > _SHOWN_BYTES else ''}", style="dim")
     if found.ephemeral_owner:

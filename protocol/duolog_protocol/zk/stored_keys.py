@@ -1,0 +1,15 @@
+"""Hides the SCRAM keys that brokers store in znodes, for the interfaces that show znodes."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+_KEYS: Final = re.compile(rb"\b(salt|stored_key|server_key)(=|\\u003[dD])[^,\"]*")
+USERS: Final = re.compile(r"/config/users(/|$)")
+"""Finds the paths of the znodes that can have keys."""
+
+
+def without_keys(path: str, data: bytes | None) -> bytes | None:
+    """Return the data of a znode as it may be shown. `path` includes the chroot."""
+    return _KEYS.sub(rb"\1=(hidden)", data) if data and USERS.search(path) else data
