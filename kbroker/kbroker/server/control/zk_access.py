@@ -27,6 +27,7 @@ from duolog_runtime.text_files import read_secret
 from ...config import BrokerConfig
 from ...controller import znodes
 from ..network.dialer import followed_tls
+from .zk_quotas import clear_quotas
 
 ROOTS: Final = frozenset(
     path.split("/")[1]
@@ -126,8 +127,11 @@ class ZkAccess:
                 self._log.info("znodes_closed", count=count)
                 return
 
-    async def _close_parents(self, chroot: str, acl: tuple[Acl, ...]) -> None:
-        """Take ADMIN on the parents of the chroot from everybody, because it allows a quota."""
+    async def _end_quotas(self, chroot: str, acl: tuple[Acl, ...]) -> None:
+        """Take ADMIN on the parents of the chroot from everybody, because it allows a quota.
+
+        Then look for the quotas that exist already.
+        """
         hosts, path = self._config.zookeeper.partition("/")[0], chroot
         async with ZkClient(hosts, **self.client_arguments) as zk:
             while path := path.rpartition("/")[0]:
@@ -139,6 +143,7 @@ class ZkAccess:
                             for e in found
                         ]
                         await zk.set_acls(path, [*kept, *acl], stat.aversion)
+            await clear_quotas(zk, chroot, _is_root, self._log)
 
     async def _close_all(self, zk: ZkClient) -> int:
         """Close parents before their children, so that no stranger adds a child unnoticed."""
@@ -172,9 +177,7 @@ class ZkAccess:
         for path in () if zk.chroot else SYSTEM_PATHS:
             with suppress(ConfigError):  # an administrator has closed it already
                 await close(path, (*acl, *READ_ACL_UNSAFE))
-        if zk.chroot.count("/") > 1:
-            await self._close_parents(zk.chroot, acl)
-        waiting = [f"/{each}" for each in top if each in ROOTS or each.startswith(ACL_ROOTS)]
+        waiting = [f"/{each}" for each in top if _is_root(each)]
         while waiting:
             paths = waiting[-CONCURRENT_ZNODES:]
             del waiting[-CONCURRENT_ZNODES:]
@@ -183,4 +186,9 @@ class ZkAccess:
                 if isinstance(children, BaseException):
                     raise children
                 waiting += [f"{path}/{each}" for each in children]
+        await self._end_quotas(zk.chroot, acl)
         return count
+
+
+def _is_root(name: str) -> bool:
+    return name in ROOTS or name.startswith(ACL_ROOTS)

@@ -1,0 +1,65 @@
+"""Finds the quotas of zkserver that can stop the writes of a cluster.
+
+Before release 0.4.0, each client of zkserver could set them. A hard limit inside the cluster's
+znodes is removed. A limit on the chroot or its parents may be that of the ensemble's operator, so
+it is only reported.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from duolog.zk import ZkClient
+from duolog_protocol.errors import NoAuthError, NoNodeError, NotEmptyError
+from duolog_runtime.logs import Logger
+
+_ROOT: Final = "/zookeeper/quota"
+_LIMITS: Final = "zookeeper_limits"
+_HARD: Final = re.compile(rb"HardLimit=\d")
+_MAX_ZNODES: Final = 1_000
+_ADVICE: Final = (
+    "a hard limit stops changes of topics and ACLs: unless you have set it, run "
+    "`duolog zk quota delete PATH` as a super user of zkserver"
+)
+
+
+async def clear_quotas(
+    zk: ZkClient, chroot: str, is_own: Callable[[str], bool], log: Logger
+) -> None:
+    """`zk` has no chroot. `is_own` decides about the names of the chroot's children."""
+    parents = [chroot[: each.end()] for each in re.finditer("[^/]+", chroot)]
+    left = [each for each in parents if await _may_be_limited(zk, each)]
+    waiting = [chroot]
+    for _ in range(_MAX_ZNODES):
+        if not waiting:
+            break
+        path = waiting.pop()
+        try:
+            names = await zk.get_children(_ROOT + path)
+            if path == chroot:
+                names = [*filter(is_own, names)]
+            waiting += [f"{path}/{each}" for each in names if not each.startswith("zookeeper_")]
+            if _LIMITS in names and await _may_be_limited(zk, path):
+                await zk.delete(f"{_ROOT}{path}/{_LIMITS}")
+                log.warning("znode_quota_removed", path=path)
+                with suppress(NoNodeError, NotEmptyError):
+                    await zk.delete(f"{_ROOT}{path}/zookeeper_stats")
+        except NoNodeError:
+            continue
+        except (NoAuthError, NotEmptyError):
+            left.append(path or "/")
+    if left := [*dict.fromkeys(left + waiting)]:
+        log.warning("znodes_may_have_quotas", paths=left[:10], advice=_ADVICE)
+
+
+async def _may_be_limited(zk: ZkClient, path: str) -> bool:
+    try:
+        data, _ = await zk.get(f"{_ROOT}{path}/{_LIMITS}")
+    except NoNodeError:
+        return False
+    except NoAuthError:
+        return True
+    return _HARD.search(data or b"") is not None
