@@ -11,6 +11,7 @@ import os
 import random
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from duolog_runtime.clocks import RealClock
@@ -38,7 +39,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         given, flags, environ = separate(
             sys.argv[1:] if arguments is None else arguments, os.environ
         )
-        settings = KafkaSettings(given | unread_variables(environ) if given else given)
+        settings = KafkaSettings(given | unread_variables(environ))
         config = settings.load(flags, environ)
         settings.check_metadata_protection(config)
         return settings, config
@@ -85,6 +86,7 @@ async def serve(
             compaction=threads.new("compaction"),
             new_worker=threads.new,
         )
+        _remove_copied_passwords(config)
         await broker.serve(
             stop,
             lambda: on_listening(
@@ -98,6 +100,14 @@ async def serve(
         )
     finally:
         threads.close()
+
+
+def _remove_copied_passwords(config: BrokerConfig) -> None:
+    """Delete the file into which release 0.3.0 copied the passwords of JAAS at each start."""
+    path = os.path.realpath(f"{config.data}/jaas-users")
+    if path != os.path.realpath(config.sasl_users_file):
+        with suppress(OSError):
+            os.remove(f"{config.data}/jaas-users")
 
 
 if __name__ == "__main__":

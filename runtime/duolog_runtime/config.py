@@ -71,6 +71,7 @@ def load_config(
     read_file: Callable[[str], str] = ...,
     inherited: Mapping[str, str] = ...,
     internal: Mapping[str, Any] = ...,
+    problems: Problems | None = ...,
 ) -> tuple[A]: ...
 @overload
 def load_config(
@@ -101,6 +102,7 @@ def load_config(
     read_file: Callable[[str], str] | None = None,
     inherited: Mapping[str, str] | None = None,
     internal: Mapping[str, Any] | None = None,
+    problems: Problems | None = None,
 ) -> tuple[Any, ...]:
     """Create one instance of each settings class.
 
@@ -112,6 +114,7 @@ def load_config(
         read_file: returns the text of the TOML file at a path, or raises OSError.
         inherited: texts from Kafka's or ZooKeeper's settings; all other sources override them.
         internal: values of the fields that are no settings.
+        problems: gets the errors of values that cannot be converted, which keep their defaults.
 
     Raises:
         ConfigError: an unknown setting or an invalid value.
@@ -130,11 +133,12 @@ def load_config(
     file = {} if config is None else _from_file(settings, str(config[0]), read_file or _read_text)
     base = {name: (str(text), "the properties") for name, text in (inherited or {}).items()}
     given = {**base, **file, **variables, **flags}
-    values, problems = dict(internal or {}), Problems()
+    values, invalid = dict(internal or {}), problems or Problems()
     for name, raw in given.items():
-        with problems:
+        with invalid:
             values[settings[name].field] = settings[name].convert(*raw)
-    problems.check()
+    if problems is None:
+        invalid.check()
     for setting in settings.values():
         if setting.required and setting.field not in values:
             raise ConfigError(setting.name, None, "is required")

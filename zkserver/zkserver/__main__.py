@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
@@ -103,32 +104,31 @@ def main() -> None:
     refuse_optimized_python()
     words = sys.argv[1:]
     if not words or words[0].startswith("-"):
-        sys.exit(run_server(words, os.environ, exit_on_config_error("zkserver", _jvm_settings)))
+        is_start = not {"-h", "--help", "--version"} & {*words}
+        found = exit_on_config_error("zkserver", _settings_of_variables) if is_start else None
+        sys.exit(run_server(words, os.environ, found))
     if not {".", "/"} & {*words[0]}:
         from .tools.cli import main as run_tool
 
         sys.exit(run_tool(words))
     from duolog_runtime.properties import read_java_properties
 
-    from .zoo_config import ZooSettings
+    from .zoo_config import ZooSettings, unread_variables
 
-    zoo = exit_on_config_error(
-        "zkserver", lambda: ZooSettings(read_java_properties("file", words[0]), environ=os.environ)
-    )
-    sys.exit(run_server(words[1:], os.environ, zoo))
+    def load() -> ZooSettings:
+        given = read_java_properties("file", words[0]) | unread_variables(os.environ)
+        return ZooSettings(given, environ=os.environ)
+
+    sys.exit(run_server(words[1:], os.environ, exit_on_config_error("zkserver", load)))
 
 
-def _jvm_settings() -> ZooSettings | None:
-    """Return the settings in ZooKeeper's own variables for the JVM, if they ask for security."""
-    own = {name: text for name, text in os.environ.items() if name.endswith("JVMFLAGS")}
-    if not own:
-        return None
-    from duolog_runtime.jvm_options import jvm_properties
-    from duolog_runtime.properties import may_protect
+def _settings_of_variables() -> ZooSettings | None:
+    """Return the security settings in the variables of ZooKeeper and the JVM, if there are any."""
+    if not any(re.search("^ZOO|^ALLOW_ANON|OPT|FLAGS|ARGS", name) for name in os.environ):
+        return None  # the usual start does not pay for the import
+    from .zoo_config import security_of_variables
 
-    from .zoo_config import ZooSettings
-
-    return ZooSettings({}, environ=own) if any(map(may_protect, jvm_properties(own))) else None
+    return security_of_variables(os.environ)
 
 
 def run_server(

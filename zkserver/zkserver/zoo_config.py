@@ -11,12 +11,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from duolog_runtime.config import is_loopback, require
+from duolog_runtime.config import is_injected, is_loopback, require
 from duolog_runtime.jaas import FILE_SETTING, read_sections, users_of
-from duolog_runtime.jvm_options import jvm_properties
+from duolog_runtime.jvm_options import VARIABLES, jvm_properties
 from duolog_runtime.logs import Logger
 from duolog_runtime.problems import Problems
-from duolog_runtime.properties import HIDDEN, may_protect, problem_of, written_name
+from duolog_runtime.properties import HIDDEN, Written, may_protect, problem_of, written_name
 from duolog_runtime.text_files import read_secret
 
 _NAMES: Final = {
@@ -53,6 +53,11 @@ _PROVIDERS: Final = [
 ]
 _TLS: Final = r"secureclientport|sslclientauth|ssl(key|trust)store(location|password|type)"
 _ANY: Final = "0.0.0.0"
+_CLIENT_OPTIONS: Final = (
+    *("javax.net.ssl.", "org.apache.kafka.", "zookeeper.sasl.client", "zookeeper.client.secure"),
+)
+_CLIENT_VARIABLES: Final = r"ZOO(KEEPER)?_((CLIENT_|SASL_)?(USER|PASSWORD)|AUTH|SASL_ENABLED)"
+_OFF: Final = ("", "false", "no")
 
 
 class ZooSettings:
@@ -66,7 +71,7 @@ class ZooSettings:
     ) -> None:
         """`host` is the default address of a standalone server, and `environ` has the options of
         the JVM. Raises ConfigError."""
-        given, problems = {**given, **jvm_properties(environ or {})}, Problems()
+        given, problems = {**given, **_server_options(environ or {})}, Problems()
         self.fields = fields = {"four_letter_words": "srvr"}
         """Texts for the settings of zkserver."""
         self.without_effect: list[str] = []
@@ -76,7 +81,9 @@ class ZooSettings:
         members, ticks, requiring = {}, {}, ""
         for name, value in given.items():
             bare = re.sub(r"^zookeeper\.|[._-]", "", name)
-            if re.fullmatch(r"server\d+", bare):
+            if problem := problem_of(value):
+                problems.add(problem)
+            elif re.fullmatch(r"server\d+", bare):
                 members[bare.removeprefix("server")] = value
             elif bare in _NAMES:
                 fields[_NAMES[bare]] = "0" if (bare[-7:], value) == ("timeout", "-1") else value
@@ -173,6 +180,49 @@ class ZooSettings:
             log.warning("listeners_exposed", host=self.fields["host"])
 
 
+def unread_variables(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the images' variables that ask for security, as settings that stop the start."""
+    rule = "is read only by `duolog server --image`: use that command, or unset the variable"
+    return {
+        name: Written("", name, rule)
+        for name, value in environ.items()
+        if _asks_for_security(name, value.strip().lower())
+    }
+
+
+def _asks_for_security(variable: str, value: str) -> bool:
+    if variable == "ALLOW_ANONYMOUS_LOGIN":
+        return value not in ("", "yes", "true", "1")
+    if not re.match("ZOO(KEEPER)?_", variable) or is_injected(variable, value):
+        return False
+    if VARIABLES.fullmatch(variable) or re.fullmatch(_CLIENT_VARIABLES, variable):
+        return False
+    return value not in _OFF and _protects(value if variable == "ZOO_CFG_EXTRA" else variable)
+
+
+def _protects(name: str) -> bool:
+    return may_protect(name) or "4lw" in name.lower()
+
+
+def security_of_variables(environ: Mapping[str, str]) -> ZooSettings | None:
+    """Return the settings of a start without `zoo.cfg`, or None if no variable asks for security.
+
+    Raises ConfigError.
+    """
+    options, unread = _server_options(environ), unread_variables(environ)
+    if not unread and not any(_protects(e) or problem_of(options[e]) for e in options):
+        return None
+    zoo = ZooSettings(unread, environ=environ)
+    if not any("4lw" in name for name in options):
+        del zoo.fields["four_letter_words"]  # ZooKeeper's default belongs to its files
+    return zoo
+
+
+def _server_options(environ: Mapping[str, str]) -> dict[str, str]:
+    options = jvm_properties(environ).items()
+    return {name: value for name, value in options if not name.startswith(_CLIENT_OPTIONS)}
+
+
 def _users_of(setting: str, path: str) -> dict[str, str]:
     modules = read_sections(setting, path).get("Server", [])
     has_kerberos = any("Krb5" in each.class_name for each in modules)
@@ -181,10 +231,8 @@ def _users_of(setting: str, path: str) -> dict[str, str]:
 
 
 def _check_harmless(name: str, bare: str, value: str) -> None:
-    if problem := problem_of(value):
-        raise problem
     shown = written_name(name, value)
-    is_off = value.lower() in ("", "false", "no") and "allow" not in bare
+    is_off = value.lower() in _OFF and "allow" not in bare
     rule = "may protect the server: replace it by the TLS or SASL settings of `zkserver --help`"
     require(is_off or not (may_protect(name) or "unification" in bare), shown, HIDDEN, rule)
     changes_quorum = re.fullmatch(r"(group|weight)\d+|dynamicconfigfile|oraclepath", bare)

@@ -18,14 +18,16 @@ from duolog_protocol.errors import ConfigError, Error
 from duolog_runtime.config import is_loopback, load_config, require
 from duolog_runtime.files import replace_durably
 from duolog_runtime.logs import DaemonLogs, Logger
+from duolog_runtime.properties import HIDDEN
 from kbroker.config import BrokerConfig
-from kbroker.settings.kafka_config import KafkaSettings
+from kbroker.settings.kafka_config import NO_CONTROLLER_NODES, KafkaSettings
 from kbroker.settings.security_config import split
 from kbroker.storage.reserve import release_if_full
 from zkserver.__main__ import serve as serve_zkserver
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
 from zkserver.server.zk_server import ZkServer
+from zkserver.zoo_config import unread_variables
 
 DIRECTORY: Final = "metadata"
 """Folder of the zkserver inside the broker's directory, so that one volume keeps both."""
@@ -55,9 +57,14 @@ class Node:
         self.broker = broker
         self.zk: tuple[ServerConfig, CoreConfig] | None = None
         """None if the settings name other zkservers."""
+        self._open_doors: list[str] = []
+        """Remedies for the ways in which a stranger can reach the metadata of secured brokers."""
         if broker.zookeeper != _OWN:
             settings.check_metadata_protection(broker)
             return
+        for name in unread_variables(environ):
+            rule = "does not protect the zkserver of a broker: use the variables ZKSERVER_*"
+            raise ConfigError(name, HIDDEN, rule)
         inherited = {"data": os.path.join(broker.data, DIRECTORY), "port": "0"}
         inherited |= _ensemble(settings.given, broker)
         self.zk = load_config(
@@ -70,9 +77,31 @@ class Node:
         self.broker = replace(broker, zookeeper_connection_timeout_ms=_QUORUM_WAIT_MS)
         identity = os.path.join(zk.data_directory, "broker-identity")
         # Voters with a plain controller listener and no ACLs are open in Kafka too.
-        is_secured = settings.stores_secrets if zk.servers else settings.is_secured
-        if is_secured(broker) or os.path.exists(identity):
+        may_be_open = zk.servers and broker.kafka_secrets and not settings.stores_secrets(broker)
+        if (settings.is_secured(broker) and not may_be_open) or os.path.exists(identity):
             self._protect(zk, identity)
+        elif settings.is_secured(broker):
+            self._admit_only_own_broker(*self.zk)
+
+    def _admit_only_own_broker(self, zk: ServerConfig, core: CoreConfig) -> None:
+        """Close the client port of a voter, because the brokers have no common identity."""
+        secrets = self.broker.kafka_secrets
+        assert secrets is not None
+        if not zk.peer_tls_certificate_file:
+            self._open_doors.append(
+                "the port of the voters needs no login: set ZKSERVER_PEER_TLS_* as `duolog "
+                "secure` writes them, or restrict the network"
+            )
+        if self.broker.zookeeper_set_acl or zk.requires_authentication:
+            return
+        if zk.port or zk.tls_certificate_file or zk.sasl_users_file or not is_loopback(zk.host):
+            self._open_doors.append(
+                "each client of zkserver can change the cluster: set zookeeper.set.acl and "
+                "zookeeper.digest.file, or give zkserver no address and port"
+            )
+            return
+        login = secrets.zookeeper_login = "kbroker", os.urandom(24).hex()
+        self.zk = replace(zk, jaas_users=(login,), enforce_auth_schemes=("sasl",)), core
 
     def _protect(self, zk: ServerConfig, identity: str) -> None:
         """Close the znodes, which contain users and ACLs, to everybody but the brokers."""
@@ -104,6 +133,8 @@ class Node:
         stop = asyncio.Event()
         started: asyncio.Future[ZkServer] = asyncio.get_running_loop().create_future()
         log = logs.logger(service="duolog")
+        for advice in self._open_doors:
+            log.warning("metadata_left_open", advice=advice)
         if not is_loopback(config.host) and not config.requires_authentication:
             reason = "clients need no login: restrict the network, or require certificates or SASL"
             log.warning("zkserver_exposed", host=config.host, reason=reason)
@@ -176,7 +207,7 @@ def _zkservers_of_voters(given: Mapping[str, str], environ: Mapping[str, str]) -
 def _ensemble(given: Mapping[str, str], broker: BrokerConfig) -> dict[str, str]:
     """Return the settings of zkserver for KRaft's voters. Raises ConfigError."""
     roles = given.get("process.roles") or "broker,controller"
-    rule = "must be broker,controller or broker: each node runs a broker"
+    rule = f"must be broker,controller or broker. {NO_CONTROLLER_NODES}"
     require({*split(roles)} == {"broker", "controller"}, "process.roles", roles, rule)
     voters = _voters(given)
     if not voters:

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from duolog_protocol.errors import ConfigError, Error
 from duolog_runtime.files import replace_durably
+from duolog_runtime.jvm_options import VARIABLES
 from kbroker.storage.reserve import release_if_full
 
 from ..operations.zk_words import Reach, ServerState, state_of
@@ -94,6 +95,7 @@ class Daemon:
             "-m",
             self.module,
             *arguments,
+            env={name: text for name, text in os.environ.items() if not _is_foreign(name)},
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
@@ -586,3 +588,12 @@ class Pair:
         """Stop all processes, the brokers first. Idempotent."""
         await asyncio.gather(*(each.stop() for each in self.kbrokers))
         await self.ensemble.close()
+
+
+def _is_foreign(variable: str) -> bool:
+    """Return whether a variable is meant for Kafka, ZooKeeper, their clients or a JVM.
+
+    The daemons would obey its security settings, but only the options of a cluster configure it.
+    """
+    prefixes = ("KAFKA_", "ZOO_", "ZOOKEEPER_", "ALLOW_ANONYMOUS_LOGIN")
+    return variable.startswith(prefixes) or VARIABLES.fullmatch(variable) is not None

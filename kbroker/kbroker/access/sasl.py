@@ -123,7 +123,7 @@ class Mechanisms:
 
         credential = users.stored.get(user, {}).get(mechanism)  # it may have changed meanwhile
         password = users.password_of(user)
-        if password is None and credential is None:
+        if password is None and credential is None and mechanism not in users.revoked.get(user, ()):
             password = self._passwords.get(mechanism, {}).get(user) or None
         if password is not None:
             known, credential = self._derived.get((user, mechanism), (None, None))

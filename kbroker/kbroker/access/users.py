@@ -1,13 +1,14 @@
 """Users and their credentials: stored SCRAM credentials, and passwords from the users file.
 
-A stored credential replaces the password of its user, except for the user of the brokers.
+A stored credential replaces the password of its user, except for the user of the brokers. The
+SCRAM users of Kafka's settings behave like stored ones: a deletion is recorded and outlasts starts.
 
 Source: RFC 5802, section 3.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 HASHES: Final = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
@@ -40,18 +41,33 @@ def credential_of(mechanism: str, salted: bytes, salt: bytes, iterations: int) -
 class Users:
     """All users that can log in with a password."""
 
-    def __init__(self, broker_user: str = "") -> None:
+    def __init__(self, broker_user: str = "", initial: Collection[tuple[str, str]] = ()) -> None:
+        self.initial = frozenset(initial)
+        """Users and SCRAM mechanisms for which Kafka's settings have a password."""
+        self.revoked: dict[str, Collection[str]] = {}
+        """By user, the mechanisms whose password in Kafka's settings is no longer valid."""
         self.broker_user = broker_user
         self.passwords: Mapping[str, str] = {}
         self.stored: dict[str, Mapping[str, Credential]] = {}
         """By user and mechanism."""
 
-    def set(self, user: str, credentials: Mapping[str, Credential]) -> None:
-        """Replace the stored credentials of a user."""
+    def set(
+        self, user: str, credentials: Mapping[str, Credential], revoked: Collection[str] = ()
+    ) -> None:
+        """Replace the stored credentials and revocations of a user."""
+        self.revoked.pop(user, None)
+        if revoked:
+            self.revoked[user] = revoked
         if credentials and user != self.broker_user:
             self.stored[user] = credentials
         else:
             self.stored.pop(user, None)
+
+    def iterations_of(self, user: str) -> dict[str, int]:
+        """Return the iterations of a user's stored and initial credentials, by mechanism."""
+        valid = [each for each in HASHES if each not in self.revoked.get(user, ())]
+        initial = {each: MIN_ITERATIONS for each in valid if (user, each) in self.initial}
+        return initial | {key: each.iterations for key, each in self.stored.get(user, {}).items()}
 
     def password_of(self, user: str) -> str | None:
         """Return the password in the users file, unless a stored credential replaces it."""

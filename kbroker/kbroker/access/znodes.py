@@ -150,5 +150,10 @@ def credentials_in(settings: Mapping[str, str]) -> dict[str, Credential]:
     return found
 
 
+def revocation_key(mechanism: str) -> str:
+    """Return the name of the setting that ends a user's password from Kafka's settings."""
+    return f"revoked.{mechanism}"
+
+
 def _encode(name: str, value: object) -> bytes:
     return json.dumps({"version": 1, name: value}, separators=(",", ":")).encode() if value else b""

@@ -5,12 +5,11 @@ Errors never show a password. Source: Kafka's `JaasContext`.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.jaas import FILE_SETTING, LoginModule, read_sections, users_of
+from duolog_runtime.jaas import FILE_SETTING, LoginModule, users_of
 from duolog_runtime.problems import Problems
 from duolog_runtime.properties import HIDDEN
 
@@ -30,17 +29,32 @@ Inline = Mapping[tuple[str, str], tuple[str, LoginModule]]
 """Listener and mechanism -> name of the setting and its module."""
 
 
+class JaasFile(NamedTuple):
+    """The file of `java.security.auth.login.config`."""
+
+    path: str
+    sections: Mapping[str, list[LoginModule]]
+
+    @property
+    def has_server(self) -> bool:
+        """Whether a section is meant for a broker's listeners."""
+        return any(name.endswith("KafkaServer") for name in self.sections)
+
+
 def add_users(
-    config: BrokerConfig, inline: Inline, path: str, secrets: KafkaSecrets, *, uses_client: bool
+    config: BrokerConfig,
+    inline: Inline,
+    file: JaasFile,
+    secrets: KafkaSecrets,
+    *,
+    uses_client: bool,
 ) -> None:
     """Add the users and the broker's logins to `secrets`. Raises ConfigError.
 
     `uses_client`: whether the section `Client` has the login for zkserver.
     """
     problems, listeners = Problems(), listener_security(config)
-    has_sasl = any(each.mechanisms for each in listeners.values())
-    is_used = path and (has_sasl or os.path.exists(path))
-    sections = read_sections(FILE_SETTING, path) if is_used else {}
+    path, sections = file
     for module in sections.get("Client", ()) if uses_client else ():
         if "username" in module.options and not secrets.zookeeper_login:
             secrets.zookeeper_login = module.options["username"], module.options.get("password", "")
@@ -54,8 +68,11 @@ def add_users(
                 rule = f"has no section KafkaServer for the listener {name}: add it"
                 problems.require(not path or bool(config.sasl_users_file), setting, path, rule)
                 continue
-            with problems:
+            try:
                 _check_modules(setting, modules)
+            except ConfigError as error:
+                problems.add(error)
+                continue
             users = users_of(each for each in modules if each.class_name == PLAIN_MODULE)
             if mechanism == "PLAIN":
                 secrets.passwords[name, mechanism] = users

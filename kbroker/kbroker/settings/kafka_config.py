@@ -13,7 +13,7 @@ from typing import Final
 
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.config import is_injected, is_loopback, load_config, require
-from duolog_runtime.jaas import FILE_SETTING, LoginModule, parse_module
+from duolog_runtime.jaas import FILE_SETTING, LoginModule, parse_module, read_sections
 from duolog_runtime.jvm_options import jvm_properties
 from duolog_runtime.logs import Logger
 from duolog_runtime.problems import Problems
@@ -29,19 +29,34 @@ from duolog_runtime.properties import (
 from ..config import BrokerConfig, field_of
 from ..controller.listeners import parse_listeners
 from . import jaas_users
+from .jvm_security import check_jvm_options
 from .kafka_settings import DURATIONS, SYNONYMS, row_of
-from .security_config import MECHANISMS, KafkaSecrets, ListenerSecurity, listener_security, split
+from .security_config import (
+    MECHANISMS,
+    KafkaSecrets,
+    ListenerSecurity,
+    check_security,
+    listener_security,
+    split,
+)
 
 PREFIX: Final = "KBROKER_"
 SCRAM_USER: Final = "scram user "
 """Prefix of the initial SCRAM users among the settings. No file can have such a name."""
+NO_CONTROLLER_NODES: Final = (
+    "Nodes that are only controllers are not supported: remove them, give the brokers "
+    "process.roles=broker,controller, and list the brokers in controller.quorum.voters"
+)
 _FIELDS: Final = BrokerConfig.__dataclass_fields__.keys() - {"kafka_secrets"}
 _SECRET: Final = (
     r"(zookeeper\.)?ssl\.(key|trust)store\.password"
     r"|ssl\.(key\.password|keystore\.key|keystore\.certificate\.chain|truststore\.certificates)"
 )
 _IMAGE_SECURITY: Final = (
-    r"KAFKA_(CFG_)?((AUTHORIZER_CLASS_NAME|SASL_ENABLED_MECHANISMS|LISTENER_NAME_.*|CLIENT_USERS)=.+"
+    r"KAFKA_(CFG_)?((AUTHORIZER_CLASS_NAME|SASL_ENABLED_MECHANISMS|LISTENER_NAME_.*|CLIENT_USERS"
+    r"|SUPER_USERS|SSL_PRINCIPAL_MAPPING_RULES|SASL_OAUTHBEARER_EXPECTED_\w+)=.+"
+    r"|CONNECTIONS_MAX_REAUTH_MS=[1-9].*|ZOOKEEPER_(SET_ACL|SSL_CLIENT_ENABLE)=(?i:true)"
+    r"|(SECURITY_INTER_BROKER|ZOOKEEPER)_PROTOCOL=.*(SSL|SASL).*"
     r"|(SSL|TLS)_CLIENT_AUTH=req.*|(ADVERTISED_)?LISTENER\w+=.*(SSL|SASL).*)"
 )
 _OF_LISTENER: Final = (
@@ -58,6 +73,13 @@ _UNSET: Final = {
     ("zookeeper.sasl.client", "FALSE"),
 }
 """Lines with which templates and images express that a setting is not used."""
+
+
+class _Unchecked(BrokerConfig):
+    """Settings with a known problem, in which the search for further problems continues."""
+
+    def __post_init__(self) -> None:
+        pass
 
 
 class KafkaSettings:
@@ -167,7 +189,7 @@ class KafkaSettings:
         for field in fields.keys() & {"listeners", "advertised_listeners"}:
             listed = split(fields[field])
             kept = [e for e in listed if e.partition(":")[0].upper() not in self._controllers]
-            rule = "has only controller listeners: give each node the roles broker,controller"
+            rule = f"has only controller listeners. {NO_CONTROLLER_NODES}"
             require(bool(kept or not listed), field, fields[field], rule)
             fields[field] = ",".join(kept)
         if "host.name" in given or _is_remote(fields.get("advertised_listeners", "")):
@@ -184,32 +206,55 @@ class KafkaSettings:
 
     def load(self, flags: Sequence[str], environ: Mapping[str, str]) -> BrokerConfig:
         """Return the configuration. Raises as `load_config` does, with all problems at once."""
-        problems, jaas_file = self._problems, self.given.get(FILE_SETTING, "")
-        jvm = jvm_properties(environ) if self.given else {}
-        self.has_jaas |= FILE_SETTING in jvm
-        for name, value in jvm.items():
-            if name == FILE_SETTING and name not in self.given:
-                jaas_file, self._written[field_of(name)] = value, written_name(name, value)
-            elif name != FILE_SETTING and (name, value.upper()) not in _UNSET:
-                rule = "is an option of the JVM that may protect the broker: use kbroker's settings"
-                shown = written_name(name, value)
-                problems.require(not may_protect(name), shown, HIDDEN, rule)
-                if problem := problem_of(value):
-                    problems.add(problem)
+        problems, jvm = self._problems, jvm_properties(environ)
+        jaas = self._read_jaas(jvm)
+        config = None
         with problems:
-            config = self._loaded(flags, environ)
+            config = self._loaded(BrokerConfig, flags, environ)
+            self._check_combinations(config, flags, environ)
+        with problems:
+            if config is None:
+                config = self._loaded(_Unchecked, flags, environ)
+                with problems:
+                    check_security(config)
             with problems:
-                self._add_users(config, jaas_file, jvm)
+                self._add_users(config, jaas, jvm)
+            with problems:
+                check_jvm_options(config, jvm)
             self._check_stores(config)
         problems.check(lambda field: self._written.get(field_of(field), field))
+        assert config is not None
         return config
 
-    def _add_users(self, config: BrokerConfig, jaas_file: str, jvm: Mapping[str, str]) -> None:
+    def _read_jaas(self, jvm: Mapping[str, str]) -> jaas_users.JaasFile | None:
+        """Return the JAAS file, which has no path if there is none; None if it is invalid."""
+        path = self.given.get(FILE_SETTING, jvm.get(FILE_SETTING, ""))
+        if FILE_SETTING not in self.given:
+            self._written[field_of(FILE_SETTING)] = written_name(FILE_SETTING, path)
+        with self._problems:
+            file = jaas_users.JaasFile(path, read_sections(FILE_SETTING, path) if path else {})
+            if not (self.given or file.has_server):
+                return jaas_users.JaasFile("", {})  # the shell has the options of a client
+            self.has_jaas |= bool(path)
+            return file
+        return None
+
+    def _add_users(
+        self, config: BrokerConfig, jaas: jaas_users.JaasFile | None, jvm: Mapping[str, str]
+    ) -> None:
         listeners = listener_security(config)
         for (listener, _), (name, _) in self._inline.items():
             rule = f"protects nothing, because no listener {listener} has SASL: correct it"
             has_sasl = listener in listeners and bool(listeners[listener].mechanisms)
             self._problems.require(has_sasl, name, HIDDEN, rule)
+        if jaas and jaas.has_server:
+            protocols = self._controller_protocols(config)
+            is_used = any(each.mechanisms for each in listeners.values()) or any(
+                each.startswith("SASL") for each in protocols
+            )
+            is_closed = all(each.authenticates for each in listeners.values())
+            rule = "has a section KafkaServer, but no listener has SASL: change or remove one"
+            self._problems.require(is_used or is_closed, FILE_SETTING, jaas.path, rule)
         for listener, setting in self._secrets.stores:
             name, rule = f"listener.name.{listener.lower()}.{setting}", "must name a listener"
             self._problems.require(listener in ("", *listeners), name, HIDDEN, rule)
@@ -218,9 +263,8 @@ class KafkaSettings:
                 user = name.removeprefix(SCRAM_USER)
                 self._secrets.add_scram_user(listeners, mechanism, user, password)
         uses_client = "zookeeper.connect" in self.given and "zookeeper.sasl.client" not in jvm
-        jaas_users.add_users(
-            config, self._inline, jaas_file, self._secrets, uses_client=uses_client
-        )
+        jaas = jaas or jaas_users.JaasFile("", {})
+        jaas_users.add_users(config, self._inline, jaas, self._secrets, uses_client=uses_client)
 
     def _check_stores(self, config: BrokerConfig) -> None:
         """Report unusable stores together with other problems; else the broker reports them."""
@@ -231,17 +275,37 @@ class KafkaSettings:
                 from .security_files import tls_files
 
                 with self._problems:
-                    server_tls_context(tls_files(config, listener))
+                    if (files := tls_files(config, listener)).has_identity:
+                        server_tls_context(files)
 
-    def _loaded(self, flags: Sequence[str], environ: Mapping[str, str]) -> BrokerConfig:
+    def _loaded(
+        self, kind: type[BrokerConfig], flags: Sequence[str], environ: Mapping[str, str]
+    ) -> BrokerConfig:
         is_secured = self._secrets.stores or re.search("SSL|SASL", str(self.fields).upper())
         internal = {"kafka_secrets": self._secrets} if is_secured or self.has_jaas else {}
         (config,) = load_config(
-            (BrokerConfig,), flags, environ, PREFIX, inherited=self.fields, internal=internal
+            (kind,),
+            flags,
+            environ,
+            PREFIX,
+            inherited=self.fields,
+            internal=internal,
+            problems=self._problems,
         )
         is_chosen = config.inter_broker_listener_name or config.security_inter_broker_protocol
-        if internal and not is_chosen and "PLAINTEXT" in config.opened_listeners():
+        if self.given and internal and not is_chosen and "PLAINTEXT" in config.opened_listeners():
             config = replace(config, security_inter_broker_protocol="PLAINTEXT")  # as in Kafka
+        # As in Kafka, an empty host means the name of the machine, which certificates contain.
+        for name, port in re.findall(r"([\w-]+)://:(\d+)", config.listeners.upper()):
+            if listener_security(config)[name].has_tls and name not in config.advertised():
+                listed = (*split(config.advertised_listeners), f"{name}://:{port}")
+                config = replace(config, advertised_listeners=",".join(listed))
+        return config
+
+    def _check_combinations(
+        self, config: BrokerConfig, flags: Sequence[str], environ: Mapping[str, str]
+    ) -> None:
+        require = self._problems.require
         if config.data == self.fields.get("data"):
             require("," not in config.data, "log.dirs", config.data, "must be a single directory")
         has_host = take_option("--host", flags)[0] or f"{PREFIX}HOST" in environ
@@ -255,7 +319,6 @@ class KafkaSettings:
                 field = f"sasl_oauthbearer_expected_{name.rpartition('.')[2]}"
                 has_tokens = config.sasl_oauthbearer_jwks_endpoint_url
                 require(getattr(config, field) or not has_tokens, name, value, f"needs {field}")
-        return config
 
     def is_secured(self, config: BrokerConfig) -> bool:
         """Return whether the settings ask for ACLs, TLS or SASL, also between controllers."""
@@ -271,11 +334,14 @@ class KafkaSettings:
 
     def protects_controllers(self, config: BrokerConfig) -> bool:
         """Return whether Kafka would refuse a stranger who reaches a controller's listener."""
+        used = self._controller_protocols(config)
+        return bool(config.authorizer_class_name) or not used <= {"PLAINTEXT"}
+
+    def _controller_protocols(self, config: BrokerConfig) -> set[str]:
         pairs = split(config.listener_security_protocol_map.upper().replace(" ", ""))
         protocols = {"SSL": "SSL", "SASL_SSL": "SASL_SSL", "SASL_PLAINTEXT": "SASL_PLAINTEXT"}
         protocols |= dict(each.split(":") for each in pairs)
-        used = {protocols.get(name, "PLAINTEXT") for name in self._controllers}
-        return bool(config.authorizer_class_name) or not used <= {"PLAINTEXT"}
+        return {protocols.get(name, "PLAINTEXT") for name in self._controllers}
 
     def check_metadata_protection(self, config: BrokerConfig) -> None:
         """Raise ConfigError if zkserver would expose the metadata that KRaft protects."""

@@ -97,6 +97,9 @@ TABLE: Final = (
                 "authenticator.defaultkafkaprincipalbuilder",
                 "oauthbearer.oauthbearervalidatorcallbackhandler",
                 "oauthbearer.oauthbearerlogincallbackhandler",
+                "oauthbearer.brokerjwtvalidator",
+                "oauthbearer.defaultjwtvalidator",
+                "oauthbearer.defaultjwtretriever",
                 "oauthbearer.secured.oauthbearervalidatorcallbackhandler",
                 "oauthbearer.secured.oauthbearerlogincallbackhandler",
             )

@@ -37,6 +37,11 @@ class KafkaSecrets:
         for name in listeners:
             self.passwords.setdefault((name, mechanism), {})[user] = password
 
+    def scram_users(self) -> set[tuple[str, str]]:
+        """Return the users and mechanisms of `add_scram_user`."""
+        pairs = self.passwords.items()
+        return {(user, name) for (_, name), users in pairs if name != "PLAIN" for user in users}
+
 
 class ListenerSecurity(NamedTuple):
     """The effective settings of one listener; `BrokerConfig` describes them."""

@@ -9,7 +9,6 @@ from unittest.mock import Mock
 import pytest
 
 from duolog_cluster.launch import image_settings
-from duolog_cluster.launch.node import Node
 from duolog_protocol.errors import ConfigError
 from kbroker import __main__ as kbroker_command
 from kbroker.config import BrokerConfig, field_of
@@ -22,13 +21,9 @@ from kbroker.settings.security_config import listener_security
 from zkserver.zoo_config import ZooSettings
 
 from .process_support import pairs
+from .settings_support import THREE, node_of
 
 ROOT = Path(__file__).resolve().parents[3]
-THREE = "node.id=0 controller.quorum.voters=2@localhost:3,0@localhost:1,1@localhost:2"
-
-
-def node_of(text, data):
-    return Node(KafkaSettings({"log.dirs": str(data)} | pairs(text)), [], {})
 
 
 def test_each_setting_of_kafka_is_a_field_or_in_the_documented_table():

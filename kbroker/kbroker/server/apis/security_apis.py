@@ -227,20 +227,21 @@ class SecurityApis:
     async def on_describe_users(
         self, context: RequestContext, request: m.DescribeUserScramCredentialsRequest
     ) -> None:
-        """Return the mechanisms and iterations of stored credentials."""
+        """Return the mechanisms and iterations of stored and initial credentials."""
         await self._catch_up()
-        stored = self._rules.users.stored
-        results = []
-        for user, count in Counter([x.name for x in request.users or ()] or sorted(stored)).items():
+        users, results = self._rules.users, []
+        known = {*users.stored, *(user for user, _ in users.initial if users.iterations_of(user))}
+        for user, count in Counter([x.name for x in request.users or ()] or sorted(known)).items():
+            iterations = users.iterations_of(user)
             result: Result = 0, ""
             if count > 1:
                 result = int(Code.DUPLICATE_RESOURCE), f"user {user[:100]!r} is named twice"
-            elif user not in stored:
+            elif not iterations:
                 result = int(Code.RESOURCE_NOT_FOUND), f"user {user[:100]!r} has no credential"
             infos = [
-                m.CredentialInfo(code, stored[user][name].iterations)
+                m.CredentialInfo(code, iterations[name])
                 for code, name in m.SCRAM_MECHANISMS.items()
-                if not result[0] and name in stored[user]
+                if not result[0] and name in iterations
             ]
             results.append(m.UserCredentials(user, *result, tuple(infos)))
         context.answer(m.DescribeUserScramCredentialsResponse(0, "", tuple(results)))
@@ -263,7 +264,8 @@ class SecurityApis:
                 for each in changes
                 if results[each.name] == _OK
             }
-            written = await self._write({x: partial(_with_credential, valid[x]) for x in valid})
+            edit = partial(_with_credential, self._rules.users.initial)
+            written = await self._write({x: partial(edit, valid[x]) for x in valid})
         for path, each in valid.items():
             results[each.name] = written[path]
             if written[path] == _OK:
@@ -288,7 +290,7 @@ class SecurityApis:
         if change.name == users.broker_user:
             return unacceptable, "change the password of the brokers in sasl_users_file"
         if isinstance(change, m.CredentialDeletion):
-            if mechanism not in users.stored.get(change.name, ()):
+            if mechanism not in users.iterations_of(change.name):
                 text = f"user {change.name[:100]!r} has no stored credential for {mechanism}"
                 return int(Code.RESOURCE_NOT_FOUND), text
         elif not MIN_ITERATIONS <= change.iterations <= MAX_ITERATIONS:
@@ -322,12 +324,19 @@ def _quota_texts(alteration: m.QuotaAlteration) -> dict[str, str | None]:
     }
 
 
-def _with_credential(change: m.CredentialDeletion | m.CredentialUpsertion, data: bytes) -> bytes:
+def _with_credential(
+    initial: frozenset[tuple[str, str]],
+    change: m.CredentialDeletion | m.CredentialUpsertion,
+    data: bytes,
+) -> bytes:
     mechanism, text = m.SCRAM_MECHANISMS[change.mechanism], None
     if isinstance(change, m.CredentialUpsertion):
         found = credential_of(mechanism, change.salted_password, change.salt, change.iterations)
         text = znodes.credential_text(found)
-    return _with_settings({mechanism: text}, data)
+    changes = {mechanism: text}
+    if (change.name, mechanism) in initial:
+        changes[znodes.revocation_key(mechanism)] = "true"
+    return _with_settings(changes, data)
 
 
 def _with_settings(changes: Mapping[str, str | None], data: bytes) -> bytes:

@@ -140,12 +140,14 @@ class AccessStore:
     def _decode(self, path: str, data: bytes) -> _Updates:
         rules, pattern, entity = self._rules, znodes.pattern_at(path), znodes.entity_at(path)
         acls, credentials, quotas = _DENY_ALL, _NO_LOGIN, dict[str, float]()
+        revoked: list[str] = []
         try:
             if pattern is not None:
                 acls = znodes.decode_acls(data)
             elif entity is not None:
                 settings = znodes.decode_settings(data)
                 credentials = znodes.credentials_in(settings)
+                revoked = [each for each in HASHES if znodes.revocation_key(each) in settings]
                 quotas = znodes.quotas_in(settings)
         except ValueError as error:
             self._log.error("access_znode_invalid", path=path, problem=str(error))
@@ -156,7 +158,7 @@ class AccessStore:
             updates.append(partial(rules.quotas.set, entity, quotas))
             kind, name = entity[-1]
             if kind == USER and name is not None:
-                updates.append(partial(rules.users.set, name, credentials))
+                updates.append(partial(rules.users.set, name, credentials, revoked))
         return updates
 
     async def change(self, path: str, edit: Callable[[bytes], bytes]) -> None:

@@ -19,7 +19,13 @@ from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from duolog_protocol.apis import API_VERSIONS
-from duolog_protocol.errors import ConnectionLostError, Error, broker_error
+from duolog_protocol.errors import (
+    AuthenticationFailedError,
+    ConnectionLostError,
+    Error,
+    TlsError,
+    broker_error,
+)
 from duolog_runtime.connection import ClientLink
 from duolog_runtime.logs import Logger
 
@@ -28,6 +34,11 @@ from ..network.dialer import HELLO, PLAIN_DIALER, Dialer
 
 _SLICES: Final = 6
 """Number of parts of the timeout. A pause of this process counts as one part at most."""
+_TLS_ADVICE: Final = (
+    "put the authorities of all brokers into the ssl.truststore.location of each broker, and give "
+    "each broker a valid certificate for its advertised host"
+)
+_LOGIN_ADVICE: Final = "give all brokers the user, password and mechanism with which they log in"
 
 
 class BrokerMonitor:
@@ -104,9 +115,7 @@ class BrokerMonitor:
             except Error as error:
                 if str(error) != refusal:
                     refusal = str(error)
-                    self._log.warning(
-                        "broker_not_watched", broker_id=broker.broker_id, error=refusal
-                    )
+                    self._report(broker, error)
             finally:
                 if link is not None:
                     link.abort()
@@ -116,6 +125,15 @@ class BrokerMonitor:
                 self._on_dead()
                 return
             await self._pause(asyncio.Event())
+
+    def _report(self, broker: BrokerInfo, error: Error) -> None:
+        values: dict[str, Any] = {"broker_id": broker.broker_id, "error": str(error)}
+        if isinstance(error, TlsError):
+            self._log.error("brokers_refuse_each_other", **values, advice=_TLS_ADVICE)
+        elif isinstance(error, AuthenticationFailedError):
+            self._log.error("brokers_refuse_each_other", **values, advice=_LOGIN_ADVICE)
+        else:
+            self._log.warning("broker_not_watched", **values)
 
     async def _connect(self, broker: BrokerInfo, closed: asyncio.Event) -> ClientLink:
         return await self._dialer.open(broker, lambda _reason: closed.set())

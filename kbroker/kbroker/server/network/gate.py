@@ -47,7 +47,7 @@ class Gate:
         self.rules = Rules(
             acls if config.authorizer_class_name else None,
             [*split(config.super_users, ";"), *([f"User:{broker_user}"] if broker_user else [])],
-            Users(broker_user),
+            Users(broker_user, config.kafka_secrets.scram_users() if config.kafka_secrets else ()),
             Quotas(config.quota_window_size_seconds, config.controller_quota_window_num),
         )
         self.is_loaded = False
@@ -98,14 +98,14 @@ class Gate:
         pairs = secrets.passwords.items() if secrets else ()
         return {mechanism: users for (name, mechanism), users in pairs if name == listener.name}
 
-    def lets_all_replicate(self, listener: ListenerSecurity) -> bool:
-        """Return whether each client of a listener can act as a broker, if there are no ACLs.
-
-        That is so unless the brokers have an identity there that is known to be theirs.
-        """
-        config = self.config
-        is_known = config.super_users or (listener.mechanisms and config.sasl_inter_broker_user)
-        return not listener.authenticates or (listener == self._brokers_listener and not is_known)
+    def lets_replicate(self, listener: ListenerSecurity, user: str) -> bool:
+        """Return whether a client that is no super user can act as a broker without ACLs."""
+        secrets = self.config.kafka_secrets
+        if listener.mechanisms:
+            return bool(secrets and secrets.login and secrets.login[0] == user)
+        # Each broker can have its own certificate, so only super.users tells them from clients.
+        is_unknown = listener == self._brokers_listener and not self.config.super_users
+        return is_unknown or not listener.authenticates
 
     def on_loaded(self) -> None:
         """Note that the rules are read. The first call warns of states that lock everybody out."""
@@ -114,12 +114,19 @@ class Gate:
         self.is_loaded = True
         config, users, secrets = self.config, self.rules.users, self.config.kafka_secrets
         for each in self.listeners.values():
-            passwords = self._jaas_passwords(each)
-            has_users = users.passwords or users.stored or any(map(passwords.get, each.mechanisms))
+            has_plain = "PLAIN" in each.mechanisms and self._jaas_passwords(each).get("PLAIN")
+            has_initial = any(
+                mechanism in each.mechanisms and mechanism in users.iterations_of(user)
+                for user, mechanism in users.initial
+            )
+            has_users = users.passwords or users.stored or has_plain or has_initial
             if each.mechanisms and not has_users and "OAUTHBEARER" not in each.mechanisms:
                 advice = "set sasl.users.file, or run `duolog user set` at another listener"
                 self._log.warning("listener_without_users", listener=each.name, advice=advice)
         listener, login = self._brokers_listener, secrets.login if secrets else None
+        if self.rules.acls is None and listener.authenticates and self.lets_replicate(listener, ""):
+            advice = "put the principals of the brokers' certificates into super.users"
+            self._log.warning("clients_can_act_as_brokers", listener=listener.name, advice=advice)
         if config.sasl_inter_broker_user and listener.mechanisms:
             return
         advice, principal = "", f"User:{login[0] if login else 'ANONYMOUS'}"

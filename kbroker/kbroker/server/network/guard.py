@@ -121,7 +121,7 @@ class Guard:
         gate.end_login(self._address, self._link)
         on_denied = partial(_log_denial, gate, self._link.peer)
         self.rights = Rights(gate.rules, user, self._address, on_denied)
-        self.rights.may_replicate |= gate.lets_all_replicate(self._listener)
+        self.rights.may_replicate |= gate.lets_replicate(self._listener, user)
         self._link.endpoint.raise_limit(gate.config.socket_request_max_bytes)
 
     def mute(self, delay_ms: int) -> None:
@@ -239,6 +239,9 @@ def _log_denial(
     gate.counts["denied"] += 1
     if gate.log.omits("access_denied"):
         return
+    advice = {}
+    if operation == AclOperation.CLUSTER_ACTION:
+        advice["advice"] = "if this principal is a broker, add it to super.users of all brokers"
     gate.log.write(
         "warning",
         "access_denied",
@@ -246,4 +249,5 @@ def _log_denial(
         operation=kafka_name(operation),
         resource=one_line(f"{kafka_name(kind)}:{name}"),
         peer=peer,
+        **advice,
     )

@@ -1,0 +1,59 @@
+"""Checks the options that Kafka's scripts would pass to the JVM against the broker's settings."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final
+
+from duolog_runtime.jaas import FILE_SETTING
+from duolog_runtime.problems import Problems
+from duolog_runtime.properties import HIDDEN, may_protect, problem_of, written_name
+
+from .security_config import listener_security, split
+
+if TYPE_CHECKING:
+    from ..config import BrokerConfig
+
+_ALLOWED_URLS: Final = "org.apache.kafka.sasl.oauthbearer.allowed.urls"
+_OF_CLIENTS: Final = (
+    "javax.net.ssl.keystore",
+    "org.apache.kafka.sasl.oauthbearer.allowed.files",
+)
+_OFF: Final = {("zookeeper.sasl.client", "false"), ("zookeeper.sasl.enabled", "false")}
+
+
+def check_jvm_options(config: BrokerConfig, jvm: Mapping[str, str]) -> None:
+    """Raise ConfigError for each option that could protect Kafka and has no effect here."""
+    problems = Problems()
+    for name, value in jvm.items():
+        shown = written_name(name, value)
+        if problem := problem_of(value):
+            problems.add(problem)
+        elif name == _ALLOWED_URLS:
+            for each in listener_security(config).values():
+                url = each.sasl_oauthbearer_jwks_endpoint_url
+                is_allowed = "OAUTHBEARER" not in each.mechanisms or url in split(value)
+                rule = f"must contain the URL of the keys of the listener {each.name}"
+                problems.require(is_allowed or value == "*", shown, HIDDEN, rule)
+        elif name.startswith("javax.net.ssl.truststore"):
+            rule = "has no effect: use ssl.truststore.location, or the variable SSL_CERT_FILE"
+            problems.require(not _trusts_the_system(config), shown, HIDDEN, rule)
+        elif not name.startswith((FILE_SETTING, *_OF_CLIENTS)):
+            rule = "is an option of the JVM that may protect the broker: use kbroker's settings"
+            is_off = (name, value.lower()) in _OFF
+            problems.require(is_off or not may_protect(name), shown, HIDDEN, rule)
+    problems.check()
+
+
+def _trusts_the_system(config: BrokerConfig) -> bool:
+    """Return whether the broker opens a TLS connection for which it has no authorities."""
+    listeners = listener_security(config)
+    if (own := listeners.get(config.inter_broker_listener())) and own.has_tls:
+        from .security_files import tls_files
+
+        if not tls_files(config, own).has_authorities:
+            return True
+    urls = [each.sasl_oauthbearer_jwks_endpoint_url.lower() for each in listeners.values()]
+    return any(each.startswith("https:") for each in urls) or (
+        config.zookeeper_ssl_client_enable and not config.zookeeper_ssl_truststore_location
+    )

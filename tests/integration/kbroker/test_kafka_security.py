@@ -1,0 +1,176 @@
+"""Brokers that Kafka's settings secure: who can act as a broker, log in, or reach the metadata."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager, nullcontext
+from unittest.mock import Mock
+
+import pytest
+
+from duolog import Admin, AuthenticationFailedError, ZkClient
+from duolog_cluster.launch.node import Node
+from duolog_cluster.security.certificates import Authority
+from duolog_cluster.testing.cluster import Cluster
+from duolog_protocol.errors import SaslAuthRequiredError
+from kbroker.__main__ import serve
+from kbroker.server.network.gate import Gate
+from kbroker.settings.jaas_users import PLAIN_MODULE
+from kbroker.settings.kafka_config import SCRAM_USER, KafkaSettings
+from tests.harness.processes import free_ports
+from tests.harness.waits import until
+
+SASL = {"listeners": "SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms": "PLAIN"}
+JAAS = "listener.name.sasl_plaintext.plain.sasl.jaas.config"
+WITH_USERS = SASL | {JAAS: f'{PLAIN_MODULE} required user_a="1";'}
+WITH_LOGIN = SASL | {
+    JAAS: f'{PLAIN_MODULE} required username="k" password="1" user_k="1" user_a="1";',
+    "sasl.mechanism.inter.broker.protocol": "PLAIN",
+}
+ACLS = {"authorizer.class.name": "StandardAuthorizer"}
+
+
+def mutual_tls():
+    """Return the settings of a listener with an authority of its own."""
+    pem = Authority.create("ca")
+    key, mark, certificate = pem.issue("k", ["127.0.0.1"]).partition("-----BEGIN CERT")
+    return {
+        "listeners": "SSL://127.0.0.1:0",
+        "ssl.client.auth": "required",
+        "ssl.keystore.key": key,
+        "ssl.keystore.certificate.chain": mark + certificate,
+        "ssl.truststore.certificates": mark + pem.pem.partition(mark)[2],
+    }
+
+
+def events(method):
+    return [each.args[0] for each in method.call_args_list]
+
+
+@pytest.mark.parametrize(
+    ("given", "brokers", "warnings"),
+    [
+        (WITH_LOGIN, "k", []),
+        (WITH_LOGIN | {"super.users": "User:admin"}, "k", []),
+        (WITH_LOGIN | ACLS, "k", ["brokers_may_refuse_each_other"]),
+        (WITH_LOGIN | ACLS | {"super.users": "User:k"}, "k", []),
+        (WITH_USERS, "", ["brokers_may_refuse_each_other"]),
+        (SASL, "", ["listener_without_users", "brokers_may_refuse_each_other"]),
+        (mutual_tls(), "ak", ["clients_can_act_as_brokers"]),
+        (mutual_tls() | {"super.users": "User:CN=k"}, "", []),
+    ],
+)
+async def test_who_can_act_as_a_broker_and_the_warnings_of_the_start(given, brokers, warnings):
+    log = Mock()
+    gate = Gate(KafkaSettings(given).load(["--data", "/unused"], {}), Mock(), Mock(), log)
+    gate.on_loaded()
+    (listener,) = gate.listeners.values()
+    assert "".join(user for user in "ak" if gate.lets_replicate(listener, user)) == brokers
+    assert events(log.warning) == warnings
+    assert all(each.kwargs["advice"] for each in log.warning.call_args_list)
+
+
+def recorded_logs():
+    log = Mock()
+    log.bind.return_value = log
+    return Mock(**{"logger.return_value": log}), log
+
+
+@asynccontextmanager
+async def broker(cluster, data, given):
+    """Yield the address and the log of a broker."""
+    flags = ["--data", str(data), "--zookeeper", cluster.zookeeper]
+    config = KafkaSettings(given | {"connection.failed.authentication.delay.ms": "0"}).load(
+        flags, {}
+    )
+    (logs, log), stop, ports = recorded_logs(), asyncio.Event(), asyncio.Queue()
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(serve(config, logs, stop, lambda **at: ports.put_nowait(at["port"])))
+        try:
+            yield f"127.0.0.1:{await ports.get()}", log
+        finally:
+            stop.set()
+
+
+@pytest.mark.parametrize("word", ["truststore", "password"])
+async def test_brokers_that_refuse_each_other_log_the_remedy_without_any_topic(tmp_path, word):
+    other = WITH_LOGIN | {JAAS: WITH_LOGIN[JAAS].replace('"1"', '"2"')}
+    settings = (mutual_tls(), mutual_tls()) if word == "truststore" else (WITH_LOGIN, other)
+    async with (
+        Cluster(brokers=0) as cluster,
+        broker(cluster, tmp_path / "1", settings[0]) as first,
+        broker(cluster, tmp_path / "2", settings[1]) as second,
+    ):
+        for _, log in (first, second):
+            await until(lambda log=log: "brokers_refuse_each_other" in events(log.error))
+            assert word in log.error.call_args.kwargs["advice"]
+
+
+async def test_a_deleted_scram_user_of_the_settings_stays_deleted(tmp_path):
+    given = SASL | {"sasl.enabled.mechanisms": "SCRAM-SHA-512"}
+    given |= {SCRAM_USER + name: "1" for name in ("admin", "alice", "bob")}
+
+    def client(address, user, password="1"):
+        return Admin(
+            bootstrap_servers=address,
+            security_protocol="SASL_PLAINTEXT",
+            sasl_mechanism="SCRAM-SHA-512",
+            sasl_plain_username=user,
+            sasl_plain_password=password,
+        )
+
+    async with Cluster(brokers=0) as cluster:
+        async with (
+            broker(cluster, tmp_path, given) as (address, _),
+            client(address, "admin") as admin,
+        ):
+            assert [*await admin.describe_users()] == ["admin", "alice", "bob"]
+            await admin.set_password("bob", "2")
+            await admin.delete_user("alice")
+            await admin.delete_user("bob")
+        async with (
+            broker(cluster, tmp_path, given) as (address, _),
+            client(address, "admin") as admin,
+        ):
+            assert [*await admin.describe_users()] == ["admin"]
+            for user in ("alice", "bob"):
+                with pytest.raises(AuthenticationFailedError):
+                    await client(address, user).start()
+            await admin.set_password("alice", "3")
+            async with client(address, "alice", "3") as alice:
+                assert await alice.list_topics() == []
+
+
+@pytest.mark.parametrize("is_used", [False, True])
+async def test_the_passwords_that_an_earlier_release_copied_are_deleted(tmp_path, is_used):
+    (file := tmp_path / "jaas-users").write_text("a=1\n")
+    file.chmod(0o600)
+    given = SASL | ({"sasl.users.file": str(file)} if is_used else {})
+    async with Cluster(brokers=0) as cluster, broker(cluster, tmp_path, given):
+        assert file.exists() == is_used
+
+
+@pytest.mark.parametrize("has_port", [False, True])
+async def test_the_zkserver_of_a_secured_voter_admits_only_its_broker_or_warns(tmp_path, has_port):
+    *ports, client_port = free_ports(3)
+    voters = ",".join(f"{at}@127.0.0.1:{port}" for at, port in enumerate(ports))
+    (logs, log), stop, served = recorded_logs(), asyncio.Event(), asyncio.Queue()
+
+    async def serve_broker(config):
+        await serve(config, logs, stop, lambda **_: served.put_nowait(config.zookeeper))
+
+    async with asyncio.TaskGroup() as tasks:
+        for at in range(2):
+            given = {"node.id": str(at), "controller.quorum.voters": voters} | WITH_LOGIN
+            environ = {"ZKSERVER_PORT": str(client_port)} if has_port and at else {}
+            node = Node(KafkaSettings(given), ["--data", f"{tmp_path}/{at}"], environ)
+            tasks.create_task(node.serve(tasks, logs, serve_broker))
+        try:
+            for address in [await served.get(), await served.get()]:
+                is_open = has_port and address.endswith(f":{client_port}")
+                with nullcontext() if is_open else pytest.raises(SaslAuthRequiredError):
+                    async with ZkClient(address) as stranger:
+                        await stranger.create("/stranger")
+        finally:
+            stop.set()
+    assert events(log.warning).count("metadata_left_open") == 2 + has_port
