@@ -303,7 +303,7 @@ def test_tests_do_not_sleep() -> None:
     nap = re.compile(r"\btime\.sleep\b|\basyncio\.sleep\b(?!\(0\))")
     for path in tracked():
         if path.suffix == ".py" and "tests" in path.relative_to(ROOT).parts:
-            if path == Path(__file__) or path.parent.name in {"harness", "deploy"}:  # they poll
+            if path in (Path(__file__), ROOT / "tests/harness/waits.py"):
                 continue
             found = nap.search(path.read_text())
             assert found is None, f"{path.relative_to(ROOT)}: {found and found[0]}"

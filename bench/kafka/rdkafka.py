@@ -14,7 +14,9 @@ from typing import Any, Final
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
-from tests.harness.processes import NoFigureError, StartError, accepts, lines_of
+from tests.harness.ports import accepts
+from tests.harness.processes import NoFigureError, StartError, lines_of
+from tests.harness.waits import poll
 
 TOOL_S: Final = 300
 LINGER_MS: Final = 5
@@ -46,11 +48,9 @@ def delete_topic(port: int, name: str) -> None:
 def wait_for_brokers(port: int, count: int) -> None:
     """Wait until a broker knows `count` brokers. Raises StartError."""
     _wait_until_open(port)
-    admin, deadline = _admin(port), time.monotonic() + UP_S
-    while len(admin.list_topics(timeout=UP_S).brokers) < count:
-        if time.monotonic() > deadline:
-            raise StartError(f"the cluster has no {count} brokers after {UP_S} s")
-        time.sleep(0.01)
+    admin = _admin(port)
+    late = StartError(f"the cluster has no {count} brokers after {UP_S} s")
+    poll(lambda: len(admin.list_topics(timeout=UP_S).brokers) >= count, UP_S, lambda: late)
 
 
 def _admin(port: int) -> AdminClient:
@@ -117,11 +117,8 @@ def first_record_at(port: int, topic: str) -> float:
 
 
 def _wait_until_open(port: int) -> None:
-    deadline = time.monotonic() + UP_S
-    while not accepts(port):
-        if time.monotonic() > deadline:
-            raise StartError(f"port {port} did not open within {UP_S} s")
-        time.sleep(0.002)
+    late = StartError(f"port {port} did not open within {UP_S} s")
+    poll(lambda: accepts(port), UP_S, lambda: late, pause_s=0.002)
 
 
 def _producer(port: int) -> Producer:

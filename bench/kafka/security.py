@@ -26,7 +26,8 @@ from confluent_kafka.admin import (  # type: ignore[attr-defined]
     ResourceType,
 )
 from tests.harness.originals import KafkaNode, format_kafka
-from tests.harness.processes import Daemon, Process, free_ports, zkserver
+from tests.harness.ports import free_ports
+from tests.harness.processes import Daemon, Process, zkserver
 
 from duolog_cluster.security.files import ADMIN, SecurityFiles
 

@@ -28,6 +28,7 @@ from typing import Final, TypeVar
 from tests.harness.clusters import BrokerCluster, Kbroker
 from tests.harness.native import Batch, NativeClient
 from tests.harness.processes import NoFigureError
+from tests.harness.waits import poll
 
 from duolog import Admin, NewTopic, TopicPartition
 from duolog_protocol.batches.compression import Codec
@@ -207,11 +208,8 @@ class Operations:
 
     def until(self, what: str, holds: Callable[[], object]) -> None:
         """Wait for a condition. Raises NoFigureError."""
-        deadline = time.monotonic() + TIMEOUT_S
-        while not holds():
-            if time.monotonic() > deadline:
-                raise NoFigureError(f"no broker {what} after {TIMEOUT_S} s")
-            time.sleep(0.1)
+        late = NoFigureError(f"no broker {what} after {TIMEOUT_S} s")
+        poll(holds, TIMEOUT_S, lambda: late, pause_s=0.1)
 
     def until_serving(self, broker: Kbroker) -> None:
         """Wait until a broker that has started accepts records."""

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from tests.deploy.check_compose import CheckFailedError, docker, expect
 from tests.deploy.local_kubernetes import NETWORK, ControlPlane, Nodes, http_status, wait_until
+from tests.harness.waits import pause
 
 PROGRAMS: Final = "docker helm kubectl etcd kube-apiserver kube-controller-manager kube-scheduler"
 ROOT: Final = Path(__file__).resolve().parents[2]
@@ -173,7 +174,7 @@ def rolling_update(check: Check) -> Iterator[str]:
         lambda: [check.broker_status(3, e) for e in ("/ready", "/in-sync")] == [200, 503],
     )
     wait_until("the update of the zkservers", lambda: check.is_rolled_out("log-zkserver"))
-    time.sleep(10)
+    pause(10)  # the update must not stop another broker meanwhile
     expect("stopped brokers", check.stopped_brokers(), [3])
     expect("the budget refuses", "budget" in check.eviction_refusal("log-kbroker-1"), True)
     yield "the update and an eviction wait while the restarted broker is behind"

@@ -11,7 +11,6 @@ import json
 import os
 import re
 import secrets
-import socket
 import ssl
 import subprocess
 import threading
@@ -26,6 +25,8 @@ from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
 from duolog_cluster.security.certificates import Authority
 from tests.deploy.check_compose import CheckFailedError, docker, expect
+from tests.harness.ports import free_ports
+from tests.harness.waits import poll
 
 NETWORK: Final = "duolog-chart-check"
 SUBNET: Final = "10.231.77"
@@ -38,11 +39,7 @@ _CONTROLLERS: Final = "statefulset,disruption,serviceaccount,persistentvolume-bi
 
 def wait_until(what: str, holds: Callable[[], object]) -> None:
     """Raise CheckFailedError unless the condition becomes true in time."""
-    end = time.monotonic() + SECONDS
-    while not holds():
-        if time.monotonic() > end:
-            raise CheckFailedError(f"waited {SECONDS} s for {what}")
-        time.sleep(0.5)
+    poll(holds, SECONDS, lambda: CheckFailedError(f"waited {SECONDS} s for {what}"), pause_s=0.5)
 
 
 def http_status(url: str, timeout: float = 5) -> int:
@@ -52,11 +49,6 @@ def http_status(url: str, timeout: float = 5) -> int:
             return response.status
     except OSError as error:
         return getattr(error, "code", 0)
-
-
-def _free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return server.getsockname()[1]
 
 
 class ControlPlane:
@@ -71,7 +63,7 @@ class ControlPlane:
         users.write_text(f"{self._token},admin,admin,system:masters\n")
         tls = ssl.create_default_context(cadata=authority.certificate)
         self._opener = build_opener(ProxyHandler({}), HTTPSHandler(context=tls))
-        port, etcd = _free_port(), f"http://127.0.0.1:{_free_port()}"
+        port, etcd = free_ports(1)[0], f"http://127.0.0.1:{free_ports(1)[0]}"
         self._url = f"https://127.0.0.1:{port}"
         trusted = base64.b64encode(authority.certificate.encode()).decode()
         cluster = {"server": self._url, "certificate-authority-data": trusted}
@@ -85,7 +77,7 @@ class ControlPlane:
         self.kubeconfig.write_text(json.dumps(config))
         self._start(
             f"etcd --listen-client-urls={etcd} --advertise-client-urls={etcd} --unsafe-no-fsync "
-            f"--listen-peer-urls=http://127.0.0.1:{_free_port()}"
+            f"--listen-peer-urls=http://127.0.0.1:{free_ports(1)[0]}"
         )
         self._start(
             f"kube-apiserver --etcd-servers={etcd} --bind-address=127.0.0.1 --secure-port={port} "

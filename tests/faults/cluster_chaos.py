@@ -37,7 +37,6 @@ import shutil
 import signal
 import sys
 import tempfile
-import time
 import traceback
 from collections import Counter
 from collections.abc import Callable
@@ -60,7 +59,7 @@ from tests.checkers.broker_history import Commit, Delivery, History, LogRead, ch
 from tests.harness.clusters import SIZE, BrokerCluster, Kbroker
 from tests.harness.ensembles import free_places, zkserver_maker
 from tests.harness.processes import StartError
-from tests.harness.waits import wait
+from tests.harness.waits import until, wait
 from tests.sim.violation import Violation
 
 from .broker_clients import read_log, stop_client
@@ -336,11 +335,10 @@ class Round:
         await asyncio.to_thread(self._cluster.wait_until_in_sync)
 
     async def _until(self, what: str, is_done: Callable[[], bool]) -> None:
-        deadline = time.monotonic() + HEAL_S
-        while not is_done():
-            if time.monotonic() > deadline:
-                raise Violation(f"the {what} are missing after {HEAL_S:g} s: {self._progress()}")
-            await wait(0.05)
+        def late() -> Violation:
+            return Violation(f"the {what} are missing after {HEAL_S:g} s: {self._progress()}")
+
+        await until(is_done, HEAL_S, late, pause_s=0.05)
 
     def _progress(self) -> str:
         lines = [f"{e.name} in {e.topic}: {e.done_count} of {e.number}" for e in self._writers]

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final, Self
 
 from tests.harness.ensembles import Place
-from tests.harness.processes import free_ports
+from tests.harness.ports import free_ports
 
 Way = tuple[int, int]
 """Ids of the sending and the receiving server."""

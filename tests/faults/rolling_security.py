@@ -26,7 +26,7 @@ from duolog import (
 )
 from duolog.client_config import arguments_of
 from tests.harness.clusters import SIZE
-from tests.harness.processes import accepts
+from tests.harness.ports import accepts
 
 from .cluster_clients import create_user
 from .rolling import TOPIC, RollingCluster, main

@@ -31,7 +31,6 @@ from typing import Any, Final, NamedTuple
 from tests.checkers.zk_history import MASK, check_history
 from tests.checkers.zk_history import Violation as HistoryViolation
 from tests.checkers.zk_records import History, Logged, to_lines
-from tests.harness import apache_zookeeper as apache_support
 from tests.harness.ensembles import (
     Ensemble,
     Maker,
@@ -40,7 +39,9 @@ from tests.harness.ensembles import (
     free_places,
     zkserver_maker,
 )
+from tests.harness.originals import installed_zookeeper, zookeeper_problem
 from tests.harness.processes import StartError
+from tests.harness.waits import poll
 from tests.jute_support import WRITES
 from tests.oracle.zk.jute_client import Silence
 from tests.oracle.zk.logs import apache_log, has_gap, zkserver_log
@@ -184,11 +185,8 @@ def plan_of(kind: str, seed: str, servers: int | None) -> Plan:
 def maker_of(kind: str, plan: Plan) -> Maker:
     """Return a function that creates the servers of a round."""
     if kind == "apache":
-        classpath = apache_support.classpath()
-        assert classpath is not None, "ask `apache_support.problem` first"
         return apache_maker(
-            apache_support.java(),
-            classpath,
+            *installed_zookeeper(),
             settings=(
                 f"tickTime={TICK_MS}\ninitLimit=25\nsyncLimit=10\npreAllocSize=1024\n"
                 f"minSessionTimeout={MIN_TIMEOUT_MS}\nmaxSessionTimeout={MAX_TIMEOUT_MS}"
@@ -288,14 +286,15 @@ class Round:
             return history_of(clients)._replace(log=self._log(ensemble))
 
     def _await_writes(self, clients: list[ChaosClient]) -> None:
-        pause, deadline = threading.Event(), time.monotonic() + HEAL_S
-        while all(each.failure is None for each in clients):
-            count = sum(each.tape.successful_writes for each in clients)
-            if count >= LEAST_WRITES:
-                return
-            if time.monotonic() > deadline:
-                raise Violation(f"Progress: {count} writes succeeded, {LEAST_WRITES} are required")
-            pause.wait(RETRY_S)
+        def count() -> int:
+            return sum(each.tape.successful_writes for each in clients)
+
+        poll(
+            lambda: count() >= LEAST_WRITES or any(each.failure is not None for each in clients),
+            HEAL_S,
+            lambda: Violation(f"Progress: {count()} writes succeeded, {LEAST_WRITES} are required"),
+            pause_s=RETRY_S,
+        )
 
     def _await_end(self, clients: list[ChaosClient]) -> None:
         for client in clients:
@@ -445,7 +444,7 @@ def main() -> int:
         "--prove", action="store_true", help="also plant faults in the last history"
     )
     found = options.parse_args()
-    if found.server == "apache" and (problem := apache_support.problem()) is not None:
+    if found.server == "apache" and (problem := zookeeper_problem()) is not None:
         print(f"skipped: {problem}")
         return 0
     # Exit normally on SIGTERM, so that the servers are stopped and the disks are unmounted.

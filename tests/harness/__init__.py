@@ -1,4 +1,13 @@
-"""Starts servers and waits for them, for tests and benchmarks."""
+"""Starts servers and waits for them, for tests and benchmarks.
+
+    processes   a child process; zkserver and kbroker on any free port
+    originals   Apache ZooKeeper and Apache Kafka
+    ensembles   servers on fixed ports that can be killed, suspended and restarted
+    clusters    three zkservers and three brokers of that kind
+    ports, waits, downloads, documents
+
+Except `clusters`, these need only the standard library, because kazoo's environment imports them.
+"""
 
 from pathlib import Path
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -17,9 +16,19 @@ from typing import Any, Final, Self
 from duolog import Producer
 from duolog_protocol.broker.broker_messages import METADATA, MetadataRequest, MetadataResponse
 
-from .ensembles import NOT_SERVING, Ensemble, Glance, Place, Server, free_places, zkserver_maker
+from .ensembles import (
+    NOT_SERVING,
+    Ensemble,
+    Glance,
+    Place,
+    Server,
+    free_places,
+    leader_of,
+    zkserver_maker,
+)
 from .native import NativeClient
-from .processes import START_S, NoFigureError
+from .processes import START_S, NoFigureError, command_of
+from .waits import poll
 
 SIZE: Final = 3
 """Number of zkservers, of brokers, and of the replicas of a partition."""
@@ -44,9 +53,8 @@ class Kbroker(Server):
         """Return the command line."""
         zookeeper = ",".join(f"127.0.0.1:{each.client_port}" for each in self.seen)
         return [
-            *(self.python, "-m", "kbroker", "--port", str(self.port)),
-            *("--data", str(self.log_directory), "--broker-id", str(self.server_id)),
-            *("--zookeeper", zookeeper, *self._flags),
+            *command_of("kbroker", self.log_directory, self.port, self.python),
+            *("--broker-id", str(self.server_id), "--zookeeper", zookeeper, *self._flags),
         ]
 
     @property
@@ -76,6 +84,21 @@ class Kbroker(Server):
         if found is None or found.controller_id < 0:
             return NOT_SERVING
         return Glance("leader" if found.controller_id == self.server_id else "follower", 0)
+
+    def wait_until_in_sync(self, ids: set[int], partitions: int) -> None:
+        """Wait until this broker reports that the brokers `ids` are in sync. Raises StartError."""
+
+        def problem() -> str:
+            if not self.is_running:
+                raise self.problem("ended")
+            return _problem(self.metadata(), ids, partitions)
+
+        poll(
+            lambda: not problem(),
+            START_S,
+            lambda: self.problem(f"is not in sync: {problem()}"),
+            pause_s=_POLL_S,
+        )
 
 
 class BrokerCluster:
@@ -124,13 +147,7 @@ class BrokerCluster:
 
     def controller(self) -> Kbroker:
         """Return the controller. Raises StartError if there is none within `START_S`."""
-        deadline = time.monotonic() + START_S
-        while time.monotonic() < deadline:
-            for each in self.brokers:
-                if each.glance().mode == "leader":
-                    return each
-            time.sleep(_POLL_S)
-        raise self.brokers[0].problem("has no controller")
+        return leader_of(self.brokers, _POLL_S)
 
     def wait_until_in_sync(self, without: Kbroker | None = None, partitions: int = 0) -> None:
         """Wait until all brokers report a controller, leaders and full ISRs. Raises StartError.
@@ -138,13 +155,8 @@ class BrokerCluster:
         `without` is a broker that has failed. `partitions` is the minimum number of partitions.
         """
         live = [each for each in self.brokers if each is not without]
-        ids = {each.server_id for each in live}
-        deadline = time.monotonic() + START_S
         for each in live:
-            while problem := _problem(each.metadata(), ids, partitions):
-                if time.monotonic() > deadline or not each.is_running:
-                    raise each.problem(f"is not in sync: {problem}")
-                time.sleep(_POLL_S)
+            each.wait_until_in_sync({other.server_id for other in live}, partitions)
 
 
 def _problem(found: MetadataResponse | None, ids: set[int], partitions: int) -> str:

@@ -10,22 +10,19 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-import socket
 import sys
-import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self, TypeVar
 
 from .originals import zookeeper_command
-from .processes import START_S, Process, StartError, free_ports
+from .ports import ask, free_ports
+from .processes import START_S, Process, StartError, command_of
+from .waits import poll
 
-SERVING: Final = ("leader", "follower", "observer")
+SERVING: Final = ("leader", "follower", "observer", "standalone")
 ENSEMBLE_ID: Final = 1
-_POLL_S: Final = 0.005
-_WORD_S: Final = 2.0
-"""Timeout for a suspended server, which accepts connections but does not answer."""
 
 
 class Place(NamedTuple):
@@ -70,24 +67,11 @@ def zkserver_members(places: Sequence[Place]) -> str:
     )
 
 
-def ask(port: int, word: str, timeout_s: float = _WORD_S) -> str:
-    """Return the answer to a four-letter word; empty if there is none."""
-    answer = bytearray()
-    try:
-        with socket.create_connection(("127.0.0.1", port), timeout_s) as connection:
-            connection.sendall(word.encode())
-            while piece := connection.recv(65536):
-                answer += piece
-    except OSError:
-        return ""
-    return answer.decode(errors="replace")
-
-
 class Glance(NamedTuple):
     """The state that a serving server reports in `srvr`."""
 
     mode: str
-    """One of leader, follower, observer; empty while the server does not serve."""
+    """One of `SERVING`; empty while the server does not serve."""
     zxid: int
     """Zxid of the last applied transaction."""
 
@@ -101,13 +85,16 @@ NOT_SERVING: Final = Glance("", 0)
 
 
 class Server:
-    """A member of an ensemble. It can be stopped and started again with the same data."""
+    """A server on fixed ports. It can be stopped and started again with the same data."""
 
     name = ""
     """Kind of the server: `zkserver` or `apache`."""
 
     def __init__(self, place: Place, seen: Sequence[Place], directory: Path) -> None:
-        """`seen` contains the members with the addresses that this server must use for them."""
+        """`seen` contains the members with the addresses that this server must use for them.
+
+        It is empty for a standalone server.
+        """
         self.place = place
         self.seen = seen
         self.directory = directory
@@ -204,12 +191,11 @@ class Zkserver(Server):
 
     def command(self) -> list[str]:
         """Return the command line."""
-        return [
-            *(self.python, "-m", "zkserver", "--port", str(self.port)),
-            *("--data", str(self.log_directory), "--server-id", str(self.server_id)),
-            *("--ensemble-id", str(ENSEMBLE_ID), "--servers", zkserver_members(self.seen)),
-            *("--max-connections-per-address", "0", *self._flags),
-        ]
+        command = command_of("zkserver", self.log_directory, self.port, self.python)
+        if self.seen:
+            command += ["--server-id", str(self.server_id), "--ensemble-id", str(ENSEMBLE_ID)]
+            command += ["--servers", zkserver_members(self.seen)]
+        return [*command, "--max-connections-per-address", "0", *self._flags]
 
     @property
     def log_directory(self) -> Path:
@@ -245,7 +231,8 @@ class Apache(Server):
     def command(self) -> list[str]:
         """Write the configuration file and `myid`, and return the command line."""
         (self.directory / "data").mkdir(exist_ok=True)
-        (self.directory / "data" / "myid").write_text(f"{self.server_id}\n")
+        if self.seen:
+            (self.directory / "data" / "myid").write_text(f"{self.server_id}\n")
         return zookeeper_command(
             self._java,
             self._classpath,
@@ -261,6 +248,7 @@ class Apache(Server):
         return self.directory / "data" / "version-2"
 
 
+AnyServer = TypeVar("AnyServer", bound=Server)
 Maker = Callable[[Place, Sequence[Place], Path], Server]
 """Creates a server from its ports, the members as it must see them, and its directory."""
 
@@ -327,36 +315,41 @@ class Ensemble:
 
         With `equal`, also wait until all have the same zxid; there must be no writes meanwhile.
         """
-        deadline = time.monotonic() + timeout_s
-        while True:
-            glances = [each.glance() for each in self.servers]
-            modes = [each.mode for each in glances]
-            is_equal = not equal or len({each.zxid for each in glances}) == 1
-            if all(modes) and modes.count("leader") == 1 and is_equal:
-                return
+        glances: list[Glance] = []
+
+        def all_serve() -> bool:
+            glances[:] = [each.glance() for each in self.servers]
             for each in self.servers:
                 if not each.is_running:
                     raise each.problem("ended")
-            if time.monotonic() > deadline:
-                silent = [s for s, mode in zip(self.servers, modes, strict=True) if not mode]
-                late = (silent or self.servers)[0]
-                raise late.problem(f"does not serve after {timeout_s:g} s: {glances}")
-            time.sleep(_POLL_S)
+            modes = [each.mode for each in glances]
+            is_equal = not equal or len({each.zxid for each in glances}) == 1
+            return all(modes) and modes.count("leader") == 1 and is_equal
+
+        def late() -> StartError:
+            silent = [s for s, glance in zip(self.servers, glances, strict=True) if not glance.mode]
+            first = (silent or self.servers)[0]
+            return first.problem(f"does not serve after {timeout_s:g} s: {glances}")
+
+        poll(all_serve, timeout_s, late)
 
     def leader(self) -> Server:
         """Return the leader. Raises StartError if there is none within `START_S`."""
-        deadline = time.monotonic() + START_S
-        while True:
-            for each in self.servers:
-                if each.glance().mode == "leader":
-                    return each
-            if time.monotonic() > deadline:
-                raise self.servers[0].problem("has no leader")
-            time.sleep(_POLL_S)
+        return leader_of(self.servers)
 
     def followers(self) -> list[Server]:
         """Return the voting followers, ordered by server id."""
         return [each for each in self.servers if each.glance().mode == "follower"]
+
+
+def leader_of(servers: Sequence[AnyServer], pause_s: float = 0.005) -> AnyServer:
+    """Wait for the server with the mode `leader`. Raises StartError."""
+    return poll(
+        lambda: next((each for each in servers if each.glance().mode == "leader"), None),
+        START_S,
+        lambda: servers[0].problem("has no leader"),
+        pause_s=pause_s,
+    )
 
 
 def zkserver_maker(*flags: str) -> Maker:

@@ -24,6 +24,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.frames import Frame, FrameDecoder
 
 from .processes import NoFigureError
+from .waits import poll
 
 _U32: Final = struct.Struct(">I")
 TIMEOUT_S: Final = 30
@@ -113,14 +114,16 @@ class BatchClient(NativeClient):
         made = self.call(kb.CREATE_TOPICS, kb.CreateTopicsRequest([new], 10_000, False)).topics[0]
         if made.error_code != 0:
             raise WrongReplyError(f"topic {name}: {KafkaErrorCode(made.error_code).name}")
-        deadline = time.monotonic() + TOPIC_S
-        while True:
-            (stored,) = self.call(kb.PRODUCE, _produce(name, batch)).partitions
-            if stored.error_code == 0:
-                return batch.records_count
-            if time.monotonic() > deadline:
-                raise WrongReplyError(f"{name}: {KafkaErrorCode(stored.error_code).name}")
-            time.sleep(0.005)
+        codes: list[int] = []
+
+        def is_stored() -> bool:
+            codes.append(self.call(kb.PRODUCE, _produce(name, batch)).partitions[0].error_code)
+            return codes[-1] == 0
+
+        poll(
+            is_stored, TOPIC_S, lambda: WrongReplyError(f"{name}: {KafkaErrorCode(codes[-1]).name}")
+        )
+        return batch.records_count
 
     def push(self, topic: str, batch: Batch, times: int, offset: int) -> float:
         """Send a batch `times` times and return the seconds. The first one must get `offset`."""

@@ -1,7 +1,7 @@
 """Start the original systems for comparisons, and report which ones are missing.
 
-All paths come from arguments or environment variables; README.md describes the installation. There
-is no comparison with a system whose path is not given.
+Benchmarks take all paths from arguments or environment variables, as bench/README.md describes.
+Tests use the same variables for Apache ZooKeeper, or else the Debian package `zookeeper`.
 """
 
 from __future__ import annotations
@@ -9,18 +9,28 @@ from __future__ import annotations
 import argparse
 import os
 import shutil
-import socket
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from .processes import START_S, Process, StartError, accepts, free_ports, lines_of
+from .ports import accepts, ask, free_ports
+from .processes import START_S, Process, StartError, lines_of
 
 KAFKA_HEAP: Final = [
     *("-Xms1G", "-Xmx1G", "-server", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20"),
     "-XX:InitiatingHeapOccupancyPercent=35",
 ]
 """Flags from Kafka's own start script."""
+JAVA: Final = os.environ.get("JAVA", "java")
+ZOOKEEPER_JAR: Final = Path("/usr/share/java/zookeeper.jar")
+"""The jar of the Debian package. Its manifest names most of the jars that it needs."""
+CLIENT_CLASS_PATH: Final = ":".join(
+    [
+        *("/etc/zookeeper/conf", str(ZOOKEEPER_JAR)),
+        *(str(ZOOKEEPER_JAR.with_name(f"netty-{x}.jar")) for x in ("codec", "resolver")),  # for TLS
+    ]
+)
+_MAIN_CLASS: Final = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
 
 
 class Original(NamedTuple):
@@ -56,7 +66,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
             default=os.environ.get(each.variable),
             help=f"{each.help} (${each.variable})",
         )
-    parser.add_argument("--java", default=os.environ.get("JAVA", "java"), help="Java 17 or newer")
+    parser.add_argument("--java", default=JAVA, help="Java 17 or newer")
 
 
 def missing(arguments: argparse.Namespace, names: Sequence[str]) -> list[str]:
@@ -73,7 +83,25 @@ def missing(arguments: argparse.Namespace, names: Sequence[str]) -> list[str]:
     return found
 
 
-_MAIN_CLASS: Final = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+def zookeeper_problem() -> str | None:
+    """Return why tests cannot start Apache ZooKeeper, or None if they can."""
+    variable = ORIGINALS["zookeeper_classpath"].variable
+    if not os.environ.get(variable) and not ZOOKEEPER_JAR.exists():
+        return (
+            "Apache ZooKeeper is missing: install the Debian package zookeeper, or set "
+            f"{variable} to its class path"
+        )
+    return None if shutil.which(JAVA) else f"{JAVA} is missing: install Java 17, or set JAVA"
+
+
+def installed_zookeeper() -> tuple[str, str]:
+    """Return the command of Java and the class path of the server. Raises StartError."""
+    if problem := zookeeper_problem():
+        raise StartError(problem)
+    # Without a logger the server writes no log; the HTTP port needs the servlet API.
+    more = [str(ZOOKEEPER_JAR.with_name(f"{name}.jar")) for name in ("slf4j-simple", "servlet-api")]
+    given = os.environ.get(ORIGINALS["zookeeper_classpath"].variable)
+    return JAVA, given or ":".join([CLIENT_CLASS_PATH, *more])
 
 
 def zookeeper_command(
@@ -120,19 +148,7 @@ class ApacheZooKeeper(Process):
             java, classpath, directory, self.port, settings=settings, flags=flags
         )
         super().__init__(command, directory / "log")
-        try:
-            self.wait_for(self._is_ok)
-        except StartError:
-            self.stop()
-            raise
-
-    def _is_ok(self) -> bool:
-        try:
-            with socket.create_connection(("127.0.0.1", self.port), 0.5) as connection:
-                connection.sendall(b"ruok")
-                return connection.recv(16) == b"imok"
-        except OSError:
-            return False
+        self.wait_for(lambda: ask(self.port, "ruok", 0.5) == "imok")
 
 
 def format_kafka(java: str, libs: str, directory: Path, count: int) -> dict[int, Path]:
@@ -172,18 +188,16 @@ class KafkaNode(Process):
     to format its storage is not measured, which is in Kafka's favour.
     """
 
-    def __init__(self, java: str, libs: str, port: int, config: Path) -> None:
+    def __init__(
+        self, java: str, libs: str, port: int, config: Path, flags: Sequence[str] = KAFKA_HEAP
+    ) -> None:
         self.port = port
-        command = [java, *KAFKA_HEAP, "-cp", f"{libs}/*", "kafka.Kafka", str(config)]
+        command = [java, *flags, "-cp", f"{libs}/*", "kafka.Kafka", str(config)]
         super().__init__(command, config.with_name("log"))
 
-    def wait_until_open(self) -> None:
+    def wait_until_open(self, timeout_s: float = START_S) -> None:
         """Wait until the broker accepts connections. Raises StartError."""
-        try:
-            self.wait_for(lambda: accepts(self.port))
-        except StartError:
-            self.stop()
-            raise
+        self.wait_for(lambda: accepts(self.port), timeout_s)
 
 
 class ApacheKafka(KafkaNode):

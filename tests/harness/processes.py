@@ -1,4 +1,4 @@
-"""Processes under measurement: start, wait until they serve, measure CPU and memory, stop.
+"""Child processes: start, wait until they serve, measure CPU and memory, stop.
 
 Only processes that were started here are ended. Every wait has a time limit.
 """
@@ -8,9 +8,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import random
 import selectors
-import socket
 import subprocess
 import sys
 import time
@@ -19,10 +17,10 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self
 
+from .waits import poll
+
 START_S: Final = 60
 STOP_S: Final = 20
-PORTS: Final = range(10_000, 32_768)
-"""Range of the ports of servers, below the ports that the system assigns to connections."""
 
 
 class NoFigureError(Exception):
@@ -113,14 +111,20 @@ class Process:
         return self.first_line()
 
     def wait_for(self, serves: Callable[[], bool], timeout_s: float = START_S) -> None:
-        """Wait until `serves()` is true. Raises StartError."""
-        deadline = time.monotonic() + timeout_s
-        while not serves():
+        """Wait until `serves()` is true. Otherwise stop the process and raise StartError."""
+
+        def is_ready() -> bool:
+            if serves():
+                return True
             if self.popen.poll() is not None:
                 raise self.problem(f"ended with status {self.popen.returncode}")
-            if time.monotonic() > deadline:
-                raise self.problem(f"did not serve within {timeout_s} s")
-            time.sleep(0.005)
+            return False
+
+        try:
+            poll(is_ready, timeout_s, lambda: self.problem(f"did not serve within {timeout_s} s"))
+        except StartError:
+            self.stop()
+            raise
 
     def pin(self, cores: set[int]) -> None:
         """Restrict all threads of the process, and those it starts later, to `cores`."""
@@ -145,11 +149,16 @@ class Process:
         raise StartError(f"process {self.pid} has ended")
 
 
+def command_of(module: str, data: Path, port: int, python: str = sys.executable) -> list[str]:
+    """Return the command that starts zkserver or kbroker. `python` selects the release."""
+    return [python, "-P", "-m", module, "--port", str(port), "--data", str(data)]
+
+
 class Daemon(Process):
     """A daemon of duolog, which prints its address in its first line."""
 
     def __init__(self, module: str, data: Path, *more: str, python: str = sys.executable) -> None:
-        command = [python, "-m", module, "--port", "0", "--data", str(data), *more]
+        command = [*command_of(module, data, 0, python), *more]
         super().__init__(command, data.with_suffix(".log"), speaks=True)
         try:
             line = self.first_line()
@@ -170,34 +179,6 @@ def zkserver(data: Path, *more: str) -> Daemon:
 def kbroker(data: Path, zookeeper_port: int) -> Daemon:
     """Start a kbroker on any free port."""
     return Daemon("kbroker", data, "--zookeeper", f"127.0.0.1:{zookeeper_port}")
-
-
-def free_ports(count: int) -> list[int]:
-    """Return different free ports. Raises StartError.
-
-    They are outside the range that the system assigns to outgoing connections. While a server is
-    down, a connection attempt to its port could otherwise occupy that port, or connect to itself.
-    """
-    found: list[int] = []
-    rng = random.SystemRandom()
-    with contextlib.ExitStack() as held:
-        # Keep all ports open until the last one is chosen, so that they differ.
-        for _ in range(100 * count + 1):
-            if len(found) == count:
-                return found
-            port = rng.choice(PORTS)
-            probe = held.enter_context(socket.socket())
-            with contextlib.suppress(OSError):
-                probe.bind(("127.0.0.1", port))
-                found.append(port)
-    raise StartError(f"found no {count} free ports")
-
-
-def accepts(port: int) -> bool:
-    """Whether a process listens on `port`."""
-    with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), 0.5):
-        return True
-    return False
 
 
 def lines_of(

@@ -9,7 +9,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.compat.kafka.clients import NotRunError
+from tests.harness.downloads import NotRunError
 from tests.sim.violation import Violation
 
 from .mirroring import standby, to_kafka_and_back

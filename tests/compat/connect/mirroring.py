@@ -16,7 +16,7 @@ from confluent_kafka.admin import (
     NewTopic,
 )
 
-from tests.compat.kafka.clients import ROOT
+from tests.harness import ROOT
 from tests.harness.processes import Process
 from tests.oracle.kafka.servers import CURRENT, start_kafka, start_kbroker
 

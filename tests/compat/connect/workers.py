@@ -8,8 +8,8 @@ from contextlib import ExitStack, chdir
 from pathlib import Path
 from typing import Any
 
-from tests.compat.kafka.clients import ROOT
-from tests.harness.processes import free_ports
+from tests.harness import ROOT
+from tests.harness.ports import free_ports
 from tests.oracle.kafka.servers import start_kbroker
 
 from .programs import require, start, until

@@ -22,8 +22,10 @@ from pathlib import Path
 from typing import Final
 
 from duolog_cluster.launch.processes import Pair
+from tests.harness import ROOT
+from tests.harness.downloads import NotRunError
 
-from .clients import CLIENTS, ROOT, Client, NotRunError
+from .clients import CLIENTS, Client
 from .runs import Outcome, Run, run_client
 from .scenarios import NAMES, QUICK
 from .security import DENIED, SecuredBroker, expecting_denial

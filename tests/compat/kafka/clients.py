@@ -2,24 +2,16 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 import shutil
-import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-ROOT: Final = Path(__file__).resolve().parents[3]
+from tests.harness.downloads import maven, prepared, run
+
 PROGRAMS: Final = Path(__file__).parent / "programs"
-CACHE: Final = ROOT / ".kafka-clients"
-"""Directory with the downloaded clients; git ignores it."""
-FETCH_SECONDS: Final = 600
-
-
-class NotRunError(Exception):
-    """The client cannot be fetched or built on this machine."""
 
 
 class Client(NamedTuple):
@@ -29,34 +21,6 @@ class Client(NamedTuple):
     title: str
     prepare: Callable[[], list[str]]
     """Fetch and build what is missing, and return the command. Raises NotRunError."""
-
-
-def run(command: Sequence[str | Path], directory: Path) -> None:
-    """Run a command that fetches or builds something. Raises NotRunError."""
-    words = [str(each) for each in command]
-    try:
-        done = subprocess.run(
-            words, cwd=directory, capture_output=True, text=True, timeout=FETCH_SECONDS, check=False
-        )
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise NotRunError(f"{words[0]}: {error}") from error
-    if done.returncode:
-        lines = (done.stderr or done.stdout).strip().splitlines() or ["no output"]
-        raise NotRunError(f"`{' '.join(words)}` failed: {lines[-1][:200]}")
-
-
-def prepared(name: str, parts: Sequence[str], build: Callable[[Path], None]) -> Path:
-    """Return the client's folder in the cache; build it again if `parts` have changed."""
-    folder = CACHE / name
-    mark = folder / "ready"
-    wanted = hashlib.sha256("\0".join(parts).encode()).hexdigest()
-    if not mark.exists() or mark.read_text() != wanted:
-        print(f"{name}: fetching and building", flush=True)
-        folder.mkdir(parents=True, exist_ok=True)
-        mark.unlink(missing_ok=True)
-        build(folder)
-        mark.write_text(wanted)
-    return folder
 
 
 def installed(program: str) -> Callable[[], list[str]]:
@@ -79,12 +43,6 @@ def from_pypi(name: str, program: str, *requirements: str) -> Callable[[], list[
     return prepare
 
 
-POM: Final = """\
-<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
-<groupId>local</groupId><artifactId>clients</artifactId><version>1</version><dependencies>
-<dependency><groupId>org.apache.kafka</groupId><artifactId>{artifact}</artifactId>
-<version>{version}</version></dependency></dependencies></project>
-"""
 JAVA_3: Final = "3.9.1"
 JAVA_4: Final = "4.4.0"
 JVM: Final = ("java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
@@ -96,14 +54,10 @@ def java_program(name: str, artifact: str, version: str, *sources: Path) -> list
     Raises NotRunError.
     """
 
-    def fetch(folder: Path) -> None:
-        (folder / "pom.xml").write_text(POM.format(artifact=artifact, version=version))
-        run(["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=lib"], folder)
-
     def build(folder: Path) -> None:
         run(["javac", "-encoding", "UTF-8", "-cp", jars, "-d", ".", *sources], folder)
 
-    jars = f"{prepared(f'{artifact}-{version}', [POM], fetch)}/lib/*"
+    jars = str(maven(f"{artifact}-{version}", f"org.apache.kafka:{artifact}:{version}") / "*")
     classes = prepared(f"{name}-{version}", [each.read_text() for each in sources], build)
     return [*JVM, f"-Dclient.version={version}", "-cp", f"{jars}:{classes}", sources[0].stem]
 

@@ -16,20 +16,13 @@ from typing import Final, NamedTuple
 from confluent_kafka import Producer
 
 from duolog_cluster.launch.processes import Pair, kbroker
+from tests.harness.downloads import kafka_jars
 
-from .clients import JVM, prepared, run
+from .clients import JVM
 from .runs import Outcome
 
 VERSION: Final = "4.4.0"
 RUN_SECONDS: Final = 120
-POM: Final = """\
-<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
-<groupId>local</groupId><artifactId>tools</artifactId><version>1</version><dependencies>
-<dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId>
-<version>{version}</version></dependency>
-<dependency><groupId>org.apache.kafka</groupId><artifactId>kafka-tools</artifactId>
-<version>{version}</version></dependency></dependencies></project>
-"""
 TOPIC: Final = "tools"
 GROUP: Final = "tools-group"
 PERFORMANCE_TOPIC: Final = "tools-performance"
@@ -267,16 +260,9 @@ OFFLINE: Final = (
 """Tools that read the files of a broker that has stopped."""
 
 
-def class_path(version: str = VERSION) -> str:
+def class_path() -> str:
     """Fetch Apache Kafka with its tools and return the class path. Raises NotRunError."""
-    pom = POM.format(version=version)
-
-    def build(folder: Path) -> None:
-        (folder / "pom.xml").write_text(pom)
-        copy = ["dependency:copy-dependencies", "-DoutputDirectory=lib"]
-        run(["mvn", "-q", "-B", *copy], folder)
-
-    return f"{prepared(f'kafka-{version}', [pom], build)}/lib/*"
+    return f"{kafka_jars(VERSION)}/*"
 
 
 async def run_tools(pair: Pair, data: str) -> dict[str, Outcome]:

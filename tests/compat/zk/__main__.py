@@ -1,6 +1,6 @@
 """Compare zkserver with Apache ZooKeeper through clients written by others.
 
-    python -m tests.compat.zk           # transcripts, the model of Kafka, the guide's examples
+    python -m tests.compat.zk           # all parts
     python -m tests.compat.zk guide workload  # some of them
 
 kazoo's test suite has its own command, `python -m tests.compat.zk.kazoo`.
@@ -12,12 +12,13 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
-from . import guide, killed_import, transcripts, workload
+from . import guide, killed_import, transcripts, words, workload
 
 PARTS: Final[dict[str, Callable[[list[str]], int]]] = {
     "transcripts": transcripts.main,
     "workload": workload.main,
     "guide": guide.main,
+    "words": words.main,
     "import": killed_import.main,
 }
 

@@ -24,13 +24,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tests.harness import apache_zookeeper as apache_support
-from tests.harness import zk_servers as servers
+from tests.harness import ROOT
+from tests.harness.originals import ZOOKEEPER_JAR
 
-from . import shells
+from . import servers, shells
 from .kazoo import environment
 
-GUIDE: Final = servers.ROOT / "docs/use/point-your-zookeeper-program-at-zkserver.md"
+GUIDE: Final = ROOT / "docs/use/point-your-zookeeper-program-at-zkserver.md"
 PRINTED_ADDRESS: Final = "127.0.0.1:2181"
 SECONDS: Final = 300
 """Maximum duration of one command. The first build of a Go module is slow."""
@@ -96,7 +96,7 @@ def run_python(program: str, directory: Path) -> list[str]:
 def run_java(program: str, directory: Path) -> list[str]:
     """Run a single source file, which Java compiles."""
     (directory / "First.java").write_text(program)
-    return run_command(["java", "-cp", str(apache_support.JAR), "First.java"], directory)
+    return run_command(["java", "-cp", str(ZOOKEEPER_JAR), "First.java"], directory)
 
 
 def run_go(program: str, directory: Path) -> list[str]:
@@ -138,8 +138,8 @@ def lacks(language: str) -> str | None:
     for program in RUNNERS[language].programs:
         if shutil.which(program) is None:
             return f"no {program}"
-    if language == "java" and not apache_support.JAR.exists():
-        return f"no {apache_support.JAR}"
+    if language == "java" and not ZOOKEEPER_JAR.exists():
+        return f"no {ZOOKEEPER_JAR}"
     return None
 
 
@@ -162,7 +162,7 @@ def check_console(text: str) -> None:
         arguments = ["sh", "-c", f"{command.replace('zkCli.sh', str(shells.ZKCLI), 1)} 2>&1"]
         printed = [
             line
-            for line in run_command(arguments, servers.ROOT)
+            for line in run_command(arguments, ROOT)
             if line and not line.startswith(SHELL_NOISE)
         ]
         if printed != expected:

@@ -408,7 +408,7 @@ def catch_up(leader: Controller) -> None:
 
 def words(port: int) -> None:
     """Send the four-letter words that Kafka's scripts use."""
-    from tests.harness.zk_servers import ask
+    from tests.harness.ports import ask
 
     say("ruok", ask(port, "ruok"))
     say("srvr", "Mode: standalone" in ask(port, "srvr"))

@@ -26,14 +26,16 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from tests.harness import zk_servers as servers
+from tests.harness import ROOT
+
+from . import servers
 
 HERE: Final = Path(__file__).parent
 STANDALONE: Final = HERE / "kazoo-3.8-standalone.txt"
 ENSEMBLE: Final = HERE / "kazoo-3.8-ensemble.txt"
 EXCEPTIONS: Final = HERE / "kazoo-exceptions.txt"
 REQUIREMENTS: Final = HERE / "requirements.txt"
-ENVIRONMENT: Final = servers.ROOT / ".venv-kazoo"
+ENVIRONMENT: Final = ROOT / ".venv-kazoo"
 TEST_SECONDS: Final = 180
 """Maximum duration of a test, as in kazoo's own configuration."""
 QUICK: Final = (
@@ -102,7 +104,7 @@ class Runs:
             only = self._directory / f"only-{self._count}"
             only.write_text("\n".join(names) + "\n")
             command += ["--only", str(only)]
-        variables = {**os.environ, "PYTHONPATH": str(servers.ROOT), "COMPAT_PYTHON": sys.executable}
+        variables = {**os.environ, "PYTHONPATH": str(ROOT), "COMPAT_PYTHON": sys.executable}
         variables.pop("CI", None)  # if set, kazoo's suite waits longer and skips other tests
         subprocess.run(command, cwd=self._directory, env=variables, check=False)
         lines = outcomes.read_text().splitlines()

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from tests.harness.zk_servers import TLS_FILES, Server, Settings, ensemble, server
+from .servers import TLS_FILES, Server, Settings, ensemble, server
 
 # kazoo.testing.common imports these two to create certificates. This plugin uses existing files.
 for _name in ("OpenSSL", "jks"):

@@ -24,8 +24,11 @@ from typing import Any, Final
 from kazoo.client import KazooClient
 from kazoo.security import OPEN_ACL_UNSAFE, make_digest_acl
 
-from tests.harness import apache_zookeeper as apache_support
-from tests.harness.originals import ApacheZooKeeper
+from tests.harness.originals import (
+    ApacheZooKeeper,
+    installed_zookeeper,
+    zookeeper_problem,
+)
 from tests.harness.processes import zkserver
 
 IN_FLIGHT: Final = 200
@@ -97,7 +100,7 @@ def compare(directory: Path, rounds: int, rng: random.Random) -> bool:
 
     def apache() -> ApacheZooKeeper:
         settings = f"dataLogDir={directory}/logs\nsnapCount=700"
-        java, classpath = apache_support.java(), str(apache_support.classpath())
+        java, classpath = installed_zookeeper()
         return ApacheZooKeeper(java, classpath, directory, settings=settings)
 
     for number in range(rounds):
@@ -125,7 +128,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--rounds", type=int, default=3, help="number of kills")
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args(arguments)
-    if problem := apache_support.problem():
+    if problem := zookeeper_problem():
         print(problem)
         return 2
     logging.getLogger("kazoo").setLevel(logging.ERROR)  # lost connections are expected

@@ -17,8 +17,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from tests.harness.apache_zookeeper import CLIENT_CLASS_PATH
-from tests.harness.zk_servers import SASL_USERS, TLS_FILES, Server, key_store
+from tests.harness.originals import CLIENT_CLASS_PATH
+
+from .servers import SASL_USERS, TLS_FILES, Server, key_store
 
 ZKCLI: Final = Path("/usr/share/zookeeper/bin/zkCli.sh")
 CLI_MT: Final = Path("/usr/lib/zookeeper/bin/cli_mt")

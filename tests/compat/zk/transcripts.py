@@ -28,9 +28,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tests.harness import zk_servers as servers
+from tests.harness.ports import ask
 
-from . import shells
+from . import servers, shells
 from .masks import Masks
 
 SCRIPTS: Final = Path(__file__).with_name("scripts")
@@ -130,7 +130,7 @@ def _play_step(
 
 def zxid(server: servers.Server) -> int:
     """Return the last zxid of a server."""
-    found = re.search(r"Zxid: 0x([0-9a-f]+)", servers.ask(server.client_port, "srvr"))
+    found = re.search(r"Zxid: 0x([0-9a-f]+)", ask(server.client_port, "srvr"))
     return int(found[1], 16) if found else 0
 
 

@@ -16,8 +16,9 @@ import subprocess
 import sys
 from typing import Final
 
-from tests.harness import zk_servers as servers
+from tests.harness import ROOT
 
+from . import servers
 from .kazoo import environment
 
 SECONDS: Final = 300
@@ -28,8 +29,8 @@ def play(kind: str) -> tuple[int, list[str]]:
     with servers.server(kind) as server:
         ended = subprocess.run(
             [str(environment()), "-m", "tests.compat.zk.kafka_model", server.address],
-            cwd=servers.ROOT,
-            env={**os.environ, "PYTHONPATH": str(servers.ROOT)},
+            cwd=ROOT,
+            env={**os.environ, "PYTHONPATH": str(ROOT)},
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,

@@ -16,17 +16,20 @@ import os
 import shutil
 import sys
 import tempfile
-import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from tests.harness import apache_zookeeper as apache_support
-from tests.harness.ensembles import Ensemble, apache_maker, ask, free_places
-from tests.harness.originals import ApacheZooKeeper
+from tests.harness.ensembles import Ensemble, apache_maker, free_places
+from tests.harness.originals import (
+    ApacheZooKeeper,
+    installed_zookeeper,
+)
+from tests.harness.ports import ask
+from tests.harness.waits import poll
 from tests.jute_support import OPEN_ACL, Acl
-from tests.oracle.zk.apache import serves
 from tests.oracle.zk.jute_client import JuteConnection
+from tests.oracle.zk.servers import serves
 
 HERE = Path(__file__).resolve().parent
 SUPER = "super:secret"
@@ -92,12 +95,7 @@ class Client(JuteConnection):
 
 
 def until(condition: Callable[[], bool], what: str, seconds: float = 40) -> None:
-    pause = threading.Event()
-    for _ in range(int(seconds * 20)):
-        if condition():
-            return
-        pause.wait(0.05)
-    raise TimeoutError(what)
+    poll(condition, seconds, lambda: TimeoutError(what), pause_s=0.05)
 
 
 def flags_of(options: dict[str, str]) -> list[str]:
@@ -109,12 +107,6 @@ def flags_of(options: dict[str, str]) -> list[str]:
         **options,
     }
     return ["-Xmx128m", *(f"-D{name}={value}" for name, value in options.items())]
-
-
-def class_path() -> str:
-    found = apache_support.classpath()
-    assert found is not None, apache_support.problem()
-    return found
 
 
 def mixed(client: Client) -> None:
@@ -261,8 +253,7 @@ def standalone(name: str) -> None:
     with (
         tempfile.TemporaryDirectory() as folder,
         ApacheZooKeeper(
-            apache_support.java(),
-            class_path(),
+            *installed_zookeeper(),
             Path(folder),
             settings="tickTime=500",
             flags=tuple(flags_of(options)),
@@ -283,8 +274,7 @@ def standalone(name: str) -> None:
 def ensemble() -> None:
     """Three servers and a change of the leader, so that there are several epochs."""
     make = apache_maker(
-        apache_support.java(),
-        class_path(),
+        *installed_zookeeper(),
         settings="tickTime=500\ninitLimit=20\nsyncLimit=20",
         flags=flags_of({}),
     )

@@ -18,7 +18,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.compat.kafka.clients import NotRunError
+from tests.harness.downloads import NotRunError
 from tests.sim.violation import Violation
 
 from .programs import CLIENTS

@@ -10,7 +10,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
-from tests.compat.kafka.clients import JAVA_4, ROOT, java_program
+from tests.compat.kafka.clients import JAVA_4, java_program
+from tests.harness import ROOT
 from tests.sim.violation import Violation
 
 from . import FENCED_STATUS, STUCK_STATUS

@@ -22,7 +22,7 @@ import confluent_kafka
 
 from duolog import Admin, Consumer, NewTopic, Producer
 from duolog_cluster.launch.processes import Daemon, kbroker, zkserver
-from tests.harness.waits import wait
+from tests.harness.waits import until, wait
 from tests.sim.violation import Violation
 
 from . import GROUP, INPUT, OUTPUT, SESSION_TIMEOUT_MS, TRANSACTION_TIMEOUT_MS
@@ -257,11 +257,10 @@ def _listed(counts: Counter[str]) -> str:
 
 
 async def _until_none(late: Callable[[], Sequence[object]], kind: str) -> None:
-    end = time.monotonic() + PROGRESS_SECONDS
-    while late():
-        if time.monotonic() > end:
-            raise Violation(f"no progress: {kind} {late()} lack output after {PROGRESS_SECONDS} s")
-        await wait(0.05)
+    def violation() -> Violation:
+        return Violation(f"no progress: {kind} {late()} lack output after {PROGRESS_SECONDS} s")
+
+    await until(lambda: not late(), PROGRESS_SECONDS, violation, pause_s=0.05)
 
 
 def _read_all(servers: str, isolation_level: str) -> list[Output]:

@@ -12,7 +12,7 @@ from duolog import Producer, ZkClient
 from duolog_cluster.launch import node
 from duolog_protocol.errors import ConfigError
 from kbroker.settings.kafka_config import KafkaSettings
-from tests.harness.processes import free_ports
+from tests.harness.ports import free_ports
 from tests.harness.waits import until
 
 from .process_support import in_background, pairs

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from multiprocessing.connection import wait
 from pathlib import Path
 
 import pytest
+
+from tests.harness.waits import poll
 
 from .process_support import SECONDS, is_alive, ready, started
 
@@ -36,13 +36,6 @@ def address(tmp_path: Path) -> Iterator[str]:
         yield ready(process)["bootstrap_servers"]
         process.send_signal(signal.SIGINT)
         process.communicate(timeout=SECONDS)
-
-
-def until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + SECONDS
-    while not condition():
-        assert time.monotonic() < deadline
-        os.sched_yield()
 
 
 def test_ctrl_c_while_the_command_is_loaded() -> None:
@@ -98,4 +91,4 @@ def test_no_daemon_outlives_a_killed_up(tmp_path: Path) -> None:
         pids = ready(process)["pids"].values()
         assert len(pids) == 4 and all(is_alive(pid) for pid in pids)
         process.kill()
-        until(lambda: not any(is_alive(pid) for pid in pids))
+        poll(lambda: not any(is_alive(pid) for pid in pids), SECONDS)

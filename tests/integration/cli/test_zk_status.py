@@ -17,7 +17,7 @@ from duolog_cluster.cli.zk.status import look
 from duolog_cluster.operations.zk_words import Reach, state_of
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.zk.txns import LEVEL_LAST
-from tests.harness import zk_servers as servers
+from tests.compat.zk import servers
 from tests.harness.waits import until
 
 SECONDS = 60

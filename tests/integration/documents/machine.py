@@ -3,33 +3,19 @@
 from __future__ import annotations
 
 import os
-import random
 import re
 import signal
-import socket
 import subprocess
 import sys
-from collections.abc import Collection, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from tests.harness.documents import blocks, commands
+from tests.harness.ports import free_prefixes
 
 SECONDS = 90
 PROGRAMS = {"zkserver": "zkserver", "kbroker": "kbroker", "duolog": "duolog_cluster"}
-
-
-def free_prefix(taken: Collection[str]) -> str:
-    """Return the first digits of ten ports that differ only in the last digit. Five are free."""
-    rng = random.SystemRandom()
-    while True:
-        prefix = str(rng.randrange(1_000, 3_276))
-        with ExitStack() as stack, suppress(OSError):
-            for digit in range(5):
-                probe = stack.enter_context(socket.socket())
-                probe.bind(("127.0.0.1", int(f"{prefix}{digit}")))
-            if prefix not in taken:
-                return prefix
 
 
 class Machine:
@@ -39,9 +25,7 @@ class Machine:
         """`prefixes` are the first digits of the document's ports. One digit or `$` follows."""
         self.directory = directory
         self._document = document.read_text()
-        self.prefixes: dict[str, str] = {}
-        for each in prefixes:
-            self.prefixes[each] = free_prefix(self.prefixes.values())
+        self.prefixes = dict(zip(prefixes, free_prefixes(len(prefixes)), strict=True))
         (directory / "bin").mkdir()
         for name, module in PROGRAMS.items():
             shim = directory / "bin" / name

@@ -1,6 +1,6 @@
 """The monitoring interfaces of a running zkserver: four-letter words, metrics, commands, health.
 
-The expected formats are those of Apache ZooKeeper 3.8.0, as printed by `compare_words`.
+The expected formats are those of Apache ZooKeeper 3.8.0, as `tests.compat.zk.words` prints them.
 """
 
 from __future__ import annotations

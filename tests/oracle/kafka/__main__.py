@@ -18,7 +18,7 @@ from pathlib import Path
 
 import uvloop
 
-from tests.compat.kafka.clients import NotRunError
+from tests.harness.downloads import NotRunError
 from tests.harness.processes import StartError
 
 from . import faults

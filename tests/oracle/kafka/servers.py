@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import json
 import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-from tests.compat.kafka.tools import class_path
-from tests.harness.originals import format_kafka
-from tests.harness.processes import Process, accepts, free_ports
+from tests.harness.downloads import kafka_jars
+from tests.harness.originals import KafkaNode, format_kafka
+from tests.harness.ports import free_ports
+from tests.harness.processes import Daemon, Process
 
 from .wire import PASSWORD
 
@@ -58,13 +58,13 @@ KAFKA_SETTINGS = {
     "log.cleaner.dedupe.buffer.size": 2_000_000,
     "broker.session.timeout.ms": 600_000,
 }
-JVM = ["java", "-Xms1G", "-Xmx1G", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+JVM = ["-Xms1G", "-Xmx1G", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
 
 
 def start_kafka(stack: ExitStack, directory: Path, version: str, is_secure: bool) -> int:
     """Fetch and start Apache Kafka, and return its port."""
-    path = class_path(version)
-    port, config = format_kafka("java", path.removesuffix("/*"), directory / version, 1).popitem()
+    libs = str(kafka_jars(version))
+    port, config = format_kafka("java", libs, directory / version, 1).popitem()
     text, settings = config.read_text(), SETTINGS | KAFKA_SETTINGS
     if version == OLD:  # its preview of share groups has other limits
         settings = {name: value for name, value in settings.items() if "share." not in name}
@@ -77,9 +77,9 @@ def start_kafka(stack: ExitStack, directory: Path, version: str, is_secure: bool
         protocols = "CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT"
         settings["listener.security.protocol.map"] = protocols
     config.write_text(text + "".join(f"{name}={value}\n" for name, value in settings.items()))
-    process = Process([*JVM, "-cp", path, "kafka.Kafka", str(config)], config.with_name("log"))
+    process = KafkaNode("java", libs, port, config, JVM)
     stack.callback(process.kill)
-    process.wait_for(lambda: accepts(port), START_SECONDS)
+    process.wait_until_open(START_SECONDS)
     return port
 
 
@@ -90,13 +90,12 @@ def start_kbroker(
     python = str(checkout / ".venv/bin/python") if checkout else sys.executable
 
     def start(module: str, settings: dict[str, object]) -> tuple[int, Process]:
-        command = [python, "-P", "-m", module, "--data", str(directory / module)]
-        command += [f"--{name.replace('.', '-')}={value}" for name, value in settings.items()]
-        process = Process(command, directory / f"{module}.log", speaks=True)
+        flags = [f"--{name.replace('.', '-')}={value}" for name, value in settings.items()]
+        process = Daemon(module, directory / module, *flags, python=python)
         stack.callback(process.kill)
-        return json.loads(process.first_line(START_SECONDS))["port"], process
+        return process.port, process
 
-    zk_port, _ = start("zkserver", {"port": 0})
+    zk_port, _ = start("zkserver", {})
     settings = {"zookeeper": f"127.0.0.1:{zk_port}", "broker.id": BROKER_ID, "log.level": "error"}
     settings["durability"] = "replicated"  # as in Kafka, records with acks=0 are visible at once
     (port,) = free_ports(1)

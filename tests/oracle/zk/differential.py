@@ -16,13 +16,12 @@ import sys
 import time
 from typing import Any, Final
 
-from tests.harness import apache_zookeeper as apache_support
+from tests.harness.originals import zookeeper_problem
 
 from . import known
-from .apache import Apache
-from .ours import Ours
 from .pair import Difference, Pair, Start
 from .programs import Generator, Step
+from .servers import Apache, Ours
 
 PROGRAM_OPERATIONS: Final = 400
 MAX_SHRINK_RUNS: Final = 250
@@ -42,7 +41,7 @@ def main() -> int:
     options.add_argument("--ours", choices=sorted(STARTS), default="zkserver")
     options.add_argument("--keep-going", action="store_true", help="continue after a difference")
     found = options.parse_args()
-    problem = apache_support.problem()
+    problem = zookeeper_problem()
     if problem is not None:
         print(problem)
         return 2

@@ -7,21 +7,20 @@ from pathlib import Path
 import pytest
 
 from tests.checkers.zk_history import check_history
-from tests.harness import apache_zookeeper as apache_support
+from tests.harness.originals import zookeeper_problem
 
-from .apache import Apache
 from .differential import program_of
 from .known import KNOWN_DIFFERENCES, NOT_GENERATED
 from .normal import Normaliser
-from .ours import Ours
 from .pair import Pair, batches
 from .programs import ALONE
 from .recorder import record_server
+from .servers import Apache, Ours
 
 PROGRAMS = 6
 needs_apache = pytest.mark.skipif(
-    apache_support.problem() is not None,
-    reason=apache_support.problem() or "Apache ZooKeeper is installed",
+    zookeeper_problem() is not None,
+    reason=zookeeper_problem() or "Apache ZooKeeper is installed",
 )
 
 

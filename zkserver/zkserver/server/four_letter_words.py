@@ -1,7 +1,7 @@
 """The answers to four-letter words, in the formats that monitoring tools and kazoo parse.
 
 `max_listed` limits all lists; incomplete ones end with a note. The formats were compared with
-Apache ZooKeeper 3.8.0 by `tests/integration/zkserver/compare_words.py`. Source:
+Apache ZooKeeper 3.8.0 by `tests/compat/zk/words.py`. Source:
 `org.apache.zookeeper.server.command`.
 """
 

@@ -1,13 +1,15 @@
-"""Start Apache ZooKeeper with the settings of the comparison."""
+"""Start Apache ZooKeeper and zkserver with the settings of the comparison."""
 
 from __future__ import annotations
 
 import contextlib
 from pathlib import Path
 
-from tests.harness import apache_zookeeper as apache_support
-from tests.harness.originals import ApacheZooKeeper
-from tests.harness.processes import StartError
+from tests.harness.originals import (
+    ApacheZooKeeper,
+    installed_zookeeper,
+)
+from tests.harness.processes import Daemon
 
 from .jute_client import Closed, JuteConnection, Silence
 from .settings import MAX_BUFFER, MAX_TIMEOUT_MS, MIN_TIMEOUT_MS, SUPER_DIGEST, TICK_MS
@@ -32,12 +34,9 @@ class Apache(ApacheZooKeeper):
     name = "apache"
 
     def __init__(self, directory: Path, *, reaper_interval_ms: int = 3_600_000) -> None:
-        classpath = apache_support.classpath()
-        assert classpath is not None, apache_support.problem()
         self.directory = directory
         super().__init__(
-            apache_support.java(),
-            classpath,
+            *installed_zookeeper(),
             directory,
             settings=(
                 f"tickTime={TICK_MS}\nminSessionTimeout={MIN_TIMEOUT_MS}\n"
@@ -52,13 +51,35 @@ class Apache(ApacheZooKeeper):
                 f"-Dzookeeper.DigestAuthenticationProvider.superDigest={SUPER_DIGEST}",
             ),
         )
-        try:
-            self.wait_for(lambda: serves(self.port))
-        except StartError:
-            self.stop()
-            raise
+        self.wait_for(lambda: serves(self.port))
 
     @property
     def log_directory(self) -> Path:
         """Directory of the transaction logs."""
         return self.directory / "data" / "version-2"
+
+
+class Ours(Daemon):
+    """A zkserver process on any free port."""
+
+    name = "zkserver"
+
+    def __init__(self, directory: Path, *, reap_interval_ms: int = 3_600_000) -> None:
+        directory.parent.mkdir(parents=True, exist_ok=True)
+        self.directory = directory
+        super().__init__(
+            "zkserver",
+            directory,
+            *("--tick-ms", str(TICK_MS)),
+            *("--min-session-timeout-ms", str(MIN_TIMEOUT_MS)),
+            *("--max-session-timeout-ms", str(MAX_TIMEOUT_MS)),
+            *("--max-connections-per-address", "0"),
+            *("--jute-max-frame-bytes", str(MAX_BUFFER)),
+            *("--super-digests", SUPER_DIGEST),
+            *("--reap-interval-ms", str(reap_interval_ms)),
+        )
+
+    @property
+    def log_directory(self) -> Path:
+        """Directory of the transaction log."""
+        return self.directory

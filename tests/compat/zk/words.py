@@ -1,6 +1,6 @@
 """Compare what Apache ZooKeeper and zkserver report to operators.
 
-    python -m tests.integration.zkserver.compare_words [WORD-OR-COMMAND ...]
+    python -m tests.compat.zk.words [WORD-OR-COMMAND ...]
 
 Both servers get the same sessions, ephemeral znodes and watches. The program then queries every
 four-letter word and every command of both, masks numbers, addresses, dates and file paths, and
@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import os
 import re
 import shutil
 import struct
@@ -30,8 +29,11 @@ from typing import Any
 from duolog import ZkClient
 from duolog_cluster.launch.processes import zkserver
 from duolog_cluster.launch.zk_members import free_ports
-from tests.harness import apache_zookeeper as apache_support
-from tests.harness.originals import ApacheZooKeeper
+from tests.harness.originals import (
+    ApacheZooKeeper,
+    installed_zookeeper,
+    zookeeper_problem,
+)
 from tests.jute_support import OPEN_ACL, JuteClient
 from zkserver.config import FOUR_LETTER_WORDS
 from zkserver.server.commands import COMMANDS
@@ -80,12 +82,9 @@ async def fill_ours(port: int, stack: contextlib.AsyncExitStack) -> None:
 @contextlib.asynccontextmanager
 async def zookeeper(directory: str) -> AsyncIterator[tuple[int, int]]:
     """Run Apache ZooKeeper and yield its client port and its HTTP port."""
-    classpath = apache_support.classpath()
-    assert classpath is not None, apache_support.problem()
     (http_port,) = free_ports(1)
     with ApacheZooKeeper(
-        apache_support.java(),
-        classpath,
+        *installed_zookeeper(),
         Path(directory) / "zookeeper",
         settings=(
             f"admin.enableServer=true\nadmin.serverAddress=127.0.0.1\nadmin.serverPort={http_port}"
@@ -160,8 +159,8 @@ def keys(value: Any) -> Any:
     return type(value).__name__
 
 
-async def main(wanted: list[str]) -> int:
-    problem = apache_support.problem()
+async def compare(wanted: list[str]) -> int:
+    problem = zookeeper_problem()
     if problem is not None:
         print(problem, file=sys.stderr)
         return 2
@@ -195,7 +194,9 @@ async def main(wanted: list[str]) -> int:
     return 1 if differing else 0
 
 
+def main(wanted: list[str]) -> int:
+    return asyncio.run(compare(wanted))
+
+
 if __name__ == "__main__":
-    roots = ("protocol", "runtime", "client", "zkserver", "cluster")
-    os.environ.setdefault("PYTHONPATH", os.pathsep.join(roots))
-    sys.exit(asyncio.run(main(sys.argv[1:])))
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,74 @@
+"""Fetches and builds other projects' programs, and keeps them in a cache."""
+
+from __future__ import annotations
+
+import hashlib
+import subprocess
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from tests.harness import ROOT
+
+CACHE: Final = ROOT / ".kafka-clients"
+"""Directory with the downloaded programs; git ignores it."""
+FETCH_SECONDS: Final = 600
+
+
+class NotRunError(Exception):
+    """A program cannot be fetched or built on this machine."""
+
+
+def run(command: Sequence[str | Path], directory: Path) -> None:
+    """Run a command that fetches or builds something. Raises NotRunError."""
+    words = [str(each) for each in command]
+    try:
+        done = subprocess.run(
+            words, cwd=directory, capture_output=True, text=True, timeout=FETCH_SECONDS, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise NotRunError(f"{words[0]}: {error}") from error
+    if done.returncode:
+        lines = (done.stderr or done.stdout).strip().splitlines() or ["no output"]
+        raise NotRunError(f"`{' '.join(words)}` failed: {lines[-1][:200]}")
+
+
+def prepared(name: str, parts: Sequence[str], build: Callable[[Path], None]) -> Path:
+    """Return a program's folder in the cache; build it again if `parts` have changed."""
+    folder = CACHE / name
+    mark = folder / "ready"
+    wanted = hashlib.sha256("\0".join(parts).encode()).hexdigest()
+    if not mark.exists() or mark.read_text() != wanted:
+        print(f"{name}: fetching and building", flush=True)
+        folder.mkdir(parents=True, exist_ok=True)
+        mark.unlink(missing_ok=True)
+        build(folder)
+        mark.write_text(wanted)
+    return folder
+
+
+def maven(name: str, *artifacts: str) -> Path:
+    """Return a folder with the jars of `GROUP:ARTIFACT:VERSION` and its dependencies.
+
+    Raises NotRunError.
+    """
+    dependency = "<groupId>{}</groupId><artifactId>{}</artifactId><version>{}</version>"
+    pom = (
+        '<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>'
+        + dependency.format("local", "jars", 1)
+        + "<dependencies>"
+        + "".join(f"<dependency>{dependency.format(*x.split(':'))}</dependency>" for x in artifacts)
+        + "</dependencies></project>"
+    )
+
+    def fetch(folder: Path) -> None:
+        (folder / "pom.xml").write_text(pom)
+        run(["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=lib"], folder)
+
+    return prepared(name, [pom], fetch) / "lib"
+
+
+def kafka_jars(version: str) -> Path:
+    """Return the folder with the jars of Apache Kafka and its tools. Raises NotRunError."""
+    artifacts = [f"org.apache.kafka:{name}:{version}" for name in ("kafka_2.13", "kafka-tools")]
+    return maven(f"kafka-{version}", *artifacts)
