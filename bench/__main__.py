@@ -3,7 +3,7 @@
     python -m bench [NAME ...] [common options]
 
 Without a NAME, all benchmarks run. The common options are --pairs, --scratch and the paths of the
-original systems (README.md). `python -m bench.NAME --help` lists all options of a script.
+original systems (README.md). A script lists all its options: `python -m bench.zk.scale --help`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from .kafka import (
     failover,
     group_assignment,
     group_join,
-    group_test,
     kafka_clients,
     producer,
     replication,
@@ -31,7 +30,6 @@ from .kafka import (
     stalls,
     transactions,
 )
-from .zk import compatible as zk_compatible
 from .zk import ensemble as zk_ensemble
 from .zk import outage as zk_outage
 from .zk import scale as zk_scale
@@ -40,7 +38,6 @@ from .zk import throughput as zk_throughput
 
 CLAIMS: Final[dict[str, Callable[[list[str]], int]]] = {
     "zk_throughput": zk_throughput.main,
-    "zk_compatible": zk_compatible.main,
     "zk_scale": zk_scale.main,
     "zk_ensemble": zk_ensemble.main,
     "zk_outage": zk_outage.main,
@@ -52,7 +49,6 @@ CLAIMS: Final[dict[str, Callable[[list[str]], int]]] = {
     "compaction": compaction.main,
     "group_assignment": group_assignment.main,
     "group_join": group_join.main,
-    "group_test": group_test.main,
     "transactions": transactions.main,
     "shares": shares.main,
     "replication": replication.main,

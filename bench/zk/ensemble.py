@@ -1,12 +1,12 @@
 """Claim: an ensemble of three zkservers is faster and smaller than one of Apache ZooKeeper.
 
-    python -m bench.zk.ensemble --zookeeper-classpath CLASSPATH --zkload PROGRAM
+    python -m bench.zk.ensemble --zookeeper-classpath CLASSPATH
 
 All servers run on one machine, with 8 connections × 64 outstanding requests to one server and
 znodes of 100 bytes. Compared with a warm Apache ZooKeeper: get through a follower ≥ 4 ×, durable
 set through the leader ≥ 1 × and through a follower ≥ 1 ×, and ≤ 0.6 × the time from exec of all
 three servers to the first read from each. Idle after the start, the largest server uses ≤ 55 MB of
-resident memory. `zkload` checks every reply.
+resident memory. Both get ZooKeeper's protocol, and every reply is checked.
 """
 
 from __future__ import annotations
@@ -23,20 +23,19 @@ from typing import Final
 from tests.harness.ensembles import Ensemble, Maker, apache_maker, free_places, zkserver_maker
 
 from ..common.session import Figures, Measure, Session, Wanted, claim, parser
+from . import generator, sessions
 from .generator import GeneratorError
-from .zkload import zkload
+from .plan import Jute, Kind
 
-NAMES: Final = ["zookeeper_classpath", "zkload"]
+NAMES: Final = ["zookeeper_classpath"]
 SERVERS: Final = 3
 SETTLE_S: Final = 3
-MIX: Final = "get=80,set=20"
 
 
 class Side:
     """One of the two ensembles."""
 
-    def __init__(self, program: str, ensemble: Ensemble, seconds: float) -> None:
-        self._program = program
+    def __init__(self, ensemble: Ensemble, seconds: float) -> None:
         self._seconds = seconds
         self.ensemble = ensemble
 
@@ -44,10 +43,10 @@ class Side:
         """Measure operations per second through a follower and through the leader."""
         leader, follower = self.ensemble.leader(), self.ensemble.followers()[0]
         found = {
-            "get_follower": self._rate("get", follower.port, self._seconds),
-            "set_leader": self._rate("set", leader.port, self._seconds),
-            "set_follower": self._rate("set", follower.port, self._seconds),
-            "get_leader": self._rate("get", leader.port, self._seconds),
+            "get_follower": self._rate({Kind.GET: 1}, follower.port, self._seconds),
+            "set_leader": self._rate({Kind.SET: 1}, leader.port, self._seconds),
+            "set_follower": self._rate({Kind.SET: 1}, follower.port, self._seconds),
+            "get_leader": self._rate({Kind.GET: 1}, leader.port, self._seconds),
         }
         found["loaded_mb"] = largest_mb(self.ensemble)
         if self.ensemble.leader() is not leader:
@@ -57,12 +56,10 @@ class Side:
     def warm(self, seconds: float) -> None:
         """Load every server until its JIT has compiled the main code."""
         for each in self.ensemble.servers:
-            self._rate(MIX, each.port, seconds / len(self.ensemble.servers))
+            self._rate(generator.MIXED, each.port, seconds / len(self.ensemble.servers))
 
-    def _rate(self, mix: str, port: int, seconds: float) -> float:
-        words = ("-c", "8", "-o", "64", "-m", mix, "-s", "100")
-        duration = ("-w", str(seconds / 3), "-d", str(seconds))
-        found = zkload(self._program, port, "bench", *words, *duration, timeout_s=seconds + 60)
+    def _rate(self, mix: dict[Kind, int], port: int, seconds: float) -> float:
+        found = generator.run(port, Jute(), mix, seconds=seconds, warmup_s=seconds / 3)
         rate: float = found["ops_s"]
         return rate
 
@@ -72,19 +69,16 @@ def largest_mb(ensemble: Ensemble) -> float:
     return max(each.process.rss_mb() for each in ensemble.servers if each.process is not None)
 
 
-def starts(program: str, maker: Maker, directories: Iterator[Path]) -> Measure:
+def starts(maker: Maker, directories: Iterator[Path]) -> Measure:
     """Measure the start of all three servers with empty directories."""
 
     def measure() -> Figures:
         with Ensemble(maker, next(directories), free_places(SERVERS)) as ensemble:
-            began_ns = time.monotonic_ns()
+            began = time.monotonic()
             ensemble.launch()
-            ports = [each.port for each in ensemble.servers]
-            words = ("wait", "--t0", str(began_ns), "-d", "60")
-            found = zkload(program, ports, *words, timeout_s=90)
+            served_at = max(sessions.first_reply_at(each.port) for each in ensemble.servers)
             time.sleep(SETTLE_S)
-            serving_ms = max(each["get_ms"] for each in found["ready"])
-            return {"serving_s": serving_ms / 1e3, "idle_mb": largest_mb(ensemble)}
+            return {"serving_s": served_at - began, "idle_mb": largest_mb(ensemble)}
 
     return measure
 
@@ -96,8 +90,8 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
     directories = (session.directory / f"ensemble-{number}" for number in count())
     started = session.alternate(
         "start",
-        starts(arguments.zkload, ours, directories),
-        starts(arguments.zkload, theirs, directories),
+        starts(ours, directories),
+        starts(theirs, directories),
         arguments.starts,
     )
     with ExitStack() as stack:
@@ -105,7 +99,7 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
         for maker in (ours, theirs):
             made = Ensemble(maker, next(directories), free_places(SERVERS))
             stack.enter_context(made).start()
-            sides.append(Side(arguments.zkload, made, arguments.seconds))
+            sides.append(Side(made, arguments.seconds))
         sides[1].warm(arguments.jvm_warmup)
         sides[0].warm(3)
         rates = session.alternate("8 x 64", sides[0].rates, sides[1].rates)

@@ -18,6 +18,7 @@ HERE: Final = Path(__file__).resolve().parent
 BUILD: Final = HERE.parent / "build"
 SOURCES: Final = (HERE / "zkload_native.c", HERE / "replies.h")
 FLAGS: Final = ("-O2", "-std=gnu11", "-Wall", "-Wextra", "-Wshadow", "-Wconversion", "-Werror")
+MIXED: Final = {Kind.GET: 4, Kind.SET: 1}
 
 
 class GeneratorError(NoFigureError):
@@ -63,11 +64,22 @@ def run(
     patience_s: float = 10,
 ) -> dict[str, Any]:
     """Load the server on `port` and return the figures. Raises GeneratorError for a wrong reply."""
+    plan = encode_plan(dialect, mix=mix, connections=connections, keys=keys, size_bytes=size_bytes)
+    return run_plan(port, plan, outstanding, seconds, warmup_s, patience_s)
+
+
+def run_plan(
+    port: int,
+    plan: bytes,
+    outstanding: int,
+    seconds: float = 0,
+    warmup_s: float = 0,
+    patience_s: float = 60,
+) -> dict[str, Any]:
+    """Run a plan; without `seconds`, only its creates and its final reads. Raises GeneratorError."""
     program = build()
     with tempfile.NamedTemporaryFile(dir=BUILD, suffix=".plan") as file:
-        file.write(
-            encode_plan(dialect, mix=mix, connections=connections, keys=keys, size_bytes=size_bytes)
-        )
+        file.write(plan)
         file.flush()
         command: list[str] = [
             str(program),

@@ -1,12 +1,12 @@
 """Claim: a failed leader interrupts writes for a shorter time than with Apache ZooKeeper.
 
-    python -m bench.zk.outage --zookeeper-classpath CLASSPATH --zkload PROGRAM
-    python -m bench.zk.outage --no-election 30 --zkload PROGRAM
+    python -m bench.zk.outage --zookeeper-classpath CLASSPATH
+    python -m bench.zk.outage --no-election 30
 
 Both ensembles have three servers and default settings. One session writes 100 bytes every
 millisecond through a follower while the leader is killed (SIGKILL) or suspended (SIGSTOP). The
 result is the longest time between two acknowledgements: ≤ 0.3 s after a kill and ≤ 3 s after a
-suspension, as medians. `zkload` checks that all acknowledged writes exist afterwards.
+suspension, as medians. No acknowledged write may be lost.
 
 `--no-election MINUTES` loads all servers of a zkserver ensemble while other processes use every
 core. The leader must not change.
@@ -21,6 +21,7 @@ import sys
 import threading
 import time
 from contextlib import ExitStack
+from functools import partial
 from typing import Final
 
 from tests.harness.ensembles import (
@@ -34,8 +35,9 @@ from tests.harness.ensembles import (
 from tests.harness.processes import Process
 
 from ..common.session import Figures, Measure, Session, Wanted, claim, parser
+from . import generator, sessions
 from .generator import GeneratorError
-from .zkload import zkload
+from .plan import Jute
 
 SERVERS: Final = 3
 BEFORE_S: Final = 2
@@ -43,45 +45,33 @@ BEFORE_S: Final = 2
 AFTER_S: Final = {"kill": (4, 4), "stop": (8, 16)}
 """Duration of the writes after the signal, for zkserver and for Apache ZooKeeper."""
 SIGNALS: Final = {"kill": signal.SIGKILL, "stop": signal.SIGSTOP}
-MIX: Final = "get=80,set=20"
 PART_S: Final = 20
 """Duration of one part of the load with `--no-election`, which ends with a check of all writes."""
 LOOK_S: Final = 0.5
 
 
-def outage(program: str, ensemble: Ensemble, how: str, seconds_after: float) -> Measure:
+def outage(ensemble: Ensemble, how: str, seconds_after: float) -> Measure:
     """Measure the outage after a failure of the leader, and restore the server afterwards."""
 
     def measure() -> Figures:
         leader = ensemble.leader()
         assert leader.process is not None
         ports = [each.port for each in ensemble.servers if each is not leader]
-        seconds = BEFORE_S + seconds_after
-        found = zkload(
-            program,
-            ports,
-            *("outage", "-d", str(seconds), "--kill-pid", str(leader.process.pid)),
-            *("--kill-after", str(BEFORE_S), "--kill-signal", str(int(SIGNALS[how]))),
-            timeout_s=seconds + 60,
-        )
+        fail = partial(leader.send_signal, SIGNALS[how])
+        found = sessions.outage(ports, fail, BEFORE_S, seconds_after)
         if how == "kill":
             leader.kill()  # returns when the process has ended
             leader.start()
         else:
             leader.send_signal(signal.SIGCONT)
         ensemble.wait_until_serving()
-        return {
-            "gap_s": found["gap_ms"] / 1e3,
-            "unknown": found["unknown"],
-            "session_back_s": found["session_back_ms"] / 1e3,
-        }
+        return found
 
     return measure
 
 
 def run(session: Session, arguments: argparse.Namespace) -> None:
     """Measure and fill the table."""
-    program = arguments.zkload
     with ExitStack() as stack:
         ours = Ensemble(zkserver_maker(), session.directory / "ours", free_places(SERVERS))
         stack.enter_context(ours).start()
@@ -97,8 +87,8 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
             ours_s, theirs_s = AFTER_S[how]
             found = session.alternate(
                 how,
-                outage(program, ours, how, ours_s),
-                None if theirs is None else outage(program, theirs, how, theirs_s),
+                outage(ours, how, ours_s),
+                None if theirs is None else outage(theirs, how, theirs_s),
             )
             session.add(
                 found.row(title, "s", "gap_s", Wanted(bound, at_most=True, absolute=True)),
@@ -150,10 +140,7 @@ def without_election(session: Session, arguments: argparse.Namespace) -> int:
         problem, operations, began = "", 0.0, time.monotonic()
         busy = _cpu_s(ensemble)
         while time.monotonic() < deadline and not problem:
-            loads = [
-                _Load(arguments.zkload, each.port, f"/load-{each.server_id}")
-                for each in ensemble.servers
-            ]
+            loads = [_Load(each.port) for each in ensemble.servers]
             for load in loads:
                 load.join()
                 operations += load.operations
@@ -176,18 +163,17 @@ def without_election(session: Session, arguments: argparse.Namespace) -> int:
 class _Load(threading.Thread):
     """The part of the load that uses one server."""
 
-    def __init__(self, program: str, port: int, root: str) -> None:
-        super().__init__(name=f"load {root}", daemon=True)
-        self._words = ("bench", "-c", "8", "-o", "64", "-m", MIX, "-w", "0", "--root", root)
-        self._program, self._port = program, port
+    def __init__(self, port: int) -> None:
+        super().__init__(name=f"load {port}", daemon=True)
+        self._port = port
         self.operations = 0.0
         self.problem = ""
         self.start()
 
     def run(self) -> None:
         try:
-            found = zkload(
-                self._program, self._port, *self._words, "-d", str(PART_S), timeout_s=PART_S + 120
+            found = generator.run(
+                self._port, Jute(), generator.MIXED, seconds=PART_S, warmup_s=0, patience_s=120
             )
             self.operations = found["ops_s"] * PART_S
         except (GeneratorError, subprocess.SubprocessError) as error:
@@ -218,9 +204,9 @@ def main(arguments_given: list[str] | None = None) -> int:
     arguments = options.parse_args(arguments_given)
     title = "An ensemble that loses its leader"
     if arguments.no_election:
-        return claim(title, arguments, ["zkload"], without_election, needed=["zkload"])
-    names = ["zookeeper_classpath", "zkload"]
-    return claim(title, arguments, names, run, needed=["zkload"])
+        return claim(title, arguments, [], without_election)
+    names = ["zookeeper_classpath"]
+    return claim(title, arguments, names, run)
 
 
 if __name__ == "__main__":

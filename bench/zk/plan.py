@@ -33,6 +33,7 @@ from duolog_protocol.zk import zk_messages as zk
 _U32: Final = struct.Struct(">I")
 _OP: Final = struct.Struct(">BII")
 _NOWHERE: Final = 0xFFFFFFFF
+_INVERTED: Final = bytes(range(255, -1, -1))
 SESSION_TIMEOUT_MS: Final = 30_000
 OPEN_ACL: Final = (Acl(31, "world", "anyone"),)
 RING: Final = 1024
@@ -165,13 +166,12 @@ def _ops(ops: list[Op]) -> bytes:
     return _U32.pack(len(rows)) + b"".join(rows)
 
 
-def make_nodes(rng: random.Random, keys: int, size_bytes: int) -> list[Node]:
+def make_nodes(rng: random.Random, keys: int, size_bytes: int, root: str) -> list[Node]:
     """Create a parent and `keys` children, whose two data values differ in every byte."""
-    root = f"/bench-{rng.randrange(1 << 48):012x}"
     nodes = [Node(root, b"", b"")]
     for key in range(keys):
         before = rng.randbytes(size_bytes)
-        nodes.append(Node(f"{root}/k{key:05}", before, bytes(255 - each for each in before)))
+        nodes.append(Node(f"{root}/k{key:05}", before, before.translate(_INVERTED)))
     return nodes
 
 
@@ -186,7 +186,7 @@ def encode_plan(
 ) -> bytes:
     """Encode a plan. Each connection uses random keys, and kinds of requests weighted by `mix`."""
     rng = random.Random(seed)
-    nodes = make_nodes(rng, keys, size_bytes)
+    nodes = make_nodes(rng, keys, size_bytes, f"/bench-{rng.randrange(1 << 48):012x}")
     places = range(1, len(nodes))
     gets = [dialect.get(place, nodes[place].path, Kind.GET) for place in places]
     sets = [dialect.set(place, nodes[place].path, nodes[place].after) for place in places]
@@ -196,16 +196,48 @@ def encode_plan(
         kinds = rng.choices(list(mix), weights=list(mix.values()), k=RING)
         return [rng.choice(sources[kind]) for kind in kinds]
 
+    return _plan(
+        dialect,
+        nodes,
+        _creates(dialect, nodes),
+        _reads(dialect, nodes),
+        [ring() for _ in range(connections)],
+    )
+
+
+def encode_tree(dialect: Dialect, count: int, size_bytes: int = 100) -> tuple[bytes, bytes]:
+    """Encode a plan that creates `count` znodes in parents of 1,000, and a plan that reads them."""
+    rng = random.Random()
+    nodes: list[Node] = []
+    for start in range(0, count, 1000):
+        nodes += make_nodes(rng, min(1000, count - start), size_bytes, f"/d{start // 1000:04}")
+    return (
+        _plan(dialect, nodes, _creates(dialect, nodes), [], [[]]),
+        _plan(dialect, nodes, [], _reads(dialect, nodes), [[]]),
+    )
+
+
+def _creates(dialect: Dialect, nodes: list[Node]) -> list[Op]:
+    return [dialect.create(place, each.path, each.before) for place, each in enumerate(nodes)]
+
+
+def _reads(dialect: Dialect, nodes: list[Node]) -> list[Op]:
+    """Return the final reads of all znodes but the parents, which have no data."""
+    return [
+        dialect.get(at, each.path, Kind.FINAL_GET) for at, each in enumerate(nodes) if each.before
+    ]
+
+
+def _plan(
+    dialect: Dialect, nodes: list[Node], setup: list[Op], verify: list[Op], rings: list[list[Op]]
+) -> bytes:
     rows = [text(each.path.encode()) + text(each.before) + text(each.after) for each in nodes]
     parts = [
         b"DZL1",
         bytes([dialect.number]),
         _U32.pack(len(nodes)) + b"".join(rows),
-        _ops(dialect.hello()),
-        _ops([dialect.create(place, each.path, each.before) for place, each in enumerate(nodes)]),
-        _ops([dialect.get(place, nodes[place].path, Kind.FINAL_GET) for place in places]),
-        _ops([dialect.close()]),
-        _U32.pack(connections),
-        *(_ops(ring()) for _ in range(connections)),
+        *map(_ops, (dialect.hello(), setup, verify, [dialect.close()])),
+        _U32.pack(len(rings)),
+        *map(_ops, rings),
     ]
     return b"".join(parts)

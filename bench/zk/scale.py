@@ -1,13 +1,13 @@
 """Claim: a zkserver with a million znodes, or with ten thousand sessions and watchers, stays small.
 
-    python -m bench.zk.scale --zookeeper-classpath CLASSPATH --zkload PROGRAM
+    python -m bench.zk.scale --zookeeper-classpath CLASSPATH
 
 With 1,000,000 znodes of 100 bytes, the server uses at most 700 MB of resident memory, after their
 creation and after a restart. The restart takes at most 1.7 × the time of Apache ZooKeeper until the
 first reply. A snapshot under load (reads and writes, 8 × 8 outstanding) delays no reply by more
 than 100 ms and needs at most 20 % more memory. 10,000 idle sessions need at most 150 MB. A change
-that 10,000 sessions watch reaches all of them in at most the time of Apache ZooKeeper. `zkload`
-checks every reply.
+that 10,000 sessions watch reaches all of them in at most the time of Apache ZooKeeper. Every
+reply is checked.
 """
 
 from __future__ import annotations
@@ -20,31 +20,43 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, Final, Self
+from typing import Final, Self
 
 from tests.harness.originals import ApacheZooKeeper
-from tests.harness.processes import Daemon, Process, zkserver
+from tests.harness.processes import Daemon, zkserver
 
 from ..common.session import Figures, Pairs, Session, Wanted, claim, parser
+from . import generator, sessions
 from .generator import GeneratorError
-from .zkload import zkload
+from .plan import Jute, encode_tree
 
-NAMES: Final = ["zookeeper_classpath", "zkload"]
-TIMEOUT_S: Final = 900
+NAMES: Final = ["zookeeper_classpath"]
+OUTSTANDING: Final = 512
+IDLE_S: Final = 5
+WATCH_ROUNDS: Final = 10
 FLAGS: Final = (
     *("--max-connections-per-address", "0", "--max-connections", "0"),
     *("--max-unknown-connections", "1024", "--http-port", "0"),
     *("--admin-snapshot", "--admin-snapshot-interval-ms", "0"),
 )
-Start = Callable[[Path], Process]
+Server = Daemon | ApacheZooKeeper
+Start = Callable[[Path], Server]
 
 
 class Scale:
     """One kind of server under each of the loads, always with a new directory."""
 
-    def __init__(self, arguments: argparse.Namespace, directory: Path, start: Start) -> None:
+    def __init__(
+        self,
+        arguments: argparse.Namespace,
+        directory: Path,
+        start: Start,
+        plans: tuple[bytes, bytes],
+    ) -> None:
+        self._creates, self._reads = plans
         self._arguments = arguments
         self._directory = directory
         self._start = start
@@ -56,59 +68,49 @@ class Scale:
             found |= self._sessions(server)
         return found
 
-    def _load(self, server: Process, *words: str) -> dict[str, Any]:
-        port: int = server.port  # type: ignore[attr-defined]
-        return zkload(self._arguments.zkload, port, *words, timeout_s=TIMEOUT_S)
-
     def _million(self) -> Figures:
-        count = str(self._arguments.znodes)
-        data = self._directory / "million"
+        count, data = self._arguments.znodes, self._directory / "million"
         found: Figures = {}
         with self._start(data) as server:
-            self._load(server, "wait", "-d", "60")
-            before_mb = server.rss_mb()
-            filled = self._load(server, "fill", "--n", count, "-c", "8", "-o", "64")
-            found["creates"] = filled["ops_s"]
+            sessions.first_reply_at(server.port)
+            found["empty_mb"] = server.rss_mb()
+            created = generator.run_plan(server.port, self._creates, OUTSTANDING)
+            found["creates"] = count / created["setup_s"]
             found["created_mb"] = server.rss_mb()
-            found["empty_mb"] = before_mb
             if isinstance(server, Daemon):
                 found |= self._snapshot_under_load(server)
             server.kill()
         begun = time.monotonic()
         with self._start(data) as server:
-            waited = self._load(server, "wait", "--t0", str(int(begun * 1e9)), "-d", "120")
-            found["restart_s"] = waited["ready"][0]["get_ms"] / 1000
+            found["restart_s"] = sessions.first_reply_at(server.port) - begun
             found["restarted_mb"] = server.rss_mb()
-            checked = self._load(server, "check", "--n", count, "-c", "8", "-o", "64")
-            found["reads"] = checked["ops_s"]
+            read = generator.run_plan(server.port, self._reads, OUTSTANDING)
+            found["reads"] = count / read["verify_s"]
             found["read_mb"] = server.rss_mb()
         return found
 
     def _snapshot_under_load(self, server: Daemon) -> Figures:
         """Take a snapshot during a load, and measure the slowest reply."""
-        words = ("bench", "-c", "8", "-o", "8", "-m", "get=80,set=20", "-k", "1000", "-w", "1")
-        quiet = self._load(server, *words, "-d", "4", "--root", "/quiet")
+        load = partial(generator.run, server.port, Jute(), generator.MIXED, outstanding=8)
+        quiet = load(seconds=4)
         before_mb = server.rss_mb()
         with Snapshot(server) as snapshot:
-            loaded = self._load(server, *words, "-d", "10", "--root", "/loaded")
+            loaded = load(seconds=10)
         return {
-            "quiet_max_ms": quiet["all"]["max_us"] / 1000,
-            "loaded_max_ms": loaded["all"]["max_us"] / 1000,
+            "quiet_max_ms": quiet["max_us"] / 1000,
+            "loaded_max_ms": loaded["max_us"] / 1000,
             "snapshot_memory": snapshot.peak_mb / before_mb,
         }
 
-    def _sessions(self, server: Process) -> Figures:
-        count = str(self._arguments.sessions)
-        self._load(server, "wait", "-d", "60")
-        before_mb = server.rss_mb()
-        idle = self._load(server, "idle", "--n", count, "--hold", "5", "--pid", str(server.pid))
-        watch = self._load(server, "watch", "--n", count, "--rounds", "10")
-        reached = [each["last_after_request_ms"] for each in watch["rounds"]]
-        return {
-            "connect_s": idle["establish_s"],
-            "sessions_mb": idle["hold"]["servers"][0]["rss_kb"] * 1024 / 1e6 - before_mb,
-            "watch_ms": statistics.median(reached),
-        }
+    def _sessions(self, server: Server) -> Figures:
+        sessions.first_reply_at(server.port)
+        before_mb, begun = server.rss_mb(), time.monotonic()
+        with sessions.many_sessions(server.port, self._arguments.sessions) as links:
+            found = {"connect_s": time.monotonic() - begun}
+            time.sleep(IDLE_S)
+            found["sessions_mb"] = server.rss_mb() - before_mb
+            times = [sessions.notified_s(server.port, links) for _ in range(WATCH_ROUNDS)]
+        return found | {"watch_ms": 1000 * statistics.median(times)}
 
 
 class Snapshot:
@@ -163,15 +165,17 @@ class Snapshot:
 def run(session: Session, arguments: argparse.Namespace) -> None:
     """Measure and fill the table."""
 
-    def ours(data: Path) -> Process:
+    def ours(data: Path) -> Server:
         return zkserver(data, *FLAGS)
 
-    def theirs(data: Path) -> Process:
+    def theirs(data: Path) -> Server:
         settings = "tickTime=2000\nmaxSessionTimeout=60000"
         return ApacheZooKeeper(
             arguments.java, arguments.zookeeper_classpath, data, settings=settings
         )
 
+    sessions.allow_many_files()
+    plans = encode_tree(Jute(), arguments.znodes)
     runs = 0
 
     def on(start: Start) -> Callable[[], Figures]:
@@ -180,7 +184,7 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
             runs += 1
             directory = session.directory / f"run-{runs}"
             directory.mkdir()
-            return Scale(arguments, directory, start).measure()
+            return Scale(arguments, directory, start, plans).measure()
 
         return measure
 
@@ -214,7 +218,7 @@ def main(arguments_given: list[str] | None = None) -> int:
     )
     options.set_defaults(pairs=1)
     arguments = options.parse_args(arguments_given)
-    return claim("zkserver and Apache ZooKeeper, scale", arguments, NAMES, run, needed=["zkload"])
+    return claim("zkserver and Apache ZooKeeper, scale", arguments, NAMES, run)
 
 
 if __name__ == "__main__":

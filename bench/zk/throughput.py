@@ -1,176 +1,153 @@
-"""Claim: zkserver reaches ≥ 3 × (reads) and ≥ 1.2 × (durable writes) of Apache ZooKeeper's rate.
+"""Claim: zkserver is faster than Apache ZooKeeper, with ZooKeeper's protocol and with its own.
 
     python -m bench.zk.throughput --zookeeper-classpath CLASSPATH
 
-8 connections × 64 outstanding requests, znodes of 100 bytes. The same generator loads both servers
-and checks every reply: `zkload_native`, which supports native frames and jute. Both servers sync
-every write before its reply. The JVM is warmed up first; the rates of both servers in their first
-seconds are also in the table.
+With ZooKeeper's protocol, 8 connections × 64 outstanding requests and znodes of 100 bytes: get
+≥ 5 ×, durable set ≥ 1.5 ×, and 80 % get with 20 % set ≥ 3 × the rate of a warm Apache ZooKeeper.
+One request at a time, with server and generator on the same core, so that waking a core is not
+measured: get ≥ 2.5 ×, durable set ≥ 1.2 ×. The native protocol is at least as fast as ZooKeeper's.
+
+The same generator loads both servers and checks every reply. Both servers sync every write before
+its reply. The rates of both in their first seconds are also in the table.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import os
 import sys
-import tempfile
+from collections.abc import Callable
 from contextlib import ExitStack
-from pathlib import Path
-from typing import Final
+from functools import partial
+from typing import Any, Final
 
 from tests.harness.originals import ApacheZooKeeper
-from tests.harness.processes import Process, lines_of, zkserver
+from tests.harness.processes import Daemon, zkserver
 
-from ..common.session import Figures, Measure, Session, Wanted, claim, parser
-from . import generator
+from ..common.session import Figures, Pairs, Session, Wanted, claim, parser
+from . import generator, sessions
 from .plan import Dialect, Jute, Kind, Native
 
 NAMES: Final = ["zookeeper_classpath"]
-READS: Final = {Kind.GET: 1}
-WRITES: Final = {Kind.SET: 1}
-MIXED: Final = {Kind.GET: 4, Kind.SET: 1}
+SIMPLE: Final = {"get": {Kind.GET: 1}, "set": {Kind.SET: 1}}
+MIXES: Final = {**SIMPLE, "mixed": generator.MIXED}
 COLD_S: Final = 2.0
 PINNED: Final = {0}
+ONE_BY_ONE_PARTS: Final = 4
+NATIVE_PARTS: Final = 10
+"""Factor for the number of pairs where the difference is small. Each pair is shorter by the same
+factor, because the speed of the machine changes little within a short pair."""
+NO_SNAPSHOTS: Final = ("--snap-count", "1000000000")
+"""Disables snapshots in the comparison of both protocols. The interval between snapshots is longer
+than a measurement, so that a snapshot would affect only one protocol."""
+
+Server = Daemon | ApacheZooKeeper
 
 
-class Side:
-    """One of the two servers under load."""
-
-    def __init__(self, server: Process, port: int, dialect: Dialect, seconds: float) -> None:
-        self.server, self.port, self.dialect, self.seconds = server, port, dialect, seconds
-
-    def rates(self) -> Figures:
-        """Measure the reads and writes of the claim."""
-        found: Figures = {}
-        for name, mix in (("get", READS), ("set", WRITES)):
-            before = self.server.cpu_s()
-            result = generator.run(self.port, self.dialect, mix, seconds=self.seconds)
-            found[name] = result["ops_s"]
-            found[f"{name}_p50_us"] = result["p50_us"]
-            found[f"{name}_p99_us"] = result["p99_us"]
-            # The server's CPU time includes the warm-up and the final check: it is an upper bound.
-            found[f"{name}_cpu_us"] = (self.server.cpu_s() - before) / result["ops"] * 1e6
-        return found
-
-    def cold(self) -> Figures:
-        """Measure the first seconds of a new server."""
-        found: Figures = {}
-        for name, mix in (("get", READS), ("set", WRITES)):
-            result = generator.run(self.port, self.dialect, mix, seconds=COLD_S, warmup_s=0)
-            found[name] = result["ops_s"]
-        return found
-
-    def one_by_one(self) -> Figures:
-        """Measure one request at a time, which mostly measures the time to wake a core."""
-        found: Figures = {}
-        for name, mix in (("get", READS), ("set", WRITES)):
-            result = generator.run(
-                self.port, self.dialect, mix, connections=1, outstanding=1, keys=100, seconds=2
-            )
-            found[f"{name}_p50_us"] = result["p50_us"]
-        return found
-
-    def warm(self, seconds: float) -> None:
-        """Load the server until its JIT has compiled the main code."""
-        generator.run(self.port, self.dialect, MIXED, seconds=seconds, warmup_s=0)
+def rates(
+    server: Server,
+    mixes: dict[str, dict[Kind, int]],
+    seconds: float,
+    dialect: Dialect | None = None,
+    **options: Any,
+) -> Figures:
+    """Measure each mix. `options` are those of `generator.run`."""
+    found: Figures = {}
+    load = partial(generator.run, server.port, dialect or Jute(), seconds=seconds)
+    for name, mix in mixes.items():
+        before_s = server.cpu_s()
+        result = load(mix, **{"warmup_s": seconds / 3, **options})
+        found[name] = result["ops_s"]
+        found[f"{name}_p50_us"] = result["p50_us"]
+        found[f"{name}_p99_us"] = result["p99_us"]
+        # The server's CPU time includes the warm-up and the final check: it is an upper bound.
+        found[f"{name}_cpu_us"] = (server.cpu_s() - before_s) / max(1, result["ops"]) * 1e6
+    return found
 
 
-def by_zkload(zkload: str, side: Side) -> Measure:
-    """Measure the same load with another generator, which supports only jute."""
+def compare(session: Session, arguments: argparse.Namespace, servers: list[Server]) -> None:
+    """Measure zkserver, and Apache ZooKeeper if it is the second of the servers."""
 
-    def measure() -> Figures:
-        found: Figures = {}
-        with tempfile.TemporaryDirectory() as directory:
-            out = Path(directory) / "line.json"
-            for name in ("get", "set"):
-                command = [
-                    *(zkload, "bench", "--hosts", f"127.0.0.1:{side.port}", "-c", "8", "-o", "64"),
-                    *("-m", name, "-s", "100", "-w", "1", "-d", str(side.seconds)),
-                    *("--json", str(out)),
-                ]
-                lines_of(command, timeout_s=side.seconds + 60, what="zkload")
-                found[name] = json.loads(out.read_text().splitlines()[-1])["ops_s"]
-        return found
+    def alternate(what: str, pairs: int, measure: Callable[[Server], Figures]) -> Pairs:
+        ours, *theirs = [partial(measure, each) for each in servers]
+        return session.alternate(what, ours, theirs[0] if theirs else None, pairs)
 
-    return measure
+    def one_by_one(server: Server) -> Figures:
+        seconds = arguments.seconds / ONE_BY_ONE_PARTS
+        return rates(server, SIMPLE, seconds, connections=1, outstanding=1)
+
+    cold = alternate("cold", 1, lambda server: rates(server, SIMPLE, COLD_S, warmup_s=0))
+    for server, seconds in zip(servers, (2, arguments.jvm_warmup), strict=False):
+        generator.run(server.port, Jute(), generator.MIXED, seconds=seconds, warmup_s=0)
+    warm = alternate("8 x 64", arguments.pairs, lambda each: rates(each, MIXES, arguments.seconds))
+    free = alternate("1 x 1", ONE_BY_ONE_PARTS * arguments.pairs, one_by_one)
+    for server in servers:
+        server.pin(PINNED)
+    before = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, PINNED)  # the generator, a child process, inherits this
+    try:
+        pinned = alternate("pinned", ONE_BY_ONE_PARTS * arguments.pairs, one_by_one)
+    finally:
+        os.sched_setaffinity(0, before)
+    session.add(
+        warm.row("get, 8 × 64", "/s", "get", Wanted(5)),
+        warm.row("durable set, 8 × 64", "/s", "set", Wanted(1.5)),
+        warm.row("80 % get, 20 % set, 8 × 64", "/s", "mixed", Wanted(3)),
+        pinned.row("get, 1 × 1, all on one core", "/s", "get", Wanted(2.5)),
+        pinned.row("durable set, 1 × 1, all on one core", "/s", "set", Wanted(1.2)),
+        free.row("get, 1 × 1", "/s", "get"),
+        free.row("durable set, 1 × 1", "/s", "set"),
+    )
+    for name in SIMPLE:
+        session.add(
+            warm.row(f"{name} latency p50, 8 × 64", "µs", f"{name}_p50_us"),
+            warm.row(f"{name} latency p99, 8 × 64", "µs", f"{name}_p99_us"),
+            warm.row(f"{name} CPU of the server", "µs", f"{name}_cpu_us"),
+        )
+    session.add(cold.row("get, first 2 s", "/s", "get"), cold.row("set, next 2 s", "/s", "set"))
 
 
 def run(session: Session, arguments: argparse.Namespace) -> None:
     """Measure and fill the table."""
+    directory, unlimited = session.directory, ("--max-connections-per-address", "0")
     with ExitStack() as stack:
-        daemon = stack.enter_context(zkserver(session.directory / "zkserver"))
-        ours = Side(daemon, daemon.port, Native(), arguments.seconds)
-        theirs: Side | None = None
+        servers: list[Server] = [stack.enter_context(zkserver(directory / "zkserver", *unlimited))]
         if not session.missing:
-            java = stack.enter_context(
-                ApacheZooKeeper(
-                    arguments.java, arguments.zookeeper_classpath, session.directory / "zookeeper"
-                )
+            java, classpath = arguments.java, arguments.zookeeper_classpath
+            servers.append(
+                stack.enter_context(ApacheZooKeeper(java, classpath, directory / "java"))
             )
-            theirs = Side(java, java.port, Jute(), arguments.seconds)
-        cold = session.alternate("cold", ours.cold, theirs.cold if theirs else None, 1)
-        for side in (ours, theirs):
-            if side is not None:
-                side.warm(arguments.jvm_warmup if side is theirs else 2)
-        warm = session.alternate("8 x 64", ours.rates, theirs.rates if theirs else None)
-        session.add(
-            warm.row("get, 8 × 64", "/s", "get", Wanted(3)),
-            warm.row("durable set, 8 × 64", "/s", "set", Wanted(1.2)),
+            sessions.first_reply_at(servers[-1].port)
+        compare(session, arguments, servers)
+    with zkserver(directory / "both", *unlimited, *NO_SNAPSHOTS) as daemon:
+        measure = partial(rates, daemon, SIMPLE, arguments.seconds / NATIVE_PARTS)
+        native = session.alternate(
+            "native and jute", partial(measure, Native()), measure, NATIVE_PARTS * arguments.pairs
         )
-        if arguments.zkload and theirs is not None:
-            cross = session.alternate("zkload", ours.rates, by_zkload(arguments.zkload, theirs))
-            session.add(
-                cross.row("get, Apache ZooKeeper by zkload", "/s", "get", Wanted(3)),
-                cross.row("durable set, Apache ZooKeeper by zkload", "/s", "set", Wanted(1.2)),
-            )
-        for name in ("get", "set"):
-            session.add(
-                warm.row(f"{name} latency p50", "µs", f"{name}_p50_us"),
-                warm.row(f"{name} latency p99", "µs", f"{name}_p99_us"),
-                warm.row(f"{name} CPU of the server", "µs", f"{name}_cpu_us"),
-            )
-        session.add(cold.row("get, first 2 s", "/s", "get"), cold.row("set, next 2 s", "/s", "set"))
-        if arguments.single:
-            add_one_by_one(session, ours, theirs)
-
-
-def add_one_by_one(session: Session, ours: Side, theirs: Side | None) -> None:
-    """Measure one request at a time, first on all cores, then with all processes on one core."""
-    free = session.alternate("1 x 1", ours.one_by_one, theirs.one_by_one if theirs else None)
-    for side in (ours, theirs):
-        if side is not None:
-            side.server.pin(PINNED)
-    before = os.sched_getaffinity(0)
-    os.sched_setaffinity(0, PINNED)  # the generator, a child process, inherits this
-    try:
-        pinned = session.alternate("pinned", ours.one_by_one, theirs.one_by_one if theirs else None)
-    finally:
-        os.sched_setaffinity(0, before)
-    for where, pairs in (("1 × 1", free), ("1 × 1, all on one core", pinned)):
-        session.add(
-            pairs.row(f"get p50, {where}", "µs", "get_p50_us"),
-            pairs.row(f"set p50, {where}", "µs", "set_p50_us"),
-        )
+    session.add(
+        native.row("zkserver: get, native protocol / jute", "/s", "get", Wanted(1)),
+        native.row("zkserver: set, native protocol / jute", "/s", "set", Wanted(1)),
+    )
 
 
 def main(arguments_given: list[str] | None = None) -> int:
     """Run the benchmark and return the exit status."""
     options = parser(__doc__)
     options.add_argument(
-        "--seconds", type=float, default=4, help="seconds per measurement (default %(default)s)"
+        "--seconds",
+        type=float,
+        default=1,
+        help="seconds per measurement; shorter for some figures (default %(default)s)",
     )
     options.add_argument(
         "--jvm-warmup",
         type=float,
-        default=15,
+        default=20,
         help="seconds of load before Apache ZooKeeper is measured (default %(default)s)",
     )
-    options.add_argument("--single", action="store_true", help="also measure one request at a time")
+    options.set_defaults(pairs=15)
     arguments = options.parse_args(arguments_given)
-    if arguments.zkload and not Path(arguments.zkload).exists():
-        options.error(f"--zkload: {arguments.zkload} does not exist")
-    return claim("zkserver and Apache ZooKeeper, 8 × 64", arguments, NAMES, run)
+    return claim("zkserver and Apache ZooKeeper", arguments, NAMES, run)
 
 
 if __name__ == "__main__":

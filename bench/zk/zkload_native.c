@@ -14,7 +14,7 @@
  * version increases with each write. After the run every znode is read again: its version must be
  * the number of acknowledged writes, and its data that of the last write. The first error ends the
  * run: it is in "error" of the JSON line on stdout, and the exit status is 1 (2 if the run could
- * not start).
+ * not start). With --seconds 0 there is no main load: the run only creates or reads the znodes.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -156,7 +156,7 @@ static double percentile_us(double share)
     return (double)slowest_ns / 1e3;
 }
 
-static void print_result(double took_s)
+static void print_result(double took_s, double setup_s, double verify_s)
 {
     struct rusage used;
     getrusage(RUSAGE_SELF, &used);
@@ -164,9 +164,10 @@ static void print_result(double took_s)
         + (double)(used.ru_utime.tv_usec + used.ru_stime.tv_usec) / 1e6;
     printf("{\"ops\": %llu, \"seconds\": %.3f, \"ops_s\": %.1f, \"p50_us\": %.1f, "
            "\"p99_us\": %.1f, \"max_us\": %.1f, \"connections\": %u, \"outstanding\": %u, "
-           "\"client_cpu_s\": %.2f}\n",
-           (unsigned long long)counted, took_s, (double)counted / took_s, percentile_us(0.5),
-           percentile_us(0.99), (double)slowest_ns / 1e3, connections_count, outstanding, cpu_s);
+           "\"client_cpu_s\": %.2f, \"setup_s\": %.6f, \"verify_s\": %.6f}\n",
+           (unsigned long long)counted, took_s, counted ? (double)counted / took_s : 0,
+           percentile_us(0.5), percentile_us(0.99), (double)slowest_ns / 1e3, connections_count,
+           outstanding, cpu_s, setup_s, verify_s);
 }
 
 /* ---------------------------------------------------------------- checks of a reply */
@@ -490,11 +491,14 @@ static void on_all(struct ops ops, uint32_t window)
     run(window);
 }
 
-static void on_first(struct ops ops)
+/* Returns the duration in seconds. */
+static double on_first(struct ops ops)
 {
+    uint64_t began = now_ns();
     for (uint32_t i = 0; i < connections_count; i++)
         give(&connections[i], i == 0 ? ops : (struct ops){NULL, 0}, false);
     run(outstanding);
+    return (double)(now_ns() - began) / (double)SECOND;
 }
 
 int main(int count, char **arguments)
@@ -520,7 +524,7 @@ int main(int count, char **arguments)
         else
             cannot("unknown option %s %s", name, value);
     }
-    if (count % 2 == 0 || !plan || !address.sin_port || !outstanding || seconds <= 0)
+    if (count % 2 == 0 || !plan || !address.sin_port || !outstanding)
         cannot("usage: --plan FILE --port N [--host 127.0.0.1] [--outstanding 64] [--warmup 1] "
                "[--seconds 4] [--patience 10]");
     read_plan(plan);
@@ -530,15 +534,17 @@ int main(int count, char **arguments)
         open_connection(&connections[i], &address);
     }
     on_all(hello, 1);
-    on_first(setup);
-    for (uint32_t i = 0; i < connections_count; i++)
-        give(&connections[i], connections[i].ring, true);
-    window_start = now_ns() + (uint64_t)(warmup_s * (double)SECOND);
-    window_end = window_start + (uint64_t)(seconds * (double)SECOND);
-    run(outstanding);
-    window_end = 0;
-    on_first(verify);
+    double setup_s = on_first(setup);
+    if (seconds > 0) {
+        for (uint32_t i = 0; i < connections_count; i++)
+            give(&connections[i], connections[i].ring, true);
+        window_start = now_ns() + (uint64_t)(warmup_s * (double)SECOND);
+        window_end = window_start + (uint64_t)(seconds * (double)SECOND);
+        run(outstanding);
+        window_end = 0;
+    }
+    double verify_s = on_first(verify);
     on_all(farewell, 1);
-    print_result(seconds);
+    print_result(seconds, setup_s, verify_s);
     return 0;
 }

@@ -54,7 +54,6 @@ ORIGINALS: Final = {
     "aiokafka_python": Original(
         "--aiokafka-python", "DUOLOG_AIOKAFKA_PYTHON", "Python interpreter with aiokafka"
     ),
-    "zkload": Original("--zkload", "DUOLOG_ZKLOAD", "path of the load generator zkload"),
 }
 
 
