@@ -76,7 +76,7 @@ def run_plan(
     warmup_s: float = 0,
     patience_s: float = 60,
 ) -> dict[str, Any]:
-    """Run a plan; without `seconds`, only its creates and its final reads. Raises GeneratorError."""
+    """Run a plan; without `seconds`, only its creates and final reads. Raises GeneratorError."""
     program = build()
     with tempfile.NamedTemporaryFile(dir=BUILD, suffix=".plan") as file:
         file.write(plan)

@@ -47,6 +47,8 @@ class LogRead(NamedTuple):
     stored: Sequence[Stored]
     last_numbers: Mapping[str, int]
     """The last number of each producer below `start`."""
+    is_idempotent: bool = True
+    """Without idempotence, a retry may duplicate and reorder records."""
 
 
 class Write(NamedTuple):
@@ -161,7 +163,7 @@ def _check_log(log: LogRead) -> Iterator[str]:
     for offset, producer, number in log.stored:
         if (producer, number) not in known:
             yield f"record {number} of {producer} at offset {offset} was not sent in this round"
-        if number <= last.get(producer, -1):
+        if log.is_idempotent and number <= last.get(producer, -1):
             yield (
                 f"record {number} of {producer} at offset {offset} follows record "
                 f"{last[producer]}: duplicated or out of order"

@@ -43,6 +43,7 @@ from duolog_protocol.errors import (
     TransportError,
 )
 from duolog_runtime.tasks import loop_factory
+from tests.checkers.broker_history import History, LogRead, Sent, Stored, check
 from tests.harness.waits import until, wait
 from tests.sim.violation import Violation
 
@@ -279,8 +280,8 @@ class Stream:
     acks: Any
     idempotent: bool
     sent: int = 0
-    acknowledged: dict[int, int] = field(default_factory=dict)
-    """Value -> offset of acknowledged records that are not checked yet."""
+    unchecked: dict[int, int | None] = field(default_factory=dict)
+    """Value -> acknowledged offset of the records of this round."""
     acknowledged_count: int = 0
     failed: list[BaseException] = field(default_factory=list)
     next_offset: int = 0
@@ -429,13 +430,14 @@ async def _produce(producer: Producer, stream: Stream, stop: asyncio.Event) -> N
         if error is not None:
             stream.failed.append(error)
         else:
-            stream.acknowledged[value] = future.result().offset
+            stream.unchecked[value] = future.result().offset
             stream.acknowledged_count += 1
 
     while not stop.is_set():
         for _ in range(50):
             value = stream.sent
             stream.sent += 1
+            stream.unchecked[value] = None
             future = await producer.send(stream.topic, b"%d" % value, partition=0)
             future.add_done_callback(lambda done, value=value: on_done(done, value))
         await asyncio.wait({future})
@@ -461,28 +463,25 @@ async def _check_streams(broker: Daemon, streams: list[Stream], round_: int) -> 
 
 def _check_stream(stream: Stream, found: dict[int, int], end: int, round_: int) -> None:
     where = f"round {round_}: {stream.topic}"
-    if not stream.acknowledged:
+    if all(offset is None for offset in stream.unchecked.values()):
         raise Violation(f"{where}: nothing was acknowledged")
     unforgiven = [each for each in stream.failed if not isinstance(each, TransportError)]
     if unforgiven:
         raise Violation(f"{where}: {len(unforgiven)} records failed: {unforgiven[0]!r}")
-    if sorted(found) != list(range(stream.next_offset, end)):
-        raise Violation(f"{where}: offsets {stream.next_offset} to {end} have a hole")
-    for value, offset in stream.acknowledged.items():
-        if found.get(offset) != value:
-            raise Violation(
-                f"{where}: record {value} was acknowledged at offset {offset}, "
-                f"which now contains {found.get(offset)} (the log ends at {end})"
-            )
-    if stream.idempotent:
-        for offset in range(stream.next_offset, end):
-            if found[offset] <= stream.last_value:
-                raise Violation(
-                    f"{where}: record {found[offset]} at offset {offset} comes after record "
-                    f"{stream.last_value}: duplicated or out of order"
-                )
-            stream.last_value = found[offset]
-    stream.acknowledged.clear()
+    name = stream.topic
+    log = LogRead(
+        name=name,
+        start=stream.next_offset,
+        end=end,
+        sent=[Sent(name, value, offset) for value, offset in stream.unchecked.items()],
+        stored=[Stored(offset, name, value) for offset, value in found.items()],
+        last_numbers={name: stream.last_value},
+        is_idempotent=stream.idempotent,
+    )
+    if problems := check(History(logs=[log])):
+        raise Violation(f"round {round_}: {problems[0]}")
+    stream.last_value = found[end - 1]
+    stream.unchecked.clear()
     stream.next_offset = end
 
 

@@ -3,6 +3,9 @@
 python -m tests.sim --seeds 5000                           all simulations
 python -m tests.sim --only kbroker --seed 17               one seed
 python -m tests.sim --only ensemble --seed 17 --shrink     reduce a failing seed to a short script
+python -m tests.sim --only cluster --seed 17 --journal     print the events of a seed
+python -m tests.sim --mutants [--only WORLD] [NAME ...]    plant bugs: each must be found
+python -m tests.sim --mutants --only WORLD NAME --seed 17  one seed with one planted bug
 """
 
 from __future__ import annotations
@@ -11,7 +14,8 @@ import argparse
 import sys
 import time
 
-from .runner import ALL_WORLDS, SHARES, WITH_SCRIPTS, run_in_processes, run_seed
+from .mutants import MUTANTS, TABLES, find_all, write_table
+from .runner import ALL_WORLDS, SHARES, WITH_JOURNALS, WITH_SCRIPTS, run_in_processes, run_seed
 from .script import Script
 from .shrinking import Failure, attempt, shrink
 
@@ -41,8 +45,10 @@ def tell_script(name: str, seed: int, keep: str | None) -> int:
 
 
 def main() -> int:
-    """Run the seeds. The exit status is 1 after a violation."""
-    options = argparse.ArgumentParser(description=__doc__)
+    """Read the options, and return the exit status."""
+    options = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     options.add_argument(
         "--seeds", type=int, default=5000, help="number of seeds for each simulation"
     )
@@ -52,7 +58,52 @@ def main() -> int:
     options.add_argument("--shrink", action="store_true", help="reduce --seed to a short script")
     options.add_argument("--keep", help="run --seed with only these events, for example 3,17,40")
     options.add_argument("--only", choices=sorted(ALL_WORLDS))
+    options.add_argument("--journal", action="store_true", help="print the events of --seed")
+    options.add_argument("--mutants", action="store_true", help="plant bugs, one at a time")
+    options.add_argument("--table", action="store_true", help="with --mutants: write the document")
+    options.add_argument("names", nargs="*", metavar="NAME", help="planted bugs; default: all")
     found = options.parse_args()
+    if found.mutants:
+        return run_mutants(options, found)
+    if found.names or found.table:
+        options.error("--table and the names of planted bugs need --mutants")
+    return run_worlds(options, found)
+
+
+def run_mutants(options: argparse.ArgumentParser, found: argparse.Namespace) -> int:
+    """Run planted bugs. The exit status is 1 if one of them was not found."""
+    known = TABLES if found.table else MUTANTS
+    if found.only not in (None, *known):
+        options.error(f"--only {found.only}: choose from {', '.join(known)}")
+    worlds = [found.only] if found.only else list(known)
+    names = [name for world in worlds for name in MUTANTS[world]]
+    if unknown := set(found.names) - set(names):
+        options.error(f"unknown planted bug {min(unknown)}: choose from {', '.join(names)}")
+    if found.seed is not None:
+        if not found.only or len(found.names) != 1:
+            options.error("--mutants with --seed needs --only and one name")
+        with MUTANTS[found.only][found.names[0]]():
+            return run_worlds(options, found)
+    if found.table:
+        for world in worlds:
+            write_table(world, found.names)
+        return 0
+    return 0 if find_all(worlds, found.names) else 1
+
+
+def run_worlds(options: argparse.ArgumentParser, found: argparse.Namespace) -> int:
+    """Run seeds. The exit status is 1 after a violation."""
+    if found.journal:
+        if found.seed is None or found.only not in WITH_JOURNALS:
+            options.error(
+                f"--journal needs --seed, and --only with one of {', '.join(WITH_JOURNALS)}"
+            )
+        world = ALL_WORLDS[found.only](found.seed)
+        try:
+            world.simulate()
+        finally:
+            world.print_journal()
+        return 0
     if found.shrink or found.keep is not None:
         if found.seed is None or found.only not in WITH_SCRIPTS:
             names = ", ".join(sorted(WITH_SCRIPTS))

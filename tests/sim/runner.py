@@ -41,7 +41,7 @@ ALL_WORLDS: Final[dict[str, Callable[..., Any]]] = {
     "transactions": TransactionWorld,
     "shares": ShareWorld,
 }
-"""`make sim` runs them all. The last four have their own test files."""
+"""`make sim` runs them all. The last five have their own test files."""
 SHARES: Final = {
     "groups": 2,
     "replicas": 3,
@@ -56,6 +56,8 @@ SHARES: Final = {
 SEEDS_OF_A_PART: Final = 5
 """Number of seeds that a process of `run_in_processes` runs at a time."""
 
+WITH_JOURNALS: Final = ("cluster", "transactions", "shares")
+"""Simulations that can print the events of a seed."""
 WITH_SCRIPTS: Final = {"ensemble", "served", "served-five"}
 """Simulations that can run a seed with only some of its events."""
 

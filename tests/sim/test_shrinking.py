@@ -7,7 +7,7 @@ import pytest
 from tests.sim.script import Script
 from tests.sim.shrinking import attempt, shrink
 from tests.sim.zk.ensemble_world import EnsembleWorld
-from tests.sim.zk.mutants import MUTANTS, shrink_mutant
+from tests.sim.zk.mutants import MUTANTS
 
 
 def test_only_necessary_events_remain() -> None:
@@ -37,7 +37,7 @@ def test_a_shrunk_script_still_finds_the_mutant() -> None:
 
     with MUTANTS[name]():
         whole = attempt(live, None)
-    failure = shrink_mutant(name, seed)
+        failure = shrink(live)
     assert whole is not None and failure.kind == whole.kind
     assert len(failure.told) < len(whole.told)
     with MUTANTS[name]():

@@ -1,19 +1,8 @@
-"""Plant known bugs of replication in kbroker, one at a time. The invariants must find each of them.
-
-python -m tests.sim.cluster.mutants --table docs/internals/kbroker-mutants.md      all mutants
-python -m tests.sim.cluster.mutants --only NAME --seeds 100              one mutant in more seeds
-
-An `Edit` of a function that is imported by its name has the importing module as its owner.
-"""
+"""Planted bugs of the replication in kbroker, each with the scenario that must find it."""
 
 from __future__ import annotations
 
-import argparse
-import re
-import sys
-from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 from typing import Final
 
 from kbroker.controller import leader_election, planning, reassignment
@@ -34,31 +23,23 @@ from kbroker.server.replication.replica_fetcher import ReplicaFetcher
 from kbroker.server.replication.replica_manager import ReplicaManager
 from kbroker.server.replication.replica_roles import ReplicaRoles
 from kbroker.storage import log_types
-from tests.sim.violation import Violation
-from tests.sim.zk.core_mutants import CoreMutant, Edit
+from tests.sim.planted import Edit, Mutant
 
 from . import disk_scenarios, scenarios
 from .scenarios import Scenario, Scene
-from .world import FAMILY_SIZE, ClusterWorld
 
-TABLE_HEAD: Final = """\
-# Planted bugs of the simulated cluster
+MUTANTS: Final[dict[str, Mutant]] = {}
+SCENARIO_OF: Final[dict[str, Scenario]] = {}
+TIMINGS_COUNT: Final = 3
 
-`tests/sim/cluster/mutants.py` plants these bugs in kbroker, one at a time. Many are modelled on
-bugs of Kafka. Each runs with three brokers and three zkservers: in a scenario of
-`tests/sim/cluster/scenarios.py` that was written for it, and in a few random histories. The same
-scenarios and seeds have no violation without a planted bug. To write the table again:
 
-    python -m tests.sim.cluster.mutants --table docs/internals/kbroker-mutants.md
-
-| Mutant | Bug | Scenario | Violated invariant | Found in seeds |
-|---|---|---|---|---|
-"""
-MUTANTS: Final[dict[str, tuple[CoreMutant, Scenario]]] = {}
+def _play(scenario: Scenario, seed: int) -> None:
+    Scene(seed).play(scenario)
 
 
 def _mutant(name: str, bug: str, scenario: Scenario, *edits: Edit) -> None:
-    MUTANTS[name] = CoreMutant(name, bug, edits), scenario
+    timings = tuple(partial(_play, scenario, seed) for seed in range(TIMINGS_COUNT))
+    MUTANTS[name], SCENARIO_OF[name] = Mutant(name, bug, edits, scenarios=timings), scenario
 
 
 _NO_COMPARISON: Final = Edit(
@@ -363,59 +344,3 @@ _mutant(
     disk_scenarios.zkservers_are_away,
     Edit(ReplicaManager, "acknowledgement", "if self.table.is_detached:", "if False:"),
 )
-
-
-def violated_by(history: Callable[[], None]) -> str | None:
-    """Return the invariant that a history violates. Raises the errors of an outdated mutant."""
-    try:
-        history()
-    except Violation as violation:
-        if re.search("AttributeError|NameError|TypeError", str(violation)):
-            raise
-        return str(violation).partition(":")[0]
-    return None
-
-
-def found_in_scenario(name: str) -> str | None:
-    """Return the invariant that a mutant violates in its scenario, with one of three timings.
-
-    Raises Violation if the scenario also fails without the mutant.
-    """
-    mutant, scenario = MUTANTS[name]
-    for seed in range(3):
-        Scene(seed).play(scenario)
-        with mutant():
-            if invariant := violated_by(partial(Scene(seed).play, scenario)):
-                return invariant
-    return None
-
-
-def main() -> int:
-    """Run the mutants. The exit status is 1 if the scenario of one of them has no violation."""
-    options = argparse.ArgumentParser(description=__doc__)
-    options.add_argument("--seeds", type=int, default=5, help="number of seeds for each mutant")
-    options.add_argument("--only", choices=sorted(MUTANTS))
-    options.add_argument("--table", type=Path, help="also write the results to this Markdown file")
-    given = options.parse_args()
-    seeds = range(0, given.seeds * FAMILY_SIZE, FAMILY_SIZE)
-    for seed in seeds:
-        ClusterWorld(seed).simulate()
-    rows: list[str] = []
-    found_count = 0
-    for name in [given.only] if given.only else MUTANTS:
-        mutant, scenario = MUTANTS[name]
-        invariant = found_in_scenario(name)
-        with mutant():
-            count = sum(bool(violated_by(ClusterWorld(seed).simulate)) for seed in seeds)
-        found_count += invariant is not None
-        result = f"{scenario.__name__} | {invariant or 'none'} | {count} of {len(seeds)}"
-        print(f"{name}: {result}", flush=True)
-        rows.append(f"| {name} | {mutant.bug} | {result} |\n")
-    print(f"{found_count} of {len(rows)} mutants found")
-    if given.table is not None:
-        given.table.write_text(TABLE_HEAD + "".join(rows))
-    return int(found_count < len(rows))
-
-
-if __name__ == "__main__":
-    sys.exit(main())

@@ -1,12 +1,7 @@
-"""Plant bugs in share groups, one at a time.
-
-python -m tests.sim.cluster.share_mutants      a seed of `share_world` that finds each of them
-"""
+"""Planted bugs of share groups."""
 
 from __future__ import annotations
 
-import argparse
-import sys
 from typing import Final
 
 from kbroker.groups.shares.progress import GroupProgress
@@ -15,99 +10,76 @@ from kbroker.server.coordinators.share_partitions import SharePartition
 from kbroker.server.coordinators.share_states import ShareStates
 from kbroker.shares.delivery import Delivery
 from kbroker.shares.window import Window
-from tests.sim.zk.core_mutants import CoreMutant, Edit
+from tests.sim.planted import Edit, by_name, mutant
 
-from .share_world import CLUSTER_SHARE, ShareWorld
-from .transaction_mutants import first_seed
+from .share_world import CLUSTER_SHARE
 
-MUTANTS: Final = (
-    CoreMutant(
+SEEDS: Final = 300
+OF_THREE_BROKERS: Final = range(CLUSTER_SHARE - 1, SEEDS * CLUSTER_SHARE, CLUSTER_SHARE)
+_ALL: Final = (
+    mutant(
         "confirmed_before_stored",
         "The leader confirms an accept before the coordinator has it.",
-        (
-            Edit(
-                ShareRecordApis,
-                "_acknowledge",
-                "shared.when_stored(partial(results.on_stored, key))",
-                "results.on_stored(key, 0)",
-            ),
+        Edit(
+            ShareRecordApis,
+            "_acknowledge",
+            "shared.when_stored(partial(results.on_stored, key))",
+            "results.on_stored(key, 0)",
         ),
     ),
-    CoreMutant(
+    mutant(
         "stored_before_durable",
         "The coordinator confirms a snapshot before the log has acknowledged it.",
-        (Edit(ShareStates, "serve", "group.store.when_stored(", "(lambda call: call(0))("),),
+        Edit(ShareStates, "serve", "group.store.when_stored(", "(lambda call: call(0))("),
     ),
-    CoreMutant(
+    mutant(
         "ranges_not_loaded",
         "A new leader takes over only the start offset.",
-        (Edit(Window, "__init__", "in progress.ranges:", "in ():"),),
+        Edit(Window, "__init__", "in progress.ranges:", "in ():"),
     ),
-    CoreMutant(
+    mutant(
         "locked_stored_as_finished",
         "A snapshot shows acquired records as finished.",
-        (Edit(Window, "snapshot", "x.is_done)", "not x.is_available)"),),
+        Edit(Window, "snapshot", "x.is_done)", "not x.is_available)"),
     ),
-    CoreMutant(
+    mutant(
         "locks_never_expire",
         "The records of a member that has disappeared stay locked.",
-        (
-            Edit(Window, "expire", "self._unlock(expired,", "self._unlock([],"),
-            Edit(SharePartition, "_on_time", "self.on_changed()", "pass"),
-        ),
+        Edit(Window, "expire", "self._unlock(expired,", "self._unlock([],"),
+        Edit(SharePartition, "_on_time", "self.on_changed()", "pass"),
     ),
-    CoreMutant(
+    mutant(
         "finished_one_delivery_early",
         "A record is given up before its last delivery.",
-        (Edit(Window, "_release", "each.delivery_count >=", "each.delivery_count + 1 >="),),
+        Edit(Window, "_release", "each.delivery_count >=", "each.delivery_count + 1 >="),
     ),
-    CoreMutant(
+    mutant(
         "limit_ignored",
         "A released record returns forever.",
-        (Edit(Window, "_release", "if each.delivery_count >=", "if 0 >="),),
+        Edit(Window, "_release", "if each.delivery_count >=", "if 0 >="),
     ),
-    CoreMutant(
+    mutant(
         "aborted_delivered",
         "A group with read_committed gets aborted records.",
-        (Edit(Delivery, "add", "and producer_id in aborting", "and False"),),
+        Edit(Delivery, "add", "and producer_id in aborting", "and False"),
     ),
-    CoreMutant(
+    mutant(
         "deposed_leader_delivers",
         "A leader delivers records without a new snapshot.",
-        (Edit(SharePartition, "has_stored_after", "self._stored_version > sent_version", "True"),),
+        Edit(SharePartition, "has_stored_after", "self._stored_version > sent_version", "True"),
+        seeds=OF_THREE_BROKERS,
     ),
-    CoreMutant(
+    mutant(
         "deposed_leader_writes",
         "The coordinator stores the snapshots of an ended claim.",
-        (
-            Edit(
-                GroupProgress,
-                "store",
-                "old = self.state_of(topic_id, partition)",
-                "old = self.state_of(topic_id, partition)\n"
-                "    old = old._replace(leader_epoch=0, claim=claim or old.claim, sequence=-1)",
-            ),
+        Edit(
+            GroupProgress,
+            "store",
+            "old = self.state_of(topic_id, partition)",
+            "old = self.state_of(topic_id, partition)\n"
+            "    old = old._replace(leader_epoch=0, claim=claim or old.claim, sequence=-1)",
         ),
+        seeds=OF_THREE_BROKERS,
     ),
 )
-
-
-def main() -> int:
-    """Run the mutants. The exit status is 1 if one of them was not found."""
-    options = argparse.ArgumentParser(description=__doc__)
-    options.add_argument("--seeds", type=int, default=300, help="maximum number of seeds")
-    options.add_argument("--only", nargs="+", choices=[each.name for each in MUTANTS])
-    given = options.parse_args()
-    survivors = 0
-    for mutant in MUTANTS:
-        if given.only is None or mutant.name in given.only:
-            step = CLUSTER_SHARE if mutant.name.startswith("deposed") else 1
-            found = first_seed(mutant, range(step - 1, given.seeds * step, step), ShareWorld)
-            survivors += found is None
-            result = f"seed {found[0]}, {found[1]}" if found else "not found"
-            print(f"{mutant.name}: {result}"[:160], flush=True)
-    return 1 if survivors else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+MUTANTS: Final = by_name(_ALL, range(SEEDS))

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim.cluster.mutants import MUTANTS, found_in_scenario
+from tests.sim.cluster.mutants import SCENARIO_OF
 from tests.sim.cluster.scenarios import SCENARIOS, Scene
 from tests.sim.cluster.world import ClusterWorld, run_families
+from tests.sim.mutants import MUTANTS, find
 from tests.sim.runner import run_seeds
 
 ROOT = Path(__file__).parents[3]
@@ -57,19 +58,18 @@ def test_a_seed_has_the_same_history_in_a_fork_and_in_a_new_process() -> None:
 )
 @pytest.mark.sweep
 def test_scenario_has_no_violation(name: str) -> None:
-    """kbroker has had bugs in these scenarios. `cluster_mutants` runs all scenarios."""
+    """kbroker has had bugs in these scenarios. `--mutants` runs all scenarios."""
     scene = Scene()
     scene.play(SCENARIOS[name])
     assert scene.marks["recovered"] >= 1  # some scenarios also recover between their faults
 
 
 def test_the_election_of_a_replica_that_lost_its_tail_is_found() -> None:
-    assert found_in_scenario("lost_tail_is_elected") == "StrongIsr"
+    found = find("cluster", "lost_tail_is_elected")
+    assert found is not None and found.violation.startswith("StrongIsr:")
 
 
-@pytest.mark.parametrize("name", MUTANTS)
-def test_mutant_fits_the_code_and_is_in_the_table(name: str) -> None:
-    mutant, scenario = MUTANTS[name]
-    with mutant():  # fails if a function does not contain the text to replace
-        row = f"| {name} | {mutant.bug} | {scenario.__name__} |"
-    assert row in (ROOT / "docs/internals/kbroker-mutants.md").read_text()
+def test_the_table_has_each_mutant_with_its_scenario() -> None:
+    table = (ROOT / "docs/internals/kbroker-mutants.md").read_text()
+    for name, mutant in MUTANTS["cluster"].items():
+        assert f"| {name} | {mutant.bug} | {SCENARIO_OF[name].__name__} |" in table

@@ -1,12 +1,11 @@
-"""Some seeds of the simulated share group. `share_mutants` runs all planted bugs."""
+"""Some seeds of the simulated share group."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.sim.cluster.share_mutants import MUTANTS
 from tests.sim.cluster.share_world import CLUSTER_SHARE, ShareWorld
-from tests.sim.cluster.transaction_mutants import first_seed
+from tests.sim.mutants import find
 
 
 def history(seed: int) -> ShareWorld:
@@ -22,13 +21,9 @@ def test_a_share_group_finishes_its_records_and_a_seed_determines_its_history() 
     assert history(1).world.trace_hash() == worlds[1].world.trace_hash()
 
 
-def test_all_mutants_fit_the_code_and_an_endless_record_is_found() -> None:
-    for mutant in MUTANTS:
-        with mutant():
-            pass
-    (endless,) = [each for each in MUTANTS if each.name == "limit_ignored"]
-    found = first_seed(endless, range(20), ShareWorld)
-    assert found is not None and "Limit" in found[1]
+def test_an_endless_record_is_found() -> None:
+    found = find("shares", "limit_ignored", range(20))
+    assert found is not None and "Limit" in found.violation
 
 
 def test_a_deposed_leader_delivers_no_record_that_its_successor_has_finished() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.groups.classic_mutants import GROUP_MUTANTS, GroupMutant, first_seed
+from tests.sim.mutants import MUTANTS, find
 from tests.sim.runner import run_seeds
 
 SEEDS = 60
@@ -34,7 +34,7 @@ def test_a_seed_determines_the_history_of_the_groups() -> None:
     assert run_seeds("groups", range(5)) == run_seeds("groups", range(5))
 
 
-@pytest.mark.parametrize("planted", GROUP_MUTANTS, ids=lambda each: each.mutant.name)
+@pytest.mark.parametrize("name", MUTANTS["groups"])
 @pytest.mark.sweep
-def test_the_seeds_find_a_planted_bug(planted: GroupMutant) -> None:
-    assert first_seed(planted.mutant, range(planted.within_seeds)) is not None
+def test_the_seeds_find_a_planted_bug(name):
+    assert find("groups", name) is not None

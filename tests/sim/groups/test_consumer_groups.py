@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.sim.groups.consumer_mutants import MUTANTS, first_seed
+from tests.sim.mutants import MUTANTS, find
 from tests.sim.runner import run_seeds
 
 MUST_REACH = {
@@ -18,7 +18,7 @@ def test_no_partition_has_two_owners():
     assert marks.keys() >= MUST_REACH, MUST_REACH - marks.keys()
 
 
-@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda each: each.name)
+@pytest.mark.parametrize("name", MUTANTS["consumer-groups"])
 @pytest.mark.sweep
-def test_the_seeds_find_a_planted_bug(mutant):
-    assert first_seed(mutant) is not None
+def test_the_seeds_find_a_planted_bug(name):
+    assert find("consumer-groups", name) is not None

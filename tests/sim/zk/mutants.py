@@ -1,62 +1,40 @@
-"""Plant known bugs in the simulated ensemble, one at a time. The invariants must find each of them.
+"""All planted bugs of the simulated ensemble, and those that replace whole functions.
 
-python -m tests.sim.zk.mutants --seeds 200         all mutants, with the number of failing seeds
-python -m tests.sim.zk.mutants --only NAME --seed 17  one seed with one mutant, up to its violation
-python -m tests.sim.zk.mutants --only NAME --seed 17 --shrink  reduce that seed to a short script
-
-A mutant is a context manager that changes one behaviour. Bugs in the order of disk operations only
-show with many seeds, and with crashes at the syncs themselves.
+Bugs in the order of disk operations only show with many seeds, and with crashes at the syncs
+themselves.
 """
 
 from __future__ import annotations
 
-import argparse
 import contextlib
-import sys
-import time
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
-from pathlib import Path
+from collections.abc import Callable, Iterator
 from typing import Any, Final
 from unittest import mock
 
 from duolog_protocol.errors import DiskFullError
-from tests.sim.shrinking import Failure, shrink
+from tests.sim.planted import Mutant
 from zkserver.server.peer_disk import PeerDisk
 from zkserver.storage.epoch_files import EpochFiles
 from zkserver.storage.txnlog import TxnLog
 from zkserver.zab.peer_events import AdoptEpoch, LogRefused
 from zkserver.zab.quorum import Quorums
 
-from .core_mutants import CORE_MUTANTS, CoreMutant
+from .core_mutants import CORE_MUTANTS
 from .directed import SCENARIOS
-from .ensemble_world import EnsembleWorld
 from .snapshot_mutants import SNAPSHOT_MUTANTS
 
-MUTANTS: Final[dict[str, Callable[[], contextlib.AbstractContextManager[Any]]]] = {}
+SEEDS: Final = 200
+_ALL: Final[list[Mutant]] = []
 
 
-TABLE_HEAD: Final = (
-    "# Planted bugs of the simulated ensemble",
-    "",
-    "`tests/sim/zk/mutants.py` plants these bugs, one at a time. Most of them are known bugs of",
-    "ZooKeeper. The table shows in how many random seeds each was found, by which invariants, and",
-    "in which scenarios of `tests/sim/zk/directed.py`. To write it again:",
-    "",
-    "    python -m tests.sim.zk.mutants --seeds 60 --table docs/internals/zab-mutants.md",
-    "",
-    "| Mutant | Bug | Found in seeds | Found by (seeds) | Found in a scenario |",
-    "|---|---|---|---|---|",
-)
-
-
-def mutant(function: Callable[[], Iterator[None]]) -> Callable[[], Iterator[None]]:
+def planted(function: Callable[[], Iterator[None]]) -> Callable[[], Iterator[None]]:
     """Register a generator function that applies a change, yields once, and restores the code."""
-    MUTANTS[function.__name__] = contextlib.contextmanager(function)
+    change = contextlib.contextmanager(function)
+    _ALL.append(Mutant(function.__name__, function.__doc__ or "", (change,)))
     return function
 
 
-@mutant
+@planted
 def accepted_epoch_not_durable() -> Iterator[None]:
     """The accepted epoch is only in memory (ZOOKEEPER-2307)."""
 
@@ -67,7 +45,7 @@ def accepted_epoch_not_durable() -> Iterator[None]:
         yield
 
 
-@mutant
+@planted
 def current_epoch_not_durable() -> Iterator[None]:
     """The current epoch is only in memory."""
 
@@ -78,7 +56,7 @@ def current_epoch_not_durable() -> Iterator[None]:
         yield
 
 
-@mutant
+@planted
 def append_not_synced() -> Iterator[None]:
     """Records are reported as durable before their sync (ZOOKEEPER-3911)."""
 
@@ -91,7 +69,7 @@ def append_not_synced() -> Iterator[None]:
         yield
 
 
-@mutant
+@planted
 def later_work_done_after_a_refused_write() -> Iterator[None]:
     """Work that was queued after a refused write is still done."""
 
@@ -106,7 +84,7 @@ def later_work_done_after_a_refused_write() -> Iterator[None]:
         yield
 
 
-@mutant
+@planted
 def epoch_written_before_history() -> Iterator[None]:
     """The current epoch is written before the queued history (ZOOKEEPER-4643)."""
 
@@ -122,7 +100,7 @@ def epoch_written_before_history() -> Iterator[None]:
         yield
 
 
-@mutant
+@planted
 def quorum_one_too_small() -> Iterator[None]:
     """One voter less than a majority counts as a quorum."""
 
@@ -133,93 +111,7 @@ def quorum_one_too_small() -> Iterator[None]:
         yield
 
 
-MUTANTS.update({each.name: each for each in CORE_MUTANTS + SNAPSHOT_MUTANTS})
-
-
-def run_mutant(name: str, seeds: range, *, until: int = 0) -> Counter[str]:
-    """Return the number of violations by name. With `until`, stop after this number."""
-    found: Counter[str] = Counter()
-    with MUTANTS[name]():
-        for seed in seeds:
-            try:
-                EnsembleWorld(seed).simulate()
-            except Exception as violation:
-                found[_name_of(violation)] += 1
-                if until and found.total() >= until:
-                    break
-    return found
-
-
-def _name_of(violation: Exception) -> str:
-    """Return the name of a violation. Raise errors that mean that the mutant itself is outdated."""
-    if isinstance(violation, AttributeError | NameError | TypeError):
-        raise violation
-    return str(violation).partition(":")[0]
-
-
-def shrink_mutant(name: str, seed: int) -> Failure:
-    """Reduce a seed that finds a mutant to a short script. Raises ValueError if it does not."""
-    with MUTANTS[name]():
-        return shrink(lambda script: EnsembleWorld(seed, script=script).simulate())
-
-
-def run_directed(name: str, scenarios: Iterable[str] = SCENARIOS) -> Counter[str]:
-    """Return the number of violations in scenarios of `directed`, with their scenarios."""
-    found: Counter[str] = Counter()
-    with MUTANTS[name]():
-        for scenario in scenarios:
-            try:
-                SCENARIOS[scenario]()
-            except Exception as violation:
-                found[f"{_name_of(violation)} in `{scenario}`"] += 1
-    return found
-
-
-def main() -> int:
-    """Run the mutants. The exit status is 1 if one of them was not found."""
-    options = argparse.ArgumentParser(description=__doc__)
-    options.add_argument("--seeds", type=int, default=100, help="number of seeds for each mutant")
-    options.add_argument("--first", type=int, default=0, help="first seed")
-    options.add_argument("--seed", type=int, help="run only this seed, and raise its violation")
-    options.add_argument("--shrink", action="store_true", help="reduce --seed to a short script")
-    options.add_argument("--only", choices=sorted(MUTANTS))
-    options.add_argument("--table", type=Path, help="also write the results to this Markdown file")
-    given = options.parse_args()
-    survivors = 0
-    rows: list[str] = []
-    for name in MUTANTS:
-        if given.only not in {None, name}:
-            continue
-        if given.shrink:
-            failure = shrink_mutant(name, given.seed or 0)
-            print(f"{name}: {failure.violation}", *failure.told, sep="\n")
-            continue
-        if given.seed is not None:
-            with MUTANTS[name]():
-                EnsembleWorld(given.seed).simulate()
-            print(f"{name}: not found by seed {given.seed}")
-            continue
-        started = time.perf_counter()
-        found = run_mutant(name, range(given.first, given.first + given.seeds))
-        directed = run_directed(name)
-        died = sum(found.values())
-        survivors += died == 0 and not directed
-        seconds = time.perf_counter() - started
-        reasons = ", ".join(f"{reason} {count}" for reason, count in found.most_common())
-        told = next(iter(directed), "")
-        if len(directed) > 1:
-            told += f", and in {len(directed) - 1} more"
-        print(f"{name}: found in {died} of {given.seeds} seeds, {seconds:.0f} s: {reasons}; {told}")
-        rows.append(f"| {name} | {_bug(name)} | {died} of {given.seeds} | {reasons} | {told} |")
-    if given.table is not None:
-        given.table.write_text("\n".join([*TABLE_HEAD, *rows, ""]))
-    return 1 if survivors else 0
-
-
-def _bug(name: str) -> str:
-    made = MUTANTS[name]
-    return made.bug if isinstance(made, CoreMutant) else (made.__doc__ or "")
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+MUTANTS: Final = {
+    each.name: each._replace(seeds=range(SEEDS), scenarios=tuple(SCENARIOS.values()))
+    for each in (*_ALL, *CORE_MUTANTS, *SNAPSHOT_MUTANTS)
+}

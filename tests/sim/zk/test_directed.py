@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from tests.sim.mutants import MUTANTS
+from tests.sim.planted import violation_of
 from tests.sim.zk.directed import SCENARIOS
-from tests.sim.zk.mutants import run_directed
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
@@ -51,4 +52,6 @@ def test_scenarios_have_no_violation(name: str) -> None:
     ],
 )
 def test_scenarios_find_their_mutants(mutant: str, violation: str, scenario: str) -> None:
-    assert run_directed(mutant, [scenario]) == {f"{violation} in `{scenario}`": 1}
+    with MUTANTS["ensemble"][mutant]():
+        found = violation_of(SCENARIOS[scenario])
+    assert found is not None and found.partition(":")[0] == violation

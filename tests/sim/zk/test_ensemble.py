@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim.zk.mutants import MUTANTS, run_mutant
+from tests.sim.mutants import find
 
 ROOT = Path(__file__).resolve().parents[3]
 PRINT_HASHES = """
@@ -40,12 +40,6 @@ def hashes(hash_seed: str) -> str:
     return found.stdout.decode()
 
 
-@pytest.mark.parametrize("name", MUTANTS)
-def test_every_mutant_can_be_planted(name: str) -> None:
-    with MUTANTS[name]():
-        pass
-
-
 @pytest.mark.long
 def test_a_seed_gives_the_same_history_in_every_process() -> None:
     assert hashes("1") == hashes("2")
@@ -72,5 +66,5 @@ def test_a_seed_gives_the_same_history_in_every_process() -> None:
 )
 @pytest.mark.sweep
 def test_random_seeds_find_mutants(name: str) -> None:
-    """Mutants that most seeds find; `python -m tests.sim.zk.mutants` runs all of them."""
-    assert run_mutant(name, range(20), until=1), f"{name} was not found"
+    """Mutants that most seeds find; `python -m tests.sim --mutants` runs all of them."""
+    assert find("ensemble", name, range(20)), f"{name} was not found"

@@ -10,7 +10,7 @@ from duolog_runtime.file_pool import PooledFile
 from kbroker.storage import journal, truncation
 from kbroker.storage.flush import FlushTarget, Unsynced
 from kbroker.storage.log import Log
-from tests.sim.zk.core_mutants import CoreMutant, Edit
+from tests.sim.planted import Edit, mutant
 from tests.unit.kbroker.storage_support import content
 
 from .directory_support import Directory
@@ -232,5 +232,5 @@ BUGS = {
 @pytest.mark.sweep
 @pytest.mark.parametrize("name", BUGS)
 def test_the_histories_find_a_planted_bug(name):
-    with CoreMutant(name, name, (BUGS[name],))(), pytest.raises(AssertionError):
+    with mutant(name, name, BUGS[name])(), pytest.raises(AssertionError):
         list(map(history, range(200)))
