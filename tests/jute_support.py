@@ -340,7 +340,7 @@ class Reader:
 
     def multi(self) -> tuple[OpResult, ...]:
         """Return the results of a multi, and read its end mark."""
-        results = []
+        results: list[Any] = []
         while True:
             kind, done, error = self.unpack(_MULTI_HEADER)
             if done:
@@ -390,7 +390,8 @@ class ReplyFrame(NamedTuple):
     def of(content: bytes) -> ReplyFrame:
         """Decode the header of a reply. Raises JuteError."""
         reader = Reader(content)
-        return ReplyFrame(*reader.unpack(_REPLY_HEADER), reader.rest())
+        xid, zxid, err = reader.unpack(_REPLY_HEADER)
+        return ReplyFrame(xid, zxid, err, reader.rest())
 
 
 class Reply(NamedTuple):

@@ -1,7 +1,5 @@
 """Random histories of a share group.
 
-python -m tests.sim.cluster.share_world 17      print the journal of seed 17
-
 Whole brokers and the client library run on simulated machines. Faults begin at the requests of the
 members. `share_ledger` lists the invariants of the records. These are checked as well:
 
@@ -14,16 +12,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
-import random
-import sys
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 from unittest import mock
 
 from duolog import Admin, Error, NewTopic, TopicPartition
-from duolog_cluster.sim import SimCluster, SimMachine, SimWorld
+from duolog_cluster.sim import SimCluster, SimMachine
 from duolog_cluster.sim.cluster import SimMember
 from duolog_protocol.broker.share_messages import ShareProgress
 from kbroker.groups.shares.progress import GroupProgress
@@ -31,9 +26,9 @@ from kbroker.server.coordinators.share_fetches import DelayedShareFetch
 from tests.checkers.share_ledger import ShareLedger
 from tests.sim.violation import Violation
 
+from .request_world import BROKER_SETTINGS, RECOVERY_SECONDS, RequestWorld
 from .transaction_ledger import require
-from .transaction_wire import Answered, Fate, Request, Wire
-from .transaction_world import BROKER_SETTINGS, RECOVERY_SECONDS, BrokerLog
+from .transaction_wire import Fate, Request
 
 CLUSTER_SHARE: Final = 16
 """One of this many seeds has three brokers instead of one."""
@@ -43,17 +38,17 @@ STEPS: Final = {"ShareAcknowledge": 0.3, "ShareFetch": 0.08, "ShareGroupHeartbea
 """The requests at which faults begin, with their probabilities."""
 
 
-class ShareWorld:
+class ShareWorld(RequestWorld):
     """One seeded history of a share group with random faults."""
 
+    marked_events = (*RequestWorld.marked_events, "share_state_refused", "share_member_expired")
+
     def __init__(self, seed: int) -> None:
-        rng = self.rng = random.Random(f"{seed} history")
-        self.world, self.wire = SimWorld(seed), Wire()
-        self.scheduler = self.world.scheduler
+        super().__init__(seed)
+        rng = self.rng
         self._limit = rng.choice([2, 3, 4])
         self.ledger = ShareLedger(self._limit)
         self.marks = self.ledger.marks
-        self.journal: list[tuple[Any, ...]] = []
         self._size = 1 if (seed + 1) % CLUSTER_SHARE else 3
         self.cluster = SimCluster(
             self.world,
@@ -77,56 +72,10 @@ class ShareWorld:
             *[self._pause_broker, self._expel_broker] * (self._size - 1),
         ]
         self._faults = rng.choices(rng.sample(kinds, 3), k=rng.randint(2, 3))
-        self._at_response: Callable[[], Coroutine[Any, Any, None]] | None = None
-        self._running_faults: list[asyncio.Task[None]] = []
         self._workers: list[SimMachine] = []
-        self._outcome: asyncio.Future[None] = self.world.loop.create_future()
-
-    async def run(self) -> None:
-        """Simulate in another thread, because the simulation has its own event loop."""
-        await asyncio.to_thread(self.simulate)
-
-    def simulate(self) -> None:
-        """Run the history. Raises Violation."""
-
-        async def story() -> None:
-            self._spawn(self._history())
-            await self._outcome
-
-        def on_error(_: object, context: dict[str, Any]) -> None:
-            self.fail(context.get("exception") or Violation(f"ServersSurvive: {context}"))
-
-        self.world.loop.set_exception_handler(on_error)
-        self.wire.decide, self.wire.observe = self._decide, self._observe
-        gc.disable()
-        try:
-            with self.wire.installed(), self._watched_brokers(), self.world:
-                self.world.run(story(), limit_s=600)
-        finally:
-            gc.enable()
-
-    def note(self, mark: str, *details: object, is_marked: bool = True) -> None:
-        if is_marked or mark in ("share_state_refused", "share_member_expired"):
-            self.marks[mark] += 1
-        self.journal.append((self.world.elapsed_ms, mark, *details))
-
-    def fail(self, error: BaseException) -> None:
-        if not self._outcome.done():
-            self._outcome.set_exception(error)
-
-    def _spawn(
-        self, work: Coroutine[Any, Any, None], machine: SimMachine | None = None
-    ) -> asyncio.Task[None]:
-        task = (machine or self.world.home).process.start(work)
-        self.world.home.process.post(task.add_done_callback, self._on_ended)
-        return task
-
-    def _on_ended(self, task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and (error := task.exception()):
-            self.fail(error)
 
     @contextlib.contextmanager
-    def _watched_brokers(self) -> Iterator[None]:
+    def _patched(self) -> Iterator[None]:
         """Observe the stored states, and the deliveries that never reach a member."""
         put, deliver = GroupProgress._put, DelayedShareFetch._deliver
 
@@ -153,22 +102,12 @@ class ShareWorld:
 
     async def _history(self) -> None:
         cluster, rng = self.cluster, self.rng
-        cluster.start(cluster.zk_servers[0])
-        await cluster.until_zk_serves()
-        for member in cluster.brokers:
-            member.log = BrokerLog(self, member.name)
-            self._start_broker(member)
-        await cluster.until_registered()
-        await self.world.sleep(0.05)
         partitions = [TopicPartition("jobs", each) for each in range(rng.choice([1, 2]))]
         async with cluster.admin(request_timeout_ms=1_500) as admin:
             await admin.create_topics([NewTopic("jobs", len(partitions), self._size)])
             await admin.alter_share_group_offsets(GROUP, dict.fromkeys(partitions, 0))
             await self._queue(admin, len(partitions))
-            self.world.network.faults.mean_jitter_us = rng.choice([100, 1_000])
-            self.world.network.faults.mean_notice_ms = 20
-            for member in cluster.brokers:
-                member.pace.mean_work_us = rng.choice([200, 3_000])
+            self._slow_down()
             for _ in range(2):
                 self._start_worker()
             await self._until_finished(admin)
@@ -180,8 +119,6 @@ class ShareWorld:
                 await self.wire.deliver(self.wire.delayed.pop())
             await self._until_finished(admin)
         self.ledger.check_finished(lost_deliveries=0)
-        if not self._outcome.done():
-            self._outcome.set_result(None)
 
     async def _queue(self, admin: Admin, partitions_count: int) -> None:
         rng, name = self.rng, "writer" if self.rng.random() < 0.15 else None
@@ -258,61 +195,18 @@ class ShareWorld:
             self._begin(partial(self.wire.deliver, self.wire.delayed.pop(0)))
         if not self._faults or rng.random() > weight:
             return Fate.DELIVERED
-        fault = self._faults.pop()
-        if isinstance(fault, Fate):
-            self.note(f"{fault.value}: {request.api.name}")
-            return fault
-        (asked,) = [each for each in self.cluster.brokers if each.address == request.peer]
-        begin = partial(
-            fault, request.source, rng.choice([asked, rng.choice(self.cluster.brokers)])
-        )
-        if rng.random() < 0.4:
-            self._begin(begin)
-        else:
-            self._at_response = begin
-        return Fate.DELIVERED
+        return self._inject(request, share_before_response=0.4)
 
-    def _observe(self, _request: Request) -> Answered:
-        fault, self._at_response = self._at_response, None
+    def _duration(self) -> float:
+        return self.rng.choice([0.3, 2.5])
 
-        def on_response(_response: Any) -> None:
-            if fault is not None:
-                self._running_faults.append(self._spawn(fault()))
-
-        return on_response
-
-    def _begin(self, fault: Callable[[], Coroutine[Any, Any, Any]]) -> None:
-        async def run() -> None:
-            await self.world.sleep(self.rng.choice([0.001, 0.004, 0.012]) * self.rng.random())
-            await fault()
-
-        self._running_faults.append(self._spawn(run()))
-
-    def _start_broker(self, broker: SimMember) -> None:
-        if not broker.is_running:
-            self.cluster.start(broker)
-            broker.task.add_done_callback(self._on_ended)
-
-    async def _restart(self, broker: SimMember) -> None:
-        await self.world.sleep(self.rng.choice([0.01, 0.2]))
-        self._start_broker(broker)
-
-    async def _kill_broker(self, _worker: SimMachine, broker: SimMember) -> None:
-        self.note("kill", broker.name)
-        self.cluster.kill(broker)
-        await self._restart(broker)
+    def _downtime(self) -> float:
+        return self.rng.choice([0.01, 0.2])
 
     async def _lose_power(self, _worker: SimMachine, broker: SimMember) -> None:
         self.note("power loss", broker.name)
         self.cluster.lose_power(broker, lose_unsynced=self.rng.random() < 0.7)
         await self._restart(broker)
-
-    async def _pause_broker(self, _worker: SimMachine, broker: SimMember) -> None:
-        if broker.is_running:
-            self.note("pause", broker.name)
-            self.cluster.pause(broker)
-            await self.world.sleep(self.rng.choice([0.3, 2.5]))
-            self.cluster.resume(broker)
 
     async def _expel_broker(self, _worker: SimMachine, broker: SimMember) -> None:
         """Let a leader be deposed without noticing it, and then reach the coordinator again."""
@@ -343,12 +237,3 @@ def _finished(progress: ShareProgress) -> set[int]:
         found.update(range(offset, offset + length * is_done))
         offset += length
     return found
-
-
-if __name__ == "__main__":
-    history = ShareWorld(int(sys.argv[1]))
-    try:
-        history.simulate()
-    finally:
-        for entry in history.journal:
-            print(*entry)

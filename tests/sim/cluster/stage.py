@@ -1,6 +1,6 @@
 """Three brokers, three zkservers and their clients, with the faults that a history can inject.
 
-`cluster_world` draws histories at random, `cluster_scenarios` has written ones. After each history
+`world` draws histories at random, `scenarios` has written ones. After each history
 all faults end, and these invariants are checked:
 
     ServersSurvive    no server ends by itself, or logs an error
@@ -12,29 +12,23 @@ all faults end, and these invariants are checked:
 from __future__ import annotations
 
 import asyncio
-import gc
-from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import cycle, product
 from typing import Any, Final, Self
 
 from duolog import Admin, Error, NewTopic, TopicPartition
-from duolog_cluster.sim import SimCluster, SimMachine, SimWorld
+from duolog_cluster.sim import SimCluster, SimMachine
 from duolog_cluster.sim.cluster import SimMember
-from duolog_runtime.logs import RecordingLogger
 from kbroker.server.replication.replica import Replica
-from tests.sim.violation import Violation
 
 from .clients import CONNECTION, Clients
 from .disks import Disks
+from .history import BrokerLog, History
 from .ledger import Ledger, batches_of, is_sound
 from .observer import Observer
 
 IDS: Final = (1, 2, 3)
-RECOVERY_SECONDS: Final = 45.0
-"""Longer than the 30 s for which a follower waits on a half-open connection."""
 ZK_SETTINGS: Final = {"tick_ms": 200, "preallocate_bytes": 4096}
 BROKER_SETTINGS: Final = {
     "auto_create_topics_enable": False,
@@ -63,43 +57,20 @@ MARKED_EVENTS: Final = {
 }
 
 
-class _BrokerLog(RecordingLogger):
-    """Writes the events of a broker to the journal."""
-
-    def __init__(self, stage: Stage, member: SimMember) -> None:
-        super().__init__()
-        self._stage = stage
-        self._member = member
-        self._name = member.name
-
-    def info(self, event: str, /, **values: Any) -> None:
-        self._stage.journal.append((self._stage.world.elapsed_ms, self._name, event, values))
-        if event in MARKED_EVENTS:
-            self._stage.marks[event] += 1
-
-    warning = info
-
-    def error(self, event: str, /, **values: Any) -> None:
-        self.info(event, **values)
-        if not self._stage.disks.explains_error(self._member, event, values):
-            self._stage.fail(Violation(f"ServersSurvive: {self._name} logged {event} {values}"))
-
-
-class Stage:
+class Stage(History):
     """A simulated cluster that a scenario controls. Brokers are named by their ids."""
 
+    marked_events = MARKED_EVENTS
+
     def __init__(self, seed: int) -> None:
-        self.world = SimWorld(seed)
+        super().__init__(seed)
         self.cluster = SimCluster(
             self.world, zk=3, brokers=3, zk_settings=ZK_SETTINGS, broker_settings=BROKER_SETTINGS
         )
         self.brokers = dict(zip(IDS, self.cluster.brokers, strict=True))
         for broker_id, member in self.brokers.items():
             member.settings["broker_id"] = broker_id
-            member.log = _BrokerLog(self, member)
-        self.marks: Counter[str] = Counter()
-        self.journal: list[tuple[Any, ...]] = []
-        """Faults, results of clients and events of brokers; each begins with its time in ms."""
+            member.log = BrokerLog(self, member)
         self.topics: dict[str, NewTopic] = {}
         self.keys: list[TopicPartition] = []
         self.observer = Observer(self.cluster, self.note)
@@ -110,55 +81,14 @@ class Stage:
         self.admin: Admin
         self._offline_ms: dict[object, int] = {}
         self._requests: list[asyncio.Task[None]] = []
-        self._failure: asyncio.Future[BaseException] = self.world.loop.create_future()
 
-    def note(self, mark: str, *details: object) -> None:
-        self.marks[mark] += 1
-        self.journal.append((self.world.elapsed_ms, mark, *details))
-
-    def print_journal(self) -> None:
-        for entry in self.journal:
-            print(*entry)
-        print("trace", self.world.trace_hash())
+    def explains_error(self, member: SimMember, event: str, values: dict[str, Any]) -> bool:
+        return self.disks.explains_error(member, event, values)
 
     def play(self, history: Callable[[Self], Awaitable[None]]) -> None:
         """Start the cluster, run a history, and check the recovery. Raises the first violation."""
         with self.opened():
-            self.run(self.boot, partial(history, self), self.recover)
-
-    @contextmanager
-    def opened(self) -> Iterator[None]:
-        """Allow calls of `run`, and end all simulated processes afterwards."""
-        self.world.loop.set_exception_handler(self._on_error)
-        gc.collect(1)  # frees the previous history
-        gc.disable()  # collections during a history take a tenth of its time
-        try:
-            with self.world:
-                yield
-        finally:
-            gc.enable()
-
-    def run(self, *steps: Callable[[], Awaitable[None]]) -> None:
-        """Run steps in virtual time, one after the other. Raises the first violation."""
-
-        async def live() -> None:
-            for step in steps:
-                await step()
-
-        async def story() -> None:
-            ends = [self.spawn(live()), self._failure]
-            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-
-        self.world.run(story(), limit_s=600)
-        if self._failure.done():
-            raise self._failure.result()
-
-    def _on_error(self, _: object, context: dict[str, Any]) -> None:
-        error = context.get("exception")
-        if isinstance(error, Violation):
-            self.fail(error)
-        else:
-            self._fail_server(context["message"], error)
+            self.run_steps(self.boot, partial(history, self), self.recover)
 
     async def boot(self) -> None:
         for member in self.cluster.zk_servers:
@@ -170,35 +100,6 @@ class Stage:
         await self.until("ClusterRecovers", self._cluster_problem)
         self.admin = self.cluster.admin(**CONNECTION)
         await self.admin.start()
-
-    def fail(self, error: BaseException) -> None:
-        if not self._failure.done():
-            self._failure.set_result(error)
-
-    def _fail_server(self, text: str, cause: BaseException | None) -> None:
-        violation = Violation(f"ServersSurvive: {text}: {cause!r}")
-        violation.__cause__ = cause
-        self.fail(violation)
-
-    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run a coroutine in the background. Its exception ends the history."""
-
-        def on_done(task: asyncio.Task[None]) -> None:
-            if not task.cancelled() and (error := task.exception()):
-                self.fail(error)
-
-        task = asyncio.create_task(work)
-        task.add_done_callback(on_done)
-        return task
-
-    async def until(self, invariant: str, problem: Callable[[], object]) -> None:
-        """Wait until `problem` returns nothing."""
-        began_ms = self.world.elapsed_ms
-        while found := problem():
-            waited_s = (self.world.elapsed_ms - began_ms) / 1000
-            if waited_s > RECOVERY_SECONDS:
-                raise Violation(f"{invariant}: {found}")
-            await self.world.sleep(0.005 + waited_s / 8)
 
     def replica(self, broker_id: int, key: TopicPartition) -> Replica | None:
         server = self.brokers[broker_id].server

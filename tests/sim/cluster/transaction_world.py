@@ -1,7 +1,5 @@
 """Random histories of pipelines that consume, transform and produce in transactions.
 
-python -m tests.sim.cluster.transaction_world 17      print the journal of seed 17
-
 Whole brokers and the client library run on simulated machines. Faults begin at requests of the
 pipelines, so that short histories hit transactions in each of their steps. `transaction_ledger`
 lists the invariants of the records. These are checked as well:
@@ -20,11 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
-import random
-import sys
-from collections import Counter
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final
 from unittest import mock
@@ -41,33 +35,23 @@ from duolog import (
     TopicPartition,
     TransactionAbortedError,
 )
-from duolog_cluster.sim import SimCluster, SimMachine, SimWorld
+from duolog_cluster.sim import SimCluster, SimMachine
 from duolog_cluster.sim.cluster import SimMember
-from duolog_runtime.logs import RecordingLogger
 from kbroker.controller import znodes
 from kbroker.controller.features import SUPPORTED
 from kbroker.partitions import producer_state
 from kbroker.server.apis import transaction_apis
 from kbroker.server.replication.replica import Replica
 from kbroker.transactions import coordinator, transitions
-from tests.sim.violation import Violation
 
+from .request_world import BROKER_SETTINGS, RECOVERY_SECONDS, RequestWorld
 from .transaction_ledger import OUTPUTS, Attempt, Input, Ledger, key_of, require
-from .transaction_wire import Answered, Fate, Request, Wire
+from .transaction_wire import Answered, Fate, Request
 
 CLUSTER_SHARE: Final = 8
 """One of this many seeds has three brokers instead of one."""
-RECOVERY_SECONDS: Final = 60
 FEW_EPOCHS: Final = 3
 TRANSACTION_TIMEOUT_MS: Final = 1_000
-BROKER_SETTINGS: Final = {
-    "broker_session_timeout_ms": 1_200,
-    "group_min_session_timeout_ms": 100,
-    "offsets_topic_num_partitions": 1,
-    "replica_fetch_backoff_ms": 200,
-    "replica_lag_time_max_ms": 1_000,
-    "transaction_state_log_num_partitions": 1,
-}
 CONNECTION: Final[dict[str, Any]] = {
     "request_timeout_ms": 1_500,
     "socket_connection_setup_timeout_ms": 1_000,
@@ -87,7 +71,6 @@ STEPS: Final = {
 """The requests at which faults begin, with their weights."""
 DELAYS: Final = {"EndTxn": 0.1, "Produce": 0.02, "TxnOffsetCommit": 0.02}
 """Shares of the requests that are delayed, in addition to the faults."""
-MARKED_EVENTS: Final = {"transaction_timed_out", "log_compacted", "replica_truncated"}
 
 
 def version_of(seed: int) -> int:
@@ -123,30 +106,12 @@ class _Positions(ConsumerRebalanceListener):
             require(offset == wanted, "Rewind", f"in-{partition} at {offset}, not {wanted}")
 
 
-class BrokerLog(RecordingLogger):
-    def __init__(self, history: Any, name: str) -> None:
-        super().__init__()
-        self._history, self._name = history, name
-
-    def info(self, event: str, /, **values: Any) -> None:
-        self._history.note(event, self._name, values, is_marked=event in MARKED_EVENTS)
-
-    warning = info
-
-    def error(self, event: str, /, **values: Any) -> None:
-        self._history.fail(Violation(f"ServersSurvive: {self._name} logged {event} {values}"))
-
-
-class TransactionWorld:
+class TransactionWorld(RequestWorld):
     """One seeded history of transactions with random faults."""
 
     def __init__(self, seed: int) -> None:
-        rng = self.rng = random.Random(f"{seed} history")
-        self.world = SimWorld(seed)
-        self.scheduler = self.world.scheduler
-        self.marks: Counter[str] = Counter()
-        self.journal: list[tuple[Any, ...]] = []
-        self.ledger, self.wire = Ledger(), Wire()
+        super().__init__(seed)
+        rng, self.ledger = self.rng, Ledger()
         brokers = 1 if (seed + 1) % CLUSTER_SHARE else 3
         self._version = version_of(seed)
         self._last_epoch = rng.choice([FEW_EPOCHS, *[transitions.MAX_PRODUCER_EPOCH] * 3])
@@ -175,6 +140,7 @@ class TransactionWorld:
         """The machines of all pipelines, with their transactional ids."""
         self._consumers: dict[SimMachine, Consumer] = {}
         self._attempts: dict[SimMachine, Attempt] = {}
+        self.wire.origin_of = self._attempts.get
         self._began_ms: dict[SimMachine, int] = {}
         """Start of each pipeline's first attempt after its last commit."""
         kinds: list[Any] = [
@@ -185,57 +151,9 @@ class TransactionWorld:
         self._faults = rng.choices(rng.sample(kinds, 3), k=rng.randint(2, 4))
         if self._version == 1 and rng.random() < 0.3:
             self._faults.append(self._upgrade)
-        self._at_response: Callable[[], Coroutine[Any, Any, None]] | None = None
-        """The fault that begins when the request that leaves now is answered."""
-        self._is_recovering = False
-        self._running_faults: list[asyncio.Task[None]] = []
-        self._outcome: asyncio.Future[None] = self.world.loop.create_future()
 
-    async def run(self) -> None:
-        """Simulate in another thread, because the simulation has its own event loop."""
-        await asyncio.to_thread(self.simulate)
-
-    def simulate(self) -> None:
-        """Run the history. Raises Violation."""
-
-        async def story() -> None:
-            self._spawn(self._history())
-            await self._outcome
-
-        def on_error(_: object, context: dict[str, Any]) -> None:
-            self.fail(context.get("exception") or Violation(f"ServersSurvive: {context}"))
-
-        self.world.loop.set_exception_handler(on_error)
-        self.wire.decide, self.wire.observe = self._decide, self._observe
-        self.wire.origin_of = self._attempts.get
-        gc.disable()  # collections during a history take a tenth of its time
-        try:
-            with self.wire.installed(), _last_epoch(self._last_epoch), self.world:
-                self.world.run(story(), limit_s=600)
-        finally:
-            gc.enable()
-
-    def note(self, mark: str, *details: object, is_marked: bool = True) -> None:
-        if is_marked:
-            self.marks[mark] += 1
-        self.journal.append((self.world.elapsed_ms, mark, *details))
-
-    def fail(self, error: BaseException) -> None:
-        if not self._outcome.done():
-            self._outcome.set_exception(error)
-
-    def _spawn(
-        self, work: Coroutine[Any, Any, None], machine: SimMachine | None = None
-    ) -> asyncio.Task[None]:
-        process = (machine or self.world.home).process
-        assert process is not None
-        task = process.start(work)
-        self.world.home.process.post(task.add_done_callback, self._on_ended)
-        return task
-
-    def _on_ended(self, task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and (error := task.exception()):
-            self.fail(error)
+    def _patched(self) -> contextlib.AbstractContextManager[None]:
+        return _last_epoch(self._last_epoch)
 
     # ---- the history ----------------------------------------------------------------------------
 
@@ -246,29 +164,20 @@ class TransactionWorld:
         first = await self._start_reader(during)
         for _ in range(self.rng.choice([1, 1, 2])):
             self._start_worker()
-        await self._until("Progress", self._unprocessed)
+        await self.until("Progress", self._unprocessed)
         self._faults.clear()
         self._is_recovering = True
         await asyncio.gather(*self._running_faults)
         while self.wire.delayed:
             await self._deliver(self.wire.delayed.pop())
-        await self._until("Coverage", self._unowned)
-        await self._until("Progress", lambda: self._unprocessed() or self._unread(first))
+        await self.until("Coverage", self._unowned)
+        await self.until("Progress", lambda: self._unprocessed() or self._unread(first))
         second = await self._start_reader(after)
-        await self._until("Progress", lambda: self._unread(first) or self._unread(second))
+        await self.until("Progress", lambda: self._unread(first) or self._unread(second))
         self.ledger.check_output(self._inputs, during, after)
-        if not self._outcome.done():
-            self._outcome.set_result(None)
 
     async def _prepare(self) -> None:
-        cluster, rng = self.cluster, self.rng
-        cluster.start(cluster.zk_servers[0])
-        await cluster.until_zk_serves()
-        for member in cluster.brokers:
-            member.log = BrokerLog(self, member.name)
-            self._start_broker(member)
-        await cluster.until_registered()
-        await self.world.sleep(0.05)
+        cluster = self.cluster
         settings = {"segment.bytes": self._segment_bytes}
         compacted = {**settings, "cleanup.policy": "compact"}
         async with cluster.admin() as admin:
@@ -282,10 +191,7 @@ class TransactionWorld:
         async with cluster.producer() as producer:
             for partition, _ in self._inputs:
                 await producer.send("in", b"input", partition=partition)
-        self.world.network.faults.mean_jitter_us = rng.choice([100, 1_000])
-        self.world.network.faults.mean_notice_ms = 20
-        for member in cluster.brokers:
-            member.pace.mean_work_us = rng.choice([200, 3_000])
+        self._slow_down()
 
     async def _start_reader(self, records: list[ConsumerRecord]) -> Consumer:
         reader = self.cluster.consumer(
@@ -305,13 +211,6 @@ class TransactionWorld:
 
         self._spawn(read())
         return reader
-
-    async def _until(self, invariant: str, problem: Callable[[], object]) -> None:
-        began_ms = self.world.elapsed_ms
-        while found := problem():
-            waited_s = (self.world.elapsed_ms - began_ms) / 1000
-            require(waited_s < RECOVERY_SECONDS, invariant, found)
-            await self.world.sleep(0.03 + waited_s / 16)
 
     def _unprocessed(self) -> object:
         """Return the inputs that may have no commit, unless their owner is beyond them."""
@@ -472,40 +371,16 @@ class TransactionWorld:
             return Fate.DELAYED
         if not self._faults or rng.random() > 0.15 * weight:
             return Fate.DELIVERED
-        fault = self._faults.pop()
-        if isinstance(fault, Fate):
-            self.note(f"{fault.value}: {request.api.name}")
-            return fault
-        brokers = self.cluster.brokers
-        (asked,) = [each for each in brokers if each.address == request.peer]
-        begin = partial(fault, request.source, rng.choice([asked, rng.choice(brokers)]))
-        if rng.random() < 0.5:
-            self._begin(begin)
-        else:
-            self._at_response = begin
-        return Fate.DELIVERED
-
-    def _observe(self, request: Request) -> Answered:
-        check = self.ledger.observe(request)
-        fault, self._at_response = self._at_response, None
-
-        def on_response(response: Any) -> None:
-            if check is not None:
-                check(response)
-            if fault is not None and not self._is_recovering:
-                self._running_faults.append(self._spawn(fault()))
-
-        return on_response
-
-    def _begin(self, fault: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        async def run() -> None:
-            await self.world.sleep(self.rng.choice([0.001, 0.004, 0.012]) * self.rng.random())
-            await fault()
-
-        self._running_faults.append(self._spawn(run()))
+        return self._inject(request, share_before_response=0.5)
 
     def _duration(self) -> float:
         return self.rng.choice([0.02, 0.1, 0.8, 1.8]) * self.rng.uniform(0.7, 1.0)
+
+    def _downtime(self) -> float:
+        return self._duration() / 4
+
+    def _check_of(self, request: Request) -> Answered | None:
+        return self.ledger.observe(request)
 
     async def _deliver(self, request: Request) -> None:
         following = self._following(request)
@@ -534,20 +409,6 @@ class TransactionWorld:
         async with self.cluster.zk_client() as zk:
             await zk.create(znodes.FEATURES, znodes.encode_features(SUPPORTED))
 
-    def _start_broker(self, broker: SimMember) -> None:
-        if not broker.is_running:
-            self.cluster.start(broker)
-            broker.task.add_done_callback(self._on_ended)
-
-    async def _restart(self, broker: SimMember) -> None:
-        await self.world.sleep(self._duration() / 4)
-        self._start_broker(broker)
-
-    async def _kill_broker(self, _worker: SimMachine, broker: SimMember) -> None:
-        self.note("kill", broker.name)
-        self.cluster.kill(broker)
-        await self._restart(broker)
-
     async def _lose_power(self, worker: SimMachine, broker: SimMember) -> None:
         self.note("power loss", broker.name)
         self.cluster.lose_power(broker, lose_unsynced=self.rng.random() < 0.5)
@@ -561,17 +422,10 @@ class TransactionWorld:
         self.note("stop", broker.name)
         task = broker.task
         broker.stopping.set()
-        await self._until("Progress", lambda: task and task is broker.task and not task.done())
+        await self.until("Progress", lambda: task and task is broker.task and not task.done())
         if task is broker.task:
             self.cluster.kill(broker)
         await self._restart(broker)
-
-    async def _pause_broker(self, _worker: SimMachine, broker: SimMember) -> None:
-        if broker.is_running:
-            self.note("pause", broker.name)
-            self.cluster.pause(broker)
-            await self.world.sleep(self._duration())
-            self.cluster.resume(broker)
 
     async def _stall(self, worker: SimMachine, broker: SimMember) -> None:
         others = [each.machine for each in self.cluster.brokers if each is not broker]
@@ -599,12 +453,3 @@ class TransactionWorld:
             self._start_worker(self.rng.choice([None, self._workers[worker]]))
             await self.world.sleep(self.rng.choice([0.05, 0.8, 0.8, 1.3]))
             worker.resume()
-
-
-if __name__ == "__main__":
-    history = TransactionWorld(int(sys.argv[1]))
-    try:
-        history.simulate()
-    finally:
-        for entry in history.journal:
-            print(*entry)

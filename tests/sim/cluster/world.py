@@ -1,7 +1,5 @@
 """Random histories of a whole cluster: three brokers, three zkservers, producers and consumers.
 
-python -m tests.sim.cluster.world 17      print the journal of seed 17
-
 A seed draws the settings, the clients and a few kinds of faults, then a short history in which
 they overlap. Records are in flight when a fault begins, and many faults begin within milliseconds
 of an election or a change of an ISR. `cluster_ledger`, `cluster_observer`, `cluster_clients` and
@@ -13,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import multiprocessing
 import random
-import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
@@ -54,6 +51,7 @@ class ClusterWorld:
         self.rng = random.Random(f"{seed // FAMILY_SIZE} start")
         self.stage = Stage(seed // FAMILY_SIZE)
         self.marks = self.stage.marks
+        self.print_journal = self.stage.print_journal
         self.scheduler = self.stage.world.scheduler
         self._restores_metadata = False
         self._ends: list[asyncio.Task[None]] = []
@@ -80,12 +78,12 @@ class ClusterWorld:
             replica_fetch_max_bytes=rng.choice([100, 100_000]),
             zookeeper_session_timeout_ms=rng.choice([1_000, 2_000]),
         )
-        self.stage.run(self.stage.boot, self._prepare)
+        self.stage.run_steps(self.stage.boot, self._prepare)
 
     def finish(self, seed: int) -> None:
         """Run the faults of one seed of the family, and the recovery. Raises Violation."""
         self.rng = random.Random(f"{seed} history")
-        self.stage.run(self._history, self.stage.recover)
+        self.stage.run_steps(self._history, self.stage.recover)
 
     async def _history(self) -> None:
         rng, stage = self.rng, self.stage
@@ -354,11 +352,3 @@ def _in_fork(world: ClusterWorld, seed: int) -> Result:
         finally:
             child.join()
     return result
-
-
-if __name__ == "__main__":
-    world = ClusterWorld(int(sys.argv[1]))
-    try:
-        world.simulate()
-    finally:
-        world.stage.print_journal()
