@@ -74,7 +74,7 @@ def compare(session: Session, arguments: argparse.Namespace, servers: list[Serve
 
     def one_by_one(server: Server) -> Figures:
         seconds = arguments.seconds / ONE_BY_ONE_PARTS
-        return rates(server, SIMPLE, seconds, connections=1, outstanding=1)
+        return rates(server, SIMPLE, seconds, connections=1, outstanding=1, keys=100)
 
     cold = alternate("cold", 1, lambda server: rates(server, SIMPLE, COLD_S, warmup_s=0))
     for server, seconds in zip(servers, (2, arguments.jvm_warmup), strict=False):
