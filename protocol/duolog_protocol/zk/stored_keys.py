@@ -12,4 +12,4 @@ USERS: Final = re.compile(r"/config/users(/|$)")
 
 def without_keys(path: str, data: bytes | None) -> bytes | None:
     """Return the data of a znode as it may be shown. `path` includes the chroot."""
-    return _KEYS.sub(rb"\1=(hidden)", data) if data and USERS.search(path) else data
+    return _KEYS.sub(b"(hidden)", data) if data and USERS.search(path) else data

@@ -205,9 +205,9 @@ async def test_scram_keys_are_hidden(capsys: pytest.CaptureFixture[str]) -> None
     async def story(zk: Shell, _cluster: Cluster) -> None:
         await zk("create", "/k/config/users/a", "stored_key=hunter2,iterations=4096", "-p")
         zk.address += "/k/config"
-        assert await zk("get", "/users/a") == "stored_key=(hidden),iterations=4096"
+        assert await zk("get", "/users/a") == "(hidden),iterations=4096"
         assert "do not write this data back" in zk.error
         for words in ("get /users/a --json", "tree /", "tree / --json"):
-            assert "stored_key=(hidden)" in await zk(*words.split())
+            assert "(hidden),iterations=4096" in await zk(*words.split())
 
     await with_shell(capsys, story)

@@ -1,13 +1,14 @@
 """The calls of the console's pages, and the logins of both servers. tests/browser has the pages."""
 
 import json
+import re
 import ssl
 from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
 
-from duolog import Admin, Consumer, Producer, TopicPartition
+from duolog import Admin, Consumer, Producer, TopicPartition, ZkClient
 from duolog_cluster.testing.blocking import BlockingCluster
 from tests.harness.web_client import Http, console_of, record
 
@@ -84,6 +85,18 @@ async def test_records_show_their_transactions(http, duolog_module_cluster):
         (blocked,) = http.post("/api/transactions", {})["blocked"]
         assert blocked == {"topic": "money", "partition": 0, "stable": 4, "hidden": 2, "by": "t"}
         await producer.abort_transaction()
+
+
+async def test_scram_keys_are_hidden(http, duolog_module_cluster):
+    async with Admin(**duolog_module_cluster.client_settings()) as admin:
+        await admin.set_password("alice", "secret")
+    async with ZkClient(duolog_module_cluster.zookeeper) as zk:
+        stored, _ = await zk.get("/config/users/alice")
+    keys = re.findall(r"(?:salt|_key)=([\w+/]+)", stored.decode())
+    shown = str(http.post("/api/znode", {"path": "/config/users/alice"}))
+    assert len(keys) >= 3
+    assert "iterations=" in shown
+    assert [each for each in keys if each in shown] == []
 
 
 def test_formats_are_detected(http):
