@@ -109,6 +109,8 @@ class _Parser:
         """Return the error for the next token."""
         line = self._source.count("\n", 0, self._position) + 1
         rule = f"is not valid JAAS in line {line}: expected {expected}"
+        if self._source.startswith("#", self._position):
+            rule += "; a comment begins with //, not with #"
         return ConfigError(self._setting, self._value, rule)
 
     def take(self, expected: str, *kinds: str) -> str:

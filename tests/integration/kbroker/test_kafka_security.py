@@ -17,7 +17,7 @@ from kbroker.__main__ import serve
 from kbroker.server.network.gate import Gate
 from kbroker.settings.jaas_users import PLAIN_MODULE
 from kbroker.settings.kafka_config import SCRAM_USER, KafkaSettings
-from tests.harness.processes import free_ports
+from tests.harness.ports import free_ports
 from tests.harness.waits import until
 
 SASL = {"listeners": "SASL_PLAINTEXT://127.0.0.1:0", "sasl.enabled.mechanisms": "PLAIN"}

@@ -75,3 +75,8 @@ def test_no_change_of_a_jaas_text_around_a_comment_admits_its_user():
             assert [*jaas.users_of(jaas.parse_sections("s", "p", text)["S"])] == ["a"]
             read_count += 1
     assert read_count > 500
+
+
+def test_a_comment_of_a_properties_file_is_explained():
+    with pytest.raises(ConfigError, match=r"line 2.*begins with //"):
+        jaas.parse_sections("f", "p", "\n# users\nKafkaServer { A required; };")
