@@ -17,7 +17,7 @@ _MODULES: Final = (
 
 def require(extra: str) -> None:
     """Raise Error with the command that installs an extra, unless it is installed."""
-    for name in _MODULES:
+    for name in (*_MODULES, "jmespath") if extra == "console" else _MODULES:
         if importlib.util.find_spec(name) is None:
             raise Error(
                 f"the {extra} needs the package {name} and others. To install them, run: "

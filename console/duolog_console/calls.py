@@ -9,11 +9,13 @@ from typing import Any, Final, TypeVar
 
 from aiohttp import web
 
+from duolog.core.cluster_metadata import TopicInfo
 from duolog_registry.brokers import Brokers
 from duolog_registry.schemas import Json
-from duolog_registry.serde import Serde
 
+from .child import Child
 from .monitor import Monitor
+from .schemas import Schemas
 
 T = TypeVar("T")
 INT32_MAX: Final = 2**31 - 1
@@ -57,11 +59,16 @@ class Arguments:
 
     def pairs(self, name: str) -> list[tuple[str, str]]:
         """Return the lines `NAME=VALUE` of a text."""
-        lines = [each.partition("=") for each in self.get(name, str).split("\n") if each.strip()]
-        for text, separator, _ in lines:
-            if not separator:
-                raise web.HTTPBadRequest(text=f"Write {name} as NAME=VALUE, not {text[:80]!r}")
-        return [(key.strip(), value.strip()) for key, _, value in lines]
+        return pairs_of(name, self.get(name, str))
+
+
+def pairs_of(name: str, text: str) -> list[tuple[str, str]]:
+    """Return the lines `NAME=VALUE` of the argument `name`. Raises an HTTP error."""
+    lines = [each.partition("=") for each in text.split("\n") if each.strip()]
+    for line, separator, _ in lines:
+        if not separator:
+            raise web.HTTPBadRequest(text=f"Write {name} as NAME=VALUE, not {line[:80]!r}")
+    return [(key.strip(), value.strip()) for key, _, value in lines]
 
 
 @dataclass
@@ -70,9 +77,20 @@ class Call(Arguments):
 
     brokers: Brokers
     monitor: Monitor
-    serde: Serde
+    schemas: Schemas
+    child: Child
     client: Json
     """Arguments of a further client that acts as the user."""
+
+    async def topic(self, argument: str = "name") -> TopicInfo:
+        """Return the topic that an argument names."""
+        name = self.text(argument)
+        if name not in self.monitor.layout.topics:
+            await self.brokers.describe_topics(name)  # raises the reason, unless the topic is new
+            await self.monitor.refresh()
+        if name not in self.monitor.layout.topics:
+            raise web.HTTPNotFound(text=f"topic {name!r} does not exist")
+        return self.monitor.layout.topics[name]
 
 
 Handler = Callable[[Call], Awaitable[Any]]

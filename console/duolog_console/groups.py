@@ -71,6 +71,10 @@ async def _preview(call: Call) -> Any:
     names = call.get("topic", str) or sorted({tp.topic for tp in current})
     topics = await call.brokers.describe_topics(names)
     partitions = [TopicPartition(t.name, each.partition) for t in topics for each in t.partitions]
+    if (chosen := call.number("partition", -1)) != -1:
+        partitions = [tp for tp in partitions if tp.partition == chosen]
+        if not partitions:
+            raise web.HTTPNotFound(text=f"The chosen topics have no partition {chosen}")
 
     async def offsets(which: int) -> Offsets:
         found = await call.brokers.list_offsets(dict.fromkeys(partitions, which))

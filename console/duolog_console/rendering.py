@@ -4,53 +4,89 @@ from __future__ import annotations
 
 import contextlib
 import json
-import re
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgpack
 from aiohttp import web
 
+from duolog_cluster.operations.record_lines import as_text
 from duolog_registry.schemas import Json
 from duolog_registry.serde import Decoded
 
-_CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1a\x1c-\x1f]")
+SCHEMA_TYPES: Final = {"AVRO": "Avro", "JSON": "JSON Schema", "PROTOBUF": "Protobuf"}
+WRITABLE: Final = ("text", "JSON", "msgpack", "hex", "int32", "int64")
+"""The formats that `bytes_of` knows, besides null."""
 _MAX_PARSED_BYTES: Final = 2 << 20
-_TYPES: Final = {"AVRO": "Avro", "JSON": "JSON Schema", "PROTOBUF": "Protobuf"}
+_INTEGERS: Final = {4: "int32", 8: "int64"}
 
 
-def text_of(data: bytes, style: str) -> tuple[str, str]:
-    """Return the format that applies, and the text. `style` is auto, text, msgpack or hex."""
+class Shown(NamedTuple):
+    """The whole text of some bytes."""
+
+    format: str
+    """JSON counts as text here, because only `format_of` takes the time to tell them apart."""
+    text: str
+    schema_id: int | None = None
+    problem: str | None = None
+    """The reason for which the schema was not applied."""
+
+
+def text_of(data: bytes, style: str) -> Shown:
+    """Return the text in a style: auto, text, msgpack or hex. Hex replaces a style that fails."""
     if style == "text":
-        return "text", data.decode(errors="replace")
-    if style == "auto":
-        with contextlib.suppress(UnicodeDecodeError):
-            if not _CONTROL.search(text := data.decode()):
-                return "text", text
-    if style != "hex" and len(data) <= _MAX_PARSED_BYTES:
+        return Shown("text", data.decode(errors="replace"))
+    if style == "auto" and (text := as_text(data)) is not None:
+        return Shown("text", text)
+    if style in ("auto", "msgpack") and len(data) <= _MAX_PARSED_BYTES:
         with contextlib.suppress(ValueError, TypeError, RecursionError):
             value = msgpack.unpackb(data, strict_map_key=False)
             if style == "msgpack" or isinstance(value, dict | list):
-                return "msgpack", json.dumps(value, ensure_ascii=False, default=_plain)
-    return "hex", data.hex(" ")
+                return Shown("msgpack", json.dumps(value, ensure_ascii=False, default=_plain))
+    return Shown("hex", data.hex(" "))
 
 
-def rendered(
-    data: bytes | None, style: str, max_length: int, decoded: Decoded | None = None
-) -> Json | None:
-    """Return what a page shows of some bytes; None stays None."""
+def shown_of(
+    data: bytes | None, style: str, decoded: Decoded | None = None, *, is_key: bool = False
+) -> Shown | None:
+    """Return the text of a part of a record. Besides those of `text_of`, integer is a style.
+
+    Four or eight bytes that have no other format are an integer, as Java's serializers write it.
+    Outside keys, the integer must be small enough to differ from usual floating-point numbers.
+    """
     if data is None:
         return None
-    found: Json = {"size": len(data)}
-    if decoded is not None and decoded.type:
-        found |= {"schemaId": decoded.schema_id, "problem": decoded.problem}
-    if decoded is not None and decoded.text is not None:
-        kind, text = _TYPES[decoded.type], decoded.text
-    else:
-        kind, text = text_of(data, style)
-        if style == "auto" and kind == "text" and len(text) <= _MAX_PARSED_BYTES:
-            with contextlib.suppress(ValueError, RecursionError):
-                kind = "JSON" if isinstance(json.loads(text), dict | list) else kind
-    return {**found, "format": kind, "text": text[:max_length], "isCut": len(text) > max_length}
+    if decoded is not None and decoded.text is not None and style == "auto":
+        return Shown(SCHEMA_TYPES[decoded.type], decoded.text, decoded.schema_id)
+    found = text_of(data, style)
+    is_likely = style == "auto" and (is_key or data[:1] in (b"\0", b"\xff"))
+    if found.format == "hex" and len(data) in _INTEGERS and (is_likely or style == "integer"):
+        found = Shown(_INTEGERS[len(data)], str(int.from_bytes(data, signed=True)))
+    if decoded is not None and decoded.type and style == "auto":
+        return found._replace(schema_id=decoded.schema_id, problem=decoded.problem)
+    return found
+
+
+def format_of(shown: Shown) -> str:
+    """Return the format that a page names."""
+    if shown.format == "text" and len(shown.text) <= _MAX_PARSED_BYTES:
+        with contextlib.suppress(ValueError, RecursionError):
+            if isinstance(json.loads(shown.text), dict | list):
+                return "JSON"
+    return shown.format
+
+
+def rendered(data: bytes | None, shown: Shown | None, max_length: int) -> Json | None:
+    """Return what a page gets of some bytes; None stays None."""
+    if data is None or shown is None:
+        return None
+    return {
+        "size": len(data),
+        "format": format_of(shown),
+        "text": shown.text[:max_length],
+        "isCut": len(shown.text) > max_length,
+        "schemaId": shown.schema_id,
+        "problem": shown.problem,
+    }
 
 
 def bytes_of(text: str, style: str) -> bytes | None:
@@ -61,6 +97,8 @@ def bytes_of(text: str, style: str) -> bytes | None:
                 return None
             case "hex":
                 return bytes.fromhex(text)
+            case "int32" | "int64":
+                return int(text).to_bytes(int(style[3:]) // 8, signed=True)
             case "msgpack":
                 return bytes(msgpack.packb(json.loads(text)))
             case "JSON":

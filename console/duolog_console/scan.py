@@ -1,7 +1,8 @@
 """Reads and searches records in steps of bounded size.
 
 The page keeps the offsets that are still unread, and sends them with each step. The server thus
-keeps nothing between steps, and a search is cancelled when the page stops asking.
+keeps nothing between steps, and a search is cancelled when the page stops asking. An export reads
+the same ranges in one run.
 """
 
 from __future__ import annotations
@@ -9,29 +10,26 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import heapq
-import json
+from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 from itertools import islice
 from typing import Final, NamedTuple
 
-from duolog import AuthorizationError, OffsetOutOfRangeError, TopicPartition
+from duolog import Error, OffsetOutOfRangeError, TopicPartition
 from duolog.values import OffsetSpec
 from duolog_protocol.batches.markers import decode_marker
 from duolog_protocol.batches.record_decoding import Record, decode_records
 from duolog_protocol.batches.records import CorruptBatchError, iter_headers
 from duolog_protocol.broker.broker_messages import FetchPartitionResponse
 from duolog_registry.brokers import MAX_BATCH_BYTES, Brokers
-from duolog_registry.schemas import Json
-from duolog_registry.serde import Decoded, Serde
 
-from .rendering import rendered, text_of
+from .selection import Found, Selection
 
 PARTITIONS_PER_STEP: Final = 32
 _STEP_BYTES: Final = 2 << 20
+_EXPORT_BYTES: Final = 512 << 10
 _DECODED_BYTES: Final = 8 << 20
 _FIRST_SEARCH_SPAN: Final = 1000
-_MAX_HEADERS: Final = 100
-_NO_SCHEMAS: Final = "Decoding by schema needs READ on the topic _schemas."
 
 
 @dataclass
@@ -46,16 +44,12 @@ class Unread:
 
 
 class Query(NamedTuple):
-    """The records that a page wants."""
+    """The topic, and the order in which it is read."""
 
     topic: str
-    is_backward: bool
-    search: str
-    """In the form of `casefold`."""
-    style: str
-    limit: int
-    max_length: int
-    start_ms: int | None
+    is_backward: bool = False
+    limit: int = 1
+    start_ms: int | None = None
 
 
 class _Window:
@@ -66,6 +60,7 @@ class _Window:
         self.wanted_end = wanted_end
         self.records: list[tuple[Record, str]] = []
         self.problems: list[str] = []
+        self.is_beyond_end = False
 
     def extend(self, found: FetchPartitionResponse, *, is_stable: bool) -> None:
         data, size_bytes = bytes(found.records), 0
@@ -89,45 +84,64 @@ class _Window:
             else:
                 batch = [each for each in batch if each.offset < self.wanted_end]
                 self.records += [(each, state) for each in batch]
-                size_bytes += sum(len(part) + 100 for each in batch for part in _parts(each))
+                size_bytes += sum(map(_size_bytes, batch))
             self.end = min(header.next_offset, self.wanted_end)
 
 
 class Scan:
-    """One step."""
+    """Reads the records that a query and a selection describe."""
 
-    def __init__(self, brokers: Brokers, serde: Serde, query: Query) -> None:
-        self._brokers, self._serde, self._query = brokers, serde, query
-        self.problems: list[str] = []
+    def __init__(self, brokers: Brokers, selection: Selection, query: Query) -> None:
+        self._brokers, self._selection, self._query = brokers, selection, query
+        self.notes = selection.notes
 
-    async def step(self, unread: list[Unread]) -> tuple[list[Json], list[Unread]]:
+    async def step(self, unread: list[Unread]) -> tuple[list[Found], list[Unread]]:
         """Return matching records, merged by time, and what is left. Raises Error."""
         query, taken = self._query, unread[:PARTITIONS_PER_STEP]
         await self._begin([each for each in taken if not each.span])
-        found: list[list[Json]] = []
+        found: list[list[Found]] = []
         for each in taken:
             window = await self._window(each, _STEP_BYTES // len(taken))
-            self.problems += window.problems[:1]
-            found.append(await self._rows(each.partition, window))
+            found.append(await self._matches(window))
             if query.is_backward:
                 each.end = window.start
             else:
                 each.start = window.end
-        merged = heapq.merge(*found, key=lambda row: row["time"], reverse=query.is_backward)
+        merged = heapq.merge(*found, key=lambda f: f.record.timestamp, reverse=query.is_backward)
         rows = list(islice(merged, query.limit))
         for each, own in zip(taken, found, strict=True):
-            count = sum(row["partition"] == each.partition for row in rows)
+            count = sum(row.record.partition == each.partition for row in rows)
             if count < len(own) and query.is_backward:
-                each.end = own[count]["offset"] + 1
+                each.end = own[count].record.offset + 1
             elif count < len(own):
-                each.start = own[count]["offset"]
+                each.start = own[count].record.offset
         return rows, [each for each in unread[len(taken) :] + taken if each.start < each.end]
+
+    async def everything(self, unread: list[Unread]) -> AsyncGenerator[list[Found]]:
+        """Yield all matches in groups, partition by partition, and update `unread`.
+
+        A group can be empty. Raises Error.
+        """
+        for each in unread:
+            await self._begin([each])
+            while each.start < each.end:
+                each.span, start = each.end - each.start, each.start
+                window = await self._window(each, _EXPORT_BYTES)
+                if window.is_beyond_end:
+                    raise Error(f"partition {each.partition} now ends before offset {each.end}")
+                if window.start > start:
+                    self.notes["Some records were deleted before they were read."] = None
+                async with contextlib.aclosing(self._selection.of(window.records)) as groups:
+                    async for group in groups:
+                        yield group
+                each.start = window.end
+                del window  # the next window needs its memory
 
     async def _begin(self, new: list[Unread]) -> None:
         """A search by time reads a batch of each partition, so no step searches them all."""
         query = self._query
         for each in new:
-            each.span = _FIRST_SEARCH_SPAN if query.search else query.limit + 1
+            each.span = _FIRST_SEARCH_SPAN if self._selection.is_selective else query.limit + 1
         if query.start_ms is not None:
             by_name = {TopicPartition(query.topic, each.partition): each for each in new}
             found = await self._brokers.list_offsets(dict.fromkeys(by_name, query.start_ms))
@@ -153,7 +167,7 @@ class Scan:
                 unread.start = first  # retention was faster
                 continue
             if window.end == window.wanted_end:
-                if self._query.search or len(window.records) < self._query.limit:
+                if self._selection.is_selective or len(window.records) < self._query.limit:
                     unread.span = 2 * span
             elif is_backward:
                 unread.span = max(min(window.end - start, span // 2), 1)
@@ -170,56 +184,28 @@ class Scan:
             await asyncio.to_thread(window.extend, found[tp], is_stable=is_stable)
             if window.end == window.wanted_end or window.end < found[tp].last_stable_offset:
                 break
+        self.notes.update(dict.fromkeys(window.problems[:1]))
         if window.end == window.start:  # compaction has removed the rest
+            window.is_beyond_end = found[tp].high_watermark < window.wanted_end
             window.end = window.wanted_end
 
-    async def _rows(self, partition: int, window: _Window) -> list[Json]:
+    async def _matches(self, window: _Window) -> list[Found]:
         """Return up to one record more than the limit: the first unused one marks the position."""
-        query = self._query
-        records = window.records[:: -1 if query.is_backward else 1]
-        records = records if query.search else records[: query.limit + 1]
-        decoded: dict[bytes, Decoded] = {}
-        if query.style == "auto" and _NO_SCHEMAS not in self.problems:
-            try:
-                decoded = await self._serde.decode(
-                    [x for r, _ in records for x in (r.key, r.value)]
-                )
-            except AuthorizationError:
-                self.problems.append(_NO_SCHEMAS)
-
-        def contains(data: bytes) -> bool:
-            text = (data in decoded and decoded[data].text) or text_of(data, query.style)[1]
-            if "\\u" in text:
-                with contextlib.suppress(ValueError, RecursionError):
-                    text += json.dumps(json.loads(text), ensure_ascii=False)
-            return query.search in text.casefold()
-
-        def row(record: Record, state: str) -> Json:
-            key, value = (
-                rendered(each, query.style, query.max_length, decoded.get(each or b""))
-                for each in (record.key, record.value)
-            )
-            length = query.max_length // 10
-            return {
-                "partition": partition,
-                "offset": record.offset,
-                "time": record.timestamp,
-                "transaction": state,
-                "key": key,
-                "value": value,
-                "headerCount": len(record.headers),
-                "headers": [
-                    (name[:length], rendered(data, "auto", length))
-                    for name, data in record.headers[:_MAX_HEADERS]
-                ],
-            }
-
-        rows = (row(r, s) for r, s in records if not query.search or any(map(contains, _parts(r))))
-        return await asyncio.to_thread(list, islice(rows, query.limit + 1))
+        count = self._query.limit + 1
+        records = window.records[:: -1 if self._query.is_backward else 1]
+        found: list[Found] = []
+        groups = self._selection.of(records if self._selection.is_selective else records[:count])
+        async with contextlib.aclosing(groups):
+            async for group in groups:
+                found += group
+                if len(found) >= count:
+                    break
+        return found[:count]
 
 
-def _parts(record: Record) -> list[bytes]:
-    found = [record.value or b"", record.key or b""]
+def _size_bytes(record: Record) -> int:
+    """Estimate the memory that a decoded record needs."""
+    size = 200 + len(record.key or b"") + len(record.value or b"")
     for name, value in record.headers:
-        found += [name.encode(errors="replace"), value or b""]
-    return found
+        size += 200 + len(name) + len(value or b"")
+    return size

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -11,25 +12,27 @@ from aiohttp import web
 
 from duolog import AuthenticationFailedError
 from duolog_cluster.operations.cluster_state import reason_of
-from duolog_registry.brokers import Brokers
 from duolog_registry.rest import Api
 from duolog_registry.schemas import Json
-from duolog_registry.serde import Serde
-from duolog_registry.state import State
 from duolog_registry.web.logins import Credentials, Logins
 from duolog_registry.web.requests import BROKERS, Next, body_of
 from duolog_registry.web.site import Listener, listening
 from duolog_registry.worker import Worker
 
-from . import groups, overview, topics, users, znodes
+from . import groups, overview, producing, records, topics, users, znodes
 from .calls import Arguments, Call
+from .child import Child
+from .exports import Exports
+from .scan import Scan
+from .schemas import Schemas
+from .selection import Selection
 from .visitors import Coordination, Visitor, Visitors
 
 _STATIC: Final = Path(__file__).parent / "static"
 _PAGES: Final = "broker|topics?|groups?|transactions|schemas?|security|znodes"
 _REGISTRY: Final = "/api/registry"
-_READS: Final = topics.READS | groups.READS | users.READS
-WRITES: Final = topics.WRITES | groups.WRITES | users.WRITES
+_READS: Final = topics.READS | records.READS | producing.READS | groups.READS | users.READS
+WRITES: Final = topics.WRITES | producing.WRITES | groups.WRITES | users.WRITES
 _OBSERVATIONS: Final = {"overview": overview.overview, "health": overview.health}
 """These calls also work while no broker answers."""
 
@@ -47,48 +50,33 @@ async def serving(
     async with (
         aclosing(Logins({**client, "client_id": "duolog-console"})) as logins,
         aclosing(Worker()) as worker,
+        aclosing(Child()) as child,
         aclosing(Visitors(logins, Coordination(zk_client, read_zkservers))) as visitors,
     ):
-        console = _Console(logins, worker, visitors, is_read_only)
+        console = _Console(logins, worker, child, visitors, is_read_only)
         async with listening(listener, console.routes(), console.authenticate) as url:
             yield url
 
 
-class _Schemas:
-    """The schemas as one request sees them. Reading them can raise AuthorizationError."""
-
-    def __init__(self, registry: Api, brokers: Brokers) -> None:
-        self._registry, self._brokers = registry, brokers
-        self._known: State | None = None
-
-    async def _state(self) -> State:
-        self._known = self._known or await self._registry.state(self._brokers)
-        return self._known
-
-    async def with_id(self, schema_id: int) -> Json:
-        return (await self._state()).with_id(schema_id)[0]
-
-    async def version(self, subject: str, number: int) -> Json:
-        return (await self._state()).version(subject, number, deleted=number != -1)
-
-
 class _Console:
     def __init__(
-        self, logins: Logins, worker: Worker, visitors: Visitors, is_read_only: bool
+        self, logins: Logins, worker: Worker, child: Child, visitors: Visitors, is_read_only: bool
     ) -> None:
         self._logins, self._worker, self._visitors = logins, worker, visitors
         self._is_read_only = is_read_only
-        self._registry = Api(worker)
+        self._registry, self._child, self._exports = Api(worker), child, Exports()
 
     def routes(self) -> list[web.AbstractRouteDef]:
         async def page(_request: web.Request) -> web.StreamResponse:
             return web.FileResponse(_STATIC / "index.html")
 
         async def call(request: web.Request) -> web.StreamResponse:
-            return web.json_response(await self._call(request))
+            result = await self._call(request)
+            return result if isinstance(result, web.Response) else web.json_response(result)
 
         return [
             *self._registry.routes(_REGISTRY),
+            web.get("/api/export/{ticket}", self._download, allow_head=False),
             web.post("/api/{name:[a-z/]+}", call),
             web.static("/static", _STATIC),
             web.get("/", page),
@@ -128,12 +116,19 @@ class _Console:
         monitor = visitor.monitor
         if name == "session":
             return {"user": visitor.credentials.user, "isReadOnly": self._is_read_only}
+        if name in ("export/progress", "export/cancel"):
+            export = self._exports.find(given.text("ticket"), _token(request))
+            if name == "export/cancel":
+                export.end("cancelled")
+            return export.progress()
         if on_tree := znodes.READS.get(name) or znodes.WRITES.get(name):
             return await on_tree(await visitor.tree(given.get("identity", str)), given)
         await monitor.is_ready.wait()
         if name in _OBSERVATIONS:
             return _OBSERVATIONS[name](monitor)
         handler = _READS.get(name) or WRITES.get(name)
+        if name == "export":
+            handler = partial(self._exports.prepare, token=_token(request))
         if handler is None:
             raise web.HTTPNotFound
         if monitor.failure is not None:
@@ -141,12 +136,29 @@ class _Console:
                 text=f"No broker answers: {reason_of(monitor.failure)}"
             )
         async with visitor.connect() as brokers:
-            serde = Serde(_Schemas(self._registry, brokers), self._worker)
+            schemas = Schemas(self._registry, brokers, self._worker)
             client = self._logins.arguments(visitor.credentials)
-            result = await handler(Call(given.values, brokers, monitor, serde, client))
+            result = await handler(
+                Call(given.values, brokers, monitor, schemas, self._child, client)
+            )
         if name in WRITES:
             await monitor.refresh()
         return result
+
+    async def _download(self, request: web.Request) -> web.StreamResponse:
+        export = self._exports.start(request.match_info["ticket"])
+        try:
+            visitor = self._visitors.find(export.token)
+            if visitor is None:
+                raise AuthenticationFailedError("log in first")
+            async with visitor.connect() as brokers:
+                serde = Schemas(self._registry, brokers, self._worker).serde
+                scan = Scan(brokers, Selection(serde, self._child, export.view), export.query)
+                return await export.write(
+                    request, scan, lambda: self._visitors.find(export.token) is not None
+                )
+        finally:
+            export.end("failed", "the console could not continue")
 
 
 def _token(request: web.Request) -> str:

@@ -1,27 +1,24 @@
-"""Handlers for topics, their settings and their records."""
+"""Handlers for topics, their settings and the versions of their schemas."""
 
 from __future__ import annotations
 
+import contextlib
 from collections import Counter
-from dataclasses import astuple
 from typing import Any, Final
 
 from aiohttp import web
 
-from duolog import NewTopic, Producer, TopicPartition
+from duolog import Error, NewTopic, TopicPartition
 from duolog.core.cluster_metadata import TopicInfo
-from duolog.values import OffsetSpec
-from duolog_cluster.operations.samples import read_offsets
+from duolog_cluster.operations.cluster_state import counted
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import BrokerError
 from duolog_registry.schemas import Json
+from duolog_registry.store import TOPIC as SCHEMAS_TOPIC
 
 from .calls import INT32_MAX, Call, Handler
 from .monitor import Monitor
-from .rendering import bytes_of
-from .scan import PARTITIONS_PER_STEP, Query, Scan, Unread
-
-_PAGE: Final = 50
-_PREVIEW_LENGTH: Final = 400
-_FULL_LENGTH: Final = 1 << 20
+from .selection import OFFSETS_TOPIC
 
 
 def _sizes(monitor: Monitor) -> Counter[TopicPartition]:
@@ -39,6 +36,7 @@ def _summary(monitor: Monitor, topic: TopicInfo, sizes: Counter[TopicPartition])
     policy = monitor.settings.get(topic.name, {}).get("cleanup.policy")
     return {
         "name": topic.name,
+        "isInternal": topic.is_internal,
         "partitionCount": len(own),
         "replicas": max(len(each.replicas) for each in states),
         "offline": sum(each.leader_id < 0 for each in states),
@@ -50,23 +48,13 @@ def _summary(monitor: Monitor, topic: TopicInfo, sizes: Counter[TopicPartition])
     }
 
 
-async def _named(call: Call) -> TopicInfo:
-    name = call.text("name")
-    if name not in call.monitor.layout.topics:
-        await call.brokers.describe_topics(name)  # raises the reason, unless the topic is new
-        await call.monitor.refresh()
-    if name not in call.monitor.layout.topics:
-        raise web.HTTPNotFound(text=f"topic {name!r} does not exist")
-    return call.monitor.layout.topics[name]
-
-
 async def _topics(call: Call) -> Any:
     sizes = _sizes(call.monitor)
     return [_summary(call.monitor, each, sizes) for each in call.monitor.layout.topics.values()]
 
 
 async def _topic(call: Call) -> Any:
-    topic, monitor = await _named(call), call.monitor
+    topic, monitor = await call.topic(), call.monitor
     sizes = _sizes(monitor)
     found = _summary(monitor, topic, sizes)
     match call.get("tab", str):
@@ -96,71 +84,6 @@ async def _broker(call: Call) -> Any:
     return [{"name": name, **each._asdict()} for name, each in settings.items()]
 
 
-async def _ranges(call: Call) -> Any:
-    """Return the offsets that a scan covers. With `after`, these follow earlier ends."""
-    topic, chosen = await _named(call), call.number("partition", -1)
-    wanted = [TopicPartition(topic.name, n) for n in topic.partitions if chosen in (-1, n)]
-    if not wanted:
-        raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {chosen}")
-    origin, after = call.get("from", str), dict(call.rows("after", int, int))
-    lowest = call.number("offset", 0) if origin == "offset" else 0
-    new = [tp for tp in wanted if tp.partition not in after]
-    starts = await read_offsets(call.brokers, new, OffsetSpec.EARLIEST)
-    starts |= {tp: after[tp.partition] for tp in wanted if tp.partition in after}
-    ends = await read_offsets(call.brokers, starts, OffsetSpec.LATEST)
-    unread = [
-        (tp.partition, max(starts[tp], lowest), end, 0)
-        for tp, end in sorted(ends.items())
-        if max(starts[tp], lowest) < end
-    ]
-    notes = []
-    if missing := [tp.partition for tp in wanted if tp not in ends]:
-        notes.append(f"Unavailable partitions are left out: {', '.join(map(str, missing[:20]))}")
-    if len(unread) > PARTITIONS_PER_STEP and not call.get("search", str):
-        notes.append(f"Each page shows records of the next {PARTITIONS_PER_STEP} partitions.")
-    after |= {tp.partition: end for tp, end in ends.items()}
-    return {"unread": unread, "ends": list(after.items()), "notes": notes}
-
-
-async def _scan(call: Call) -> Any:
-    is_full = call.get("full", bool)
-    query = Query(
-        (await _named(call)).name,
-        call.get("from", str) in ("newest", "live"),
-        call.get("search", str).casefold(),
-        call.get("format", str) or "auto",
-        1 if is_full else max(call.number("limit", _PAGE, _PAGE), 1),
-        _FULL_LENGTH if is_full else _PREVIEW_LENGTH,
-        max(call.number("time"), 0) if call.get("from", str) == "time" else None,
-    )
-    unread = [Unread(*each) for each in call.rows("unread", int, int, int, int)]
-    if not all(0 <= each.start <= each.end < 2**63 and each.span >= 0 for each in unread):
-        raise web.HTTPBadRequest(text="unread contains an invalid range of offsets")
-    scan = Scan(call.brokers, call.serde, query)
-    rows, unread = await scan.step(unread)
-    return {"rows": rows, "unread": list(map(astuple, unread)), "notes": scan.problems}
-
-
-async def _produce(call: Call) -> Any:
-    topic, partition = await _named(call), call.number("partition", -1)
-    if partition != -1 and partition not in topic.partitions:
-        raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {partition}")
-
-    async def encoded(part: str) -> bytes | None:
-        text, style = call.get(part, str), call.get(f"{part}Format", str)
-        if style == "schema":
-            return await call.serde.encode(f"{topic.name}-{part}", text)
-        return None if part == "key" and not text else bytes_of(text, style)
-
-    key, value = await encoded("key"), await encoded("value")
-    headers = [(name, bytes_of(text, "text")) for name, text in call.pairs("headers")]
-    async with Producer(**call.client, delivery_timeout_ms=15_000, max_block_ms=5_000) as producer:
-        stored = await producer.send_and_wait(
-            topic.name, value, key, None if partition == -1 else partition, headers=headers
-        )
-    return {"partition": stored.partition, "offset": stored.offset}
-
-
 async def _create(call: Call) -> None:
     counts = call.number("partitions", -1, INT32_MAX), call.number("replicas", -1, 2**15 - 1)
     settings = dict(call.pairs("settings"))
@@ -177,21 +100,80 @@ async def _grow(call: Call) -> None:
     await call.brokers.create_partitions({call.text("name"): count})
 
 
+async def _loss(call: Call) -> str | None:
+    """Return what is lost with the records of an internal topic; None for other topics."""
+    name = call.text("name")
+    if name == SCHEMAS_TOPIC:
+        what = "all subjects and schemas"
+        with contextlib.suppress(Error):
+            entries = list((await call.schemas.state()).entries(deleted=True))
+            subjects = counted(len({each["subject"] for each in entries}), "subject")
+            what = f"{subjects} with {counted(len(entries), 'version')}"
+        return (
+            f"The schema registry loses {what}. Records that were written with these schemas "
+            "can no longer be decoded, in any topic."
+        )
+    if name == OFFSETS_TOPIC:
+        return (
+            f"All groups lose their committed offsets (you can see {len(call.monitor.groups)}). "
+            "Their consumers then skip records or read them again, as auto.offset.reset decides."
+        )
+    if name == "__transaction_state":
+        return (
+            "The brokers lose all transactional ids. Open transactions can neither commit nor "
+            "abort, and block readers with read_committed."
+        )
+    if name.startswith("_"):
+        return "By its name, this is an internal topic. The program that owns it loses its state."
+    return None
+
+
+async def _confirmed(call: Call) -> str:
+    """Return the name of a topic whose records may be deleted."""
+    name = call.text("name")
+    if call.get("confirm", str) != name and (loss := await _loss(call)):
+        raise web.HTTPBadRequest(text=f"{loss} To confirm, type the name {name}.")
+    return name
+
+
 async def _delete(call: Call) -> None:
-    await call.brokers.delete_topics(call.text("name"))
+    await call.brokers.delete_topics(await _confirmed(call))
+
+
+async def _empty(call: Call) -> None:
+    topic, chosen = await call.topic(), call.number("partition", -1)
+    if chosen != -1 and chosen not in topic.partitions:
+        raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {chosen}")
+    await _confirmed(call)
+    partitions = [TopicPartition(topic.name, n) for n in topic.partitions if chosen in (-1, n)]
+    try:
+        await call.brokers.delete_records(dict.fromkeys(partitions, -1))
+    except BrokerError as error:
+        if error.code != KafkaErrorCode.POLICY_VIOLATION:
+            raise
+        text = (
+            "A topic that is only compacted cannot be emptied. Set cleanup.policy=compact,delete."
+        )
+        raise web.HTTPBadRequest(text=text) from error
+
+
+async def _differences(call: Call) -> Any:
+    subject = call.text("subject")
+    old, new = [await call.schemas.version(subject, call.number(each)) for each in ("old", "new")]
+    return await call.child.run("differences", old, new, what="The comparison")
 
 
 READS: Final[dict[str, Handler]] = {
     "topics": _topics,
     "topic": _topic,
-    "topic/ranges": _ranges,
-    "topic/scan": _scan,
+    "topic/loss": _loss,
     "broker": _broker,
+    "schema/differences": _differences,
 }
 WRITES: Final[dict[str, Handler]] = {
-    "topic/produce": _produce,
     "topic/create": _create,
     "topic/alter": _alter,
     "topic/grow": _grow,
+    "topic/empty": _empty,
     "topic/delete": _delete,
 }

@@ -18,7 +18,7 @@ from duolog_protocol.zk.stored_keys import USERS, without_keys
 from duolog_registry.schemas import Json
 
 from .calls import INT32_MAX, Arguments
-from .rendering import bytes_of, rendered
+from .rendering import bytes_of, rendered, text_of
 
 _PAGE: Final = 100
 _NEIGHBOURS: Final = 20
@@ -97,7 +97,7 @@ async def _znode(tree: Tree, call: Arguments) -> Any:
         ids = ("czxid", "mzxid", "pzxid", "ephemeral_owner")  # too large for JavaScript's numbers
         found["stat"] = stat._asdict() | {n: hex(getattr(stat, n) % 2**64) for n in ids}
         data = without_keys(zk.chroot + path, data)
-        found["data"] = rendered(data, "auto", 4 << 20)
+        found["data"] = rendered(data, text_of(data or b"", "auto"), 4 << 20)
         if data and (found["data"]["format"] == "msgpack" or b"\r" in data):
             found["hex"] = data.hex(" ")  # the editor's text would not give the same bytes
         found["acls"] = [

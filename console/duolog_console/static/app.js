@@ -151,6 +151,7 @@ addEventListener("reload", load);
 document.addEventListener("visibilitychange", load);
 
 document.documentElement.dataset.theme = localStorage.theme ?? "";
+document.getElementById("toasts").showPopover(); // screen readers announce changes only in a visible region
 Object.assign(session, await api("session").catch(() => null));
 open();
 watchHealth();

@@ -51,8 +51,10 @@ export function jsonTokens(text, isIndented) {
   });
 }
 
+export const indented = (text) => jsonTokens(text, true).map(([, part]) => part).join("");
+
 export function json(text, isIndented) {
-  if (text.length > 50_000) return text;
+  if (text.length > 50_000) return isIndented ? indented(text) : text; // colours need an element for each token
   return jsonTokens(text, isIndented).map(([kind, part]) => (kind ? h(`span.${kind}`, part) : part));
 }
 
@@ -64,6 +66,16 @@ export function proto(text) {
   if (text.length > 50_000) return text;
   const kinds = ["", "muted", "string", "literal", "key"]; // the text between matches, then the groups of PROTO
   return text.split(PROTO).map((part, at) => (part && at % 5 ? h(`span.${kinds[at % 5]}`, part) : part));
+}
+
+/** Returns lines of 16 bytes: their position, their hex digits, and their characters in ASCII. */
+export function hexDump(digits) {
+  const character = (pair) => (pair >= "20" && pair < "7f" ? String.fromCharCode(parseInt(pair, 16)) : "·");
+  return digits.match(/.{1,32}/g).map((line, at) => {
+    const pairs = line.match(/../g);
+    const position = (at * 16).toString(16).padStart(4, "0");
+    return [h("span.muted", position), `  ${pairs.join(" ").padEnd(47)}  `, h("span.string", pairs.map(character).join("")), "\n"];
+  });
 }
 
 /** Shows a key, a value or the data of a znode, as the server has rendered it. */

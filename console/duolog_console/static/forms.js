@@ -13,6 +13,8 @@ export const input = (label, name, more = {}) =>
 export const textarea = (label, name, text = "", more = {}) =>
   labelled(label, h("textarea", { name, rows: 3, spellcheck: "false", "aria-label": label, ...more }, text));
 
+export const checkbox = (label, name) => h("label.toggle", h("input", { type: "checkbox", name }), label);
+
 /** Each choice is a value, or a pair of a value and its text. */
 export function select(label, name, choices, current, more = {}) {
   const options = choices
@@ -25,7 +27,10 @@ export const valuesOf = (form) => Object.fromEntries(new FormData(form));
 
 export function toast(text) {
   const element = h(".toast", text);
-  document.getElementById("toasts").append(element);
+  const toasts = document.getElementById("toasts");
+  toasts.append(element);
+  toasts.hidePopover();
+  toasts.showPopover(); // above the open dialogs
   setTimeout(() => element.remove(), 4000);
 }
 
@@ -63,6 +68,7 @@ export function dialog(title, verb, fields, submit, style = "primary") {
     if (typeof text === "string") toast(text);
     reload();
   }));
+  return element;
 }
 
 export const confirm = (title, verb, text, submit) => dialog(title, verb, h("p", text), submit, "destroy");

@@ -25,14 +25,14 @@ export function remember(values) {
   redraw();
 }
 
-/** Returns the JSON of a response. An error has the `status` 0 if the console is unreachable. */
-export async function request(method, path, body) {
+/** Returns the JSON of a response, or its "blob". An error has the `status` 0 if the console is unreachable. */
+export async function request(method, path, body, as = "json") {
   const headers = { "Content-Type": "application/json", "X-Session": localStorage.session ?? "" };
   let response, result;
   try {
     const limit = AbortSignal.timeout(60_000);
     response = await fetch(`/api/${path}`, { method, headers, body: JSON.stringify(body), signal: limit });
-    result = await response.json();
+    result = await response[response.ok ? as : "json"]();
   } catch {
     const text = response ? `The console failed with status ${response.status}.` : "The console does not answer.";
     throw Object.assign(new Error(text), { status: response?.status ?? 0 });
@@ -46,3 +46,10 @@ export async function request(method, path, body) {
 }
 
 export const api = (name, values = {}) => request("POST", name, values);
+
+/** Lets the browser save a blob, or the response of a path. */
+export function download(source, name) {
+  const href = source instanceof Blob ? URL.createObjectURL(source) : source;
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  if (source instanceof Blob) setTimeout(() => URL.revokeObjectURL(href), 60_000);
+}

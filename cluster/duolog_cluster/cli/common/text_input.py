@@ -135,7 +135,9 @@ class LineReader:
 
 
 async def read_lines(
-    files: Sequence[str], on_read: Callable[[int], None] = lambda _size: None
+    files: Sequence[str],
+    on_read: Callable[[int], None] = lambda _size: None,
+    max_line_bytes: int = MAX_LINE_BYTES,
 ) -> AsyncIterator[list[Line]]:
     """Yield the lines of all files in order, as they arrive. `-` and no file mean stdin.
 
@@ -145,7 +147,11 @@ async def read_lines(
     for name in files or [STDIN]:
         with _opened(name) as stream:
             is_file = stat.S_ISREG(os.fstat(stream.fileno()).st_mode)
-            reader = LineReader("stdin" if name == STDIN else name, is_whole_file=is_file)
+            reader = LineReader(
+                "stdin" if name == STDIN else name,
+                max_line_bytes=max_line_bytes,
+                is_whole_file=is_file,
+            )
             while True:
                 with notice(_WAITING) if is_first else nullcontext():
                     data = await _next_bytes(stream, is_file=is_file)

@@ -19,6 +19,7 @@ from duolog import (
     UnknownTopicOrPartitionError,
 )
 
+from ...operations import record_lines
 from ..common import ESCAPE, add_bootstrap, escape, parser, run_async
 from ..common.credentials import client_arguments
 from ..common.notices import notice
@@ -54,9 +55,18 @@ async def _run(options: argparse.Namespace, line_of: Callable[[ConsumerRecord], 
     async with serde_for(options, options.decode or bool(options.registry)) as serde:
 
         async def show(records: Sequence[ConsumerRecord]) -> bytes:
-            return b"".join(map(line_of, await decoded(serde, records) if serde else records))
+            shown = await decoded(serde, records) if serde else records
+            if options.json_lines:
+                return b"".join(map(_json_line, records, shown))
+            return b"".join(map(line_of, shown))
 
         return await _consume(options, show)
+
+
+def _json_line(record: ConsumerRecord, shown: ConsumerRecord) -> bytes:
+    pairs = {"key_decoded": (record.key, shown.key), "value_decoded": (record.value, shown.value)}
+    texts = {name: text.decode() for name, (data, text) in pairs.items() if text and text != data}
+    return record_lines.line_of(record, **texts)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -113,7 +123,14 @@ def _parser() -> argparse.ArgumentParser:
     found.add_argument(
         "-e", "--exit", action="store_true", help="exit at the current end of the topic"
     )
-    found.add_argument(
+    output = found.add_mutually_exclusive_group()
+    output.add_argument(
+        "-J",
+        "--json-lines",
+        action="store_true",
+        help="print each record as a line of JSON, which `duolog produce -J` reads back unchanged",
+    )
+    output.add_argument(
         "-f", "--format", default=r"%s\n", help=r"output format of a record (default: %%s\n)"
     )
     found.add_argument(

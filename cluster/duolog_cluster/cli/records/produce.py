@@ -6,18 +6,19 @@ import argparse
 import asyncio
 import os
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from duolog import Error, Producer, RecordMetadata, UnknownTopicOrPartitionError
+from duolog import ConfigError, Error, Producer, RecordMetadata, UnknownTopicOrPartitionError
 
 from ...operations.cluster_state import counted
+from ...operations.record_lines import MAX_JSON_LINE_BYTES, Entry, entry_of, is_entry
 from ..common import add_bootstrap, parser, run_async, unescaped
 from ..common.credentials import client_arguments
 from ..common.notices import NOTICE_S, say
-from ..common.text_input import STDIN, Line, read_lines
+from ..common.text_input import MAX_LINE_BYTES, STDIN, Line, read_lines
 from ..common.topic_flag import with_topic_as_argument
 from ..common.waiting import broker_addresses, connected, problem_of
 from .schema_options import add_registry, serde_for
@@ -56,6 +57,20 @@ def _parser() -> argparse.ArgumentParser:
         metavar="SEP",
         help=r"text between the key and the value in each line, also with the escapes \t \n \r \0 "
         r"\\ and \xNN; a line without it has no key, nor has any line if SEP is empty",
+    )
+    found.add_argument(
+        "-J",
+        "--json-lines",
+        action="store_true",
+        help="read each line as a whole record with key, value, headers, partition and timestamp, "
+        "as the console exports it and `duolog consume -J` prints it; -p and -H also apply",
+    )
+    found.add_argument(
+        "--ignore",
+        choices=["partition", "timestamp"],
+        action="append",
+        default=[],
+        help="with -J: choose the partition by the key, or use the current time; repeatable",
     )
     found.add_argument(
         "-H",
@@ -129,6 +144,8 @@ class _Results:
         self.first_error = ""
         self.first_binary: Line | None = None
         """The first line that is not UTF-8."""
+        self.is_export = False
+        """Whether the first line is a whole record, although --json-lines is missing."""
 
     def on_done(self, line: Line, future: asyncio.Future[RecordMetadata]) -> None:
         """Record the outcome of one record."""
@@ -151,12 +168,20 @@ class _Results:
                 f"{self.without_key} of {self.sent} lines do not contain the key separator "
                 f"{separator.decode(errors='backslashreplace')!r}: their records have no key"
             )
+        if self.is_export:
+            yield "each line was sent as a value; --json-lines reads the records of an export"
         if self.first_binary is not None:
             yield f"{self.first_binary.place} is not UTF-8: such lines are sent unchanged"
 
 
 async def _produce(options: argparse.Namespace) -> int:
     servers = options.bootstrap_servers
+    choices = (options.value_subject, options.key_subject, options.message, options.registry)
+    is_encoded = options.encode or any(choices)
+    if options.json_lines and (is_encoded or options.key_separator):
+        raise Error("--json-lines reads finished records: leave out -K and the options of --encode")
+    if options.ignore and not options.json_lines:
+        raise ConfigError("--ignore", options.ignore[0], "needs --json-lines")
     for name in options.files:
         if name != STDIN:
             os.stat(name)  # report a missing file before the first record is sent
@@ -169,9 +194,8 @@ async def _produce(options: argparse.Namespace) -> int:
         batch_size=64 * 1024,
         request_timeout_ms=_REQUEST_MS,
         delivery_timeout_ms=_DELIVERY_MS + options.linger_ms,
+        max_request_size=MAX_JSON_LINE_BYTES if options.json_lines else MAX_LINE_BYTES,
     )
-    choices = (options.value_subject, options.key_subject, options.message, options.registry)
-    is_encoded = options.encode or any(choices)
     async with serde_for(options, is_encoded) as serde, connected(producer, servers):
         reporting = asyncio.create_task(_report_problems(results, servers))
         try:
@@ -201,25 +225,58 @@ async def _send_lines(
     known = await producer.partitions_for(topic, timeout=_TOPIC_SECONDS)
     if partition is not None and partition not in known:
         raise UnknownTopicOrPartitionError(f"topic {topic!r} has no partition {partition}")
+    limit = MAX_JSON_LINE_BYTES if options.json_lines else MAX_LINE_BYTES
+
+    async def plain(line: Line) -> Entry | None:
+        key, value = _split(line.data, separator)
+        if key is None and separator:
+            results.without_key += 1
+        if results.first_binary is None and not _is_text(line.data):
+            results.first_binary = line
+        if not results.sent:
+            results.is_export = is_entry(line.data)
+        if serde is None:
+            return Entry(key, value, options.header, partition, None)
+        if key is None and not value.strip():
+            return None  # an empty line is no JSON
+        encoded_value, key = await _encoded(serde, options, value, key)
+        return Entry(key, encoded_value, options.header, partition, None)
+
     with _progress(options) as advance:
-        async for lines in read_lines(options.files, advance):
+        async for lines in read_lines(options.files, advance, limit):
             for line in lines:
-                key, value = _split(line.data, separator)
-                if key is None and separator:
-                    results.without_key += 1
-                if results.first_binary is None and not _is_text(line.data):
-                    results.first_binary = line
                 try:
-                    if serde is not None and key is None and not value.strip():
-                        continue  # an empty line is no JSON
-                    parts = await _encoded(serde, options, value, key) if serde else (value, key)
-                    future = await producer.send(
-                        topic, *parts, partition=partition, headers=options.header
+                    entry = (
+                        _entry(line, options, known) if options.json_lines else await plain(line)
                     )
+                    if entry is None:
+                        continue
+                    key, value, headers, to, timestamp_ms = entry
+                    future = await producer.send(topic, value, key, to, timestamp_ms, headers)
                 except Error as error:
-                    raise Error(f"{line.place}: {error}") from error
+                    before = f" ({counted(results.sent, 'record')} before it sent)"
+                    has_count = options.json_lines and results.sent
+                    raise Error(f"{line.place}: {error}{before if has_count else ''}") from error
                 future.add_done_callback(partial(results.on_done, line))
                 results.sent += 1
+
+
+def _entry(line: Line, options: argparse.Namespace, known: Collection[int]) -> Entry | None:
+    """Return the record of a line of --json-lines; None for an empty line. Raises Error."""
+    if not _is_text(line.data):
+        raise Error("the line is not UTF-8: convert the file, for example with iconv")
+    if not (text := line.data.decode().strip()):
+        return None
+    key, value, headers, partition, timestamp_ms = entry_of(text)
+    if options.partition is not None or "partition" in options.ignore:
+        partition = options.partition
+    if partition is not None and partition not in known:
+        raise Error(
+            f"topic {options.topic!r} has no partition {partition}; "
+            "`--ignore partition` chooses partitions by key"
+        )
+    timestamp_ms = None if "timestamp" in options.ignore else timestamp_ms
+    return Entry(key, value, headers + options.header, partition, timestamp_ms)
 
 
 async def _encoded(

@@ -51,6 +51,7 @@ export const group = ({ name = "" }) => ({
     const partitions = [
       ...place(), column("Consumer", "owner"), numeric(data.protocol_type === "share" ? "Start offset" : "Committed", "committed"), numeric("End offset", "end"),
       numeric("Lag", "lag"), numeric("", "lag", (lag) => h("progress.amber", { max, value: lag ?? 0, "aria-hidden": "true" })),
+      actions((row) => action("Reset", () => reset(name, data, row), "small")),
     ];
     const members = [
       column("Client", "client_id", (id, row) => [h("b", id), h("small", row.member_id)]),
@@ -74,12 +75,13 @@ function remove(name) {
   });
 }
 
-function reset(name, { partitions, members }) {
+function reset(name, { partitions, members }, chosen = {}) {
   const topics = [["", "All topics of the group"], ...new Set(partitions.map((each) => each.topic))];
   const types = { time: "datetime-local", offset: "number", shift: "number" };
   const fields = ({ to }) => [
     h(".notice.warn", members.length > 0 && "The group has members. Stop its consumers before you apply a reset."),
-    select("Topic", "topic", topics),
+    h(".row", select("Topic", "topic", topics, chosen.topic),
+      input("Partition", "partition", { type: "number", min: 0, value: chosen.partition, placeholder: "All" })),
     select("Reset to", "to", TARGETS),
     types[to] && input(sentence(to), to, { type: types[to], step: 1, required: true }),
   ];

@@ -1,15 +1,17 @@
 // Browses, searches and follows the records of a topic.
 
-import { h, patch } from "../dom.js";
-import { bytes, content, counted, number, preciseTime, sentence, time } from "../format.js";
-import { input, modal, select, toast, valuesOf } from "../forms.js";
+import { h } from "../dom.js";
+import { content, counted, number, preciseTime, sentence, time } from "../format.js";
+import { input, select, valuesOf } from "../forms.js";
 import { api, parameters, pause, redraw, remember } from "../page.js";
-import { badge, button, card, column, empty, facts, grid, link, loading, numeric } from "../widgets.js";
+import { badge, button, card, column, empty, grid, loading, numeric, toggle } from "../widgets.js";
+import { exportRecords } from "./export.js";
+import { RecordDialog, marks, placeOf } from "./record.js";
 
 const PAGE = 50;
 const TAIL = 100;
 const ORIGINS = [["newest", "Newest"], ["oldest", "Oldest"], ["offset", "Offset"], ["time", "Time"], ["live", "Live tail"]];
-const FORMATS = [["auto", "Detect"], ["text", "Text"], "msgpack", ["hex", "Hex"]];
+const FORMATS = [["auto", "Detect"], ["text", "Text"], ["integer", "Integer"], "msgpack", ["hex", "Hex"]];
 
 const remaining = (unread) => unread.reduce((sum, [, start, end]) => sum + end - start, 0);
 const byTime = (a, b) => a.time - b.time || a.offset - b.offset;
@@ -17,14 +19,14 @@ const byTime = (a, b) => a.time - b.time || a.offset - b.offset;
 export class Records {
   constructor(name, signal) {
     this.name = name;
-    signal.onabort = () => (this.run = null);
+    signal.onabort = () => (this.run = this.opened = null);
     this.start();
-    if (parameters().record) this.open(...parameters().record.split("-").map(Number));
+    if (parameters().record) this.open(parameters().record);
   }
 
   start() {
     this.query = { from: "newest", time: Date.now() - 3_600_000, ...parameters(), name: this.name };
-    Object.assign(this, { rows: [], unread: null, ends: [], total: 0, notes: new Set(), earlier: [] });
+    Object.assign(this, { rows: [], unread: null, ends: [], columns: [], total: 0, notes: new Set(), earlier: [] });
     this.read();
   }
 
@@ -55,8 +57,8 @@ export class Records {
 
   async fill(ask) {
     if (!this.unread) {
-      const { unread, ends } = await ask("topic/ranges", { after: this.ends });
-      Object.assign(this, { unread, ends, pageStart: unread, total: remaining(unread) });
+      const { unread, ends, columns } = await ask("topic/ranges", { after: this.ends });
+      Object.assign(this, { unread, ends, columns, pageStart: unread, total: remaining(unread) });
     }
     const sign = this.isLive || this.query.from === "newest" ? -1 : 1;
     let limit = this.isLive ? TAIL : PAGE - this.rows.length;
@@ -84,22 +86,28 @@ export class Records {
     if (isForward) this.earlier.push(this.pageStart);
     this.pageStart = this.unread = isForward ? this.unread : this.earlier.pop();
     this.rows = [];
-    this.read();
+    return this.read();
   }
 
-  render({ partitionCount }) {
-    const opener = (offset, row) => button(number(offset), () => this.open(row.partition, offset), "plain.opener");
+  render({ partitionCount, isInternal }) {
+    this.isInternal = isInternal;
+    this.opened?.drawButtons();
+    const hasHeaders = "headers" in parameters();
+    const opener = (offset, row) => button(number(offset), () => this.open(placeOf(row)), "plain.opener");
     const columns = [
       column("Time", "time", preciseTime, "when"), numeric("Partition", "partition"), numeric("Offset", "offset", opener),
-      column("Key", "key", (key) => h("code", content(key)), "short"),
+      column("Key", "key", (key) => h("code", content(key)), this.name === "__consumer_offsets" ? "" : "short"),
+      ...this.columns.map((title, at) => column(title, "columns", (texts) => h("code", texts[at] ?? "–"), "chosen")),
+      ...(hasHeaders ? [column("Headers", "headers", (pairs) => h("code", headersOf(pairs)), "headers")] : []),
       column("Value", "value", (value, row) => [marks(row), value && h("code", content(value))]),
       column("Format", "value", (value) => value && badge(value.format), "kind"),
     ];
-    let body = h(".records", grid(columns, this.rows));
+    let body = h(`.records.${this.columns.length || hasHeaders ? "extended" : ""}`, grid(columns, this.rows));
     if (!this.rows.length) {
       if (this.error) body = empty("The records cannot be read", "", "bad");
       else if (this.isLive) body = empty("Waiting for records", "New records appear here.");
       else if (this.run) body = loading();
+      else if (this.query.where) body = empty("No records", "No examined record passes the filter. Text needs single quotes: value.state == 'PAID'");
       else body = empty("No records", this.query.search ? "No examined record contains this text." : "This range is empty.");
     }
     return card(null, this.toolbar(partitionCount), this.progress(),
@@ -107,11 +115,12 @@ export class Records {
   }
 
   toolbar(partitionCount) {
-    const { from, offset, partition, format, search } = this.query;
+    const { from, offset, partition, format, keyFormat = format, search, where, columns } = this.query;
     const onsubmit = (event) => {
       event.preventDefault();
       const values = valuesOf(event.target);
-      remember({ offset: "", ...values, time: values.time && new Date(values.time).getTime() });
+      const formats = values.format === "auto" && values.keyFormat === "auto" && { format: "", keyFormat: "" };
+      remember({ offset: "", ...values, ...formats, time: values.time && new Date(values.time).getTime() });
       this.start();
       redraw();
     };
@@ -123,9 +132,21 @@ export class Records {
         from === "offset" && input("Offset", "offset", { type: "number", min: 0, value: offset, placeholder: 0 }),
         from === "time" && input("Time", "time", { type: "datetime-local", step: 1, value: local })),
       input("Partition", "partition", { type: "number", min: 0, max: partitionCount - 1, value: partition, placeholder: "All" }),
-      select("Format", "format", FORMATS, format, atOnce),
+      select("Keys as", "keyFormat", FORMATS, keyFormat, atOnce),
+      select("Values as", "format", FORMATS, format, atOnce),
       input("Search", "search", { type: "search", value: search, placeholder: "Text in keys, values and headers" }),
-      h("button", "Show"));
+      h(".expressions",
+        input("Filter (JMESPath)", "where", { value: where, placeholder: "value.state == 'PAID' && value.total > `100`" }),
+        input("Columns", "columns", { value: columns, placeholder: "value.id, value.customer.name" }),
+        h(".tools", toggle("Headers", "headers"), h("button", "Show"), button("Export", () => this.export()))));
+  }
+
+  /** Exports what the fields describe, also if the user has not pressed Show. */
+  export() {
+    const form = document.querySelector("form.toolbar");
+    if (!form.reportValidity()) return;
+    form.requestSubmit();
+    exportRecords(this.query);
   }
 
   progress() {
@@ -142,44 +163,32 @@ export class Records {
         counted(this.rows.length, "record"),
         !this.isLive && ` · examined ${number(done)} of ${counted(this.total, "offset")}`,
         [...this.notes].map((note) => ` · ${note}`)),
-      h("progress", { max: this.total || 1, value: done, hidden: !this.query.search || this.isLive, "aria-label": "Examined" }),
+      h("progress", { max: this.total || 1, value: done, hidden: !(this.query.search || this.query.where) || this.isLive, "aria-label": "Examined" }),
       h("span", this.earlier.length > 0 && step("Previous", () => this.turn(false))),
       control);
   }
 
-  async open(partition, offset) {
-    const body = h(".fields", loading());
-    const element = modal(`Partition ${partition}, offset ${offset}`, body, h("footer", button("Close", () => element.close())));
-    element.addEventListener("close", () => remember({ record: "" }));
-    remember({ record: `${partition}-${offset}` });
-    try {
-      const unread = [[partition, offset, offset + 1, 1]];
-      const { rows } = await api("topic/scan", { name: this.name, format: this.query.format, unread, full: true });
-      patch(body, rows.length ? details(rows[0]) : empty("No record", "The log has no record at this offset."));
-    } catch (error) {
-      patch(body, h(".notice.bad", sentence(error.message)));
-    }
+  open(place) {
+    this.opened = new RecordDialog(this, place);
+  }
+
+  /** Returns whether the list can have a record before (-1) or after (1) another one. */
+  hasNeighbour(place, by) {
+    const at = this.rows.findIndex((each) => placeOf(each) === place);
+    if (at < 0 || this.rows[at + by]) return at >= 0;
+    return !this.isLive && !this.run && (by < 0 ? this.earlier.length > 0 : this.unread?.length > 0);
+  }
+
+  /** Returns that record, and turns the page to it if necessary. */
+  async neighbour(place, by) {
+    if (!this.hasNeighbour(place, by)) return null;
+    const row = this.rows[this.rows.findIndex((each) => placeOf(each) === place) + by];
+    if (row) return row;
+    await this.turn(by > 0);
+    if (this.rows.length) return this.rows.at(by > 0 ? 0 : -1);
+    await this.turn(false); // the rest of the topic has no match
+    return null;
   }
 }
 
-function marks({ transaction, value }) {
-  const tone = { aborted: "bad", unstable: "warn" }[transaction];
-  return [tone && badge(transaction, tone), !value && badge("tombstone")];
-}
-
-function details(row) {
-  const copy = (data) => navigator.clipboard.writeText(data.text).then(() => toast("Copied"));
-  const part = (title, data) => h("section",
-    h("h3", title, data && [
-      badge(data.format), data.schemaId && link(`schema ${data.schemaId}`, "/schemas", { id: data.schemaId }),
-      h("small", bytes(data.size)), navigator.clipboard && button("Copy", () => copy(data), "small"),
-    ]),
-    h(".notice.warn", data?.problem), h("pre", content(data, true)));
-  return [
-    h("p.muted", marks(row), preciseTime(row.time), row.transaction === "committed" && " · committed transaction"),
-    part("Key", row.key),
-    part("Value", row.value),
-    row.headerCount > 0 && h("section", h("h3", counted(row.headerCount, "header")),
-      facts(row.headers.map(([name, value]) => [name, h("code", content(value))]))),
-  ];
-}
+const headersOf = (pairs) => pairs.map(([name, value]) => [h("span.key", name), "=", content(value), " "]);

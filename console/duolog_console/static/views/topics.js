@@ -3,13 +3,14 @@
 import { chart } from "../charts.js";
 import { h } from "../dom.js";
 import { bytes, counted, duration, number, prose } from "../format.js";
-import { confirm, dialog, input, select, textarea } from "../forms.js";
+import { dialog, input, textarea } from "../forms.js";
 import { api, go, parameters, url } from "../page.js";
 import {
   action, actions, badge, card, column, empty, filterBox, numeric, stats, table, tabs, toggle, topicLink,
 } from "../widgets.js";
 import { groupLink, stateBadge } from "./groups.js";
 import { legend, roleOf } from "./overview.js";
+import { produce } from "./produce.js";
 import { Records } from "./records.js";
 
 function status({ offline, outOfSync }) {
@@ -53,7 +54,10 @@ export function topic({ name = "", tab = "records" }, signal) {
     load: () => api("topic", { name, tab }),
     actions: (data) => [
       action("Delete topic", () => remove(data), "danger"),
-      action("Produce record", () => produce(data, records), "primary"),
+      !data.isInternal && [
+        action("Empty topic", () => clear(data, records), "danger"),
+        action("Produce record", () => produce({ name }, records), "primary"),
+      ],
     ],
     render: (data) => [
       stats({
@@ -129,27 +133,29 @@ function alter(name, setting) {
     (values) => api("topic/alter", { name, setting: setting.name, ...values }));
 }
 
+/** Confirms a loss of records. For an internal topic, the user reads what is lost and types the name. */
+async function confirmLoss(name, title, verb, fields, submit) {
+  const loss = await api("topic/loss", { name }).catch(() => null); // the server also checks the name
+  const more = loss && [h(".notice.bad", loss), input(`Type ${name} to confirm`, "confirm", { required: true })];
+  dialog(title, verb, [fields, more], submit, "destroy");
+}
+
 function remove({ name, records }) {
-  const text = ["This deletes ", h("b", name), ` with ${counted(records, "record")}. It cannot be undone.`];
-  confirm("Delete topic", "Delete", text, async () => {
-    await api("topic/delete", { name });
+  const text = h("p", "This deletes ", h("b", name), ` with ${counted(records, "record")}. It cannot be undone.`);
+  confirmLoss(name, "Delete topic", "Delete", text, async (values) => {
+    await api("topic/delete", { name, ...values });
     go("/topics");
   });
 }
 
-function produce({ name, partitionCount }, records) {
-  const formats = (part) => [
-    ["text", "Text"], "JSON", ["msgpack", "JSON as msgpack"], ["hex", "Hex"], ["schema", `Schema ${name}-${part}`],
-  ];
-  dialog("Produce record", "Produce", [
-    h(".row", input("Key", "key", { placeholder: "No key" }), select("Key format", "keyFormat", formats("key"))),
-    textarea("Value", "value", "", { rows: 7 }),
-    h(".row", select("Value format", "valueFormat", [...formats("value"), ["null", "Tombstone"]]),
-      input("Partition", "partition", { type: "number", min: 0, max: partitionCount - 1, placeholder: "By key" })),
-    textarea("Headers", "headers", "", { rows: 2, placeholder: "name=value" }),
+function clear({ name, records, partitionCount }, list) {
+  confirmLoss(name, "Empty topic", "Delete records", [
+    h("p", h("b", name), ` has ${counted(records, "record")}. Their deletion cannot be undone. `,
+      "The topic keeps its settings, and new records continue its offsets."),
+    input("Partition", "partition", { type: "number", min: 0, max: partitionCount - 1, placeholder: "All" }),
   ], async (values) => {
-    const { partition, offset } = await api("topic/produce", { name, ...values });
-    records?.start();
-    return `Stored in partition ${partition} at offset ${offset}`;
+    await api("topic/empty", { name, ...values });
+    list?.start();
+    return "The records were deleted";
   });
 }

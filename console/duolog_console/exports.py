@@ -1,0 +1,206 @@
+"""Writes the found records to a download of the browser, as JSON Lines or CSV.
+
+A download cannot carry the header of the session. The page therefore asks for a ticket, which
+starts one download, and follows the progress with the same ticket.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import contextlib
+import csv
+import io
+import secrets
+import time
+from collections.abc import Callable, Iterable
+from datetime import UTC, datetime, timedelta
+from typing import Any, Final
+
+from aiohttp import web
+
+from duolog import Error
+from duolog_cluster.operations.record_lines import line_of
+from duolog_registry.schemas import Json
+
+from .calls import Call
+from .records import FULL_LENGTH, ranges_of, start_ms_of, view_of
+from .rendering import Shown
+from .scan import Query, Scan, Unread
+from .selection import Found, View
+
+_SEPARATORS: Final = {"jsonl": "", "csv": ",", "csv-semicolon": ";"}
+_MAX_ACTIVE: Final = 4
+_TICKET_SECONDS: Final = 60
+"""Time in which a download must start, and for which the result of an export remains."""
+_STALL_SECONDS: Final = 600
+_TITLES: Final = ("partition", "offset", "time", "key", "value", "headers", "transaction")
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+
+
+class Export:
+    """One export. Its `state` goes from waiting to running, then to done, cancelled or failed."""
+
+    def __init__(self, token: str, query: Query, view: View, ranges: Json, call: Call) -> None:
+        self.token, self.query, self.view = token, query, view
+        self._kind = call.text("as")
+        self._is_committed_only = not call.get("uncommitted", str)
+        self._unread = [Unread(*each) for each in ranges["unread"]]
+        self._total = self._remaining()
+        self._notes = dict.fromkeys(ranges["notes"])
+        self._count = self._left_out = self._size_bytes = 0
+        self._request: web.Request | None = None
+        self.state, self._error, self.changed_at = "waiting", "", time.monotonic()
+
+    def _remaining(self) -> int:
+        return sum(max(each.end - each.start, 0) for each in self._unread)
+
+    def progress(self) -> Json:
+        """Return what the page shows."""
+        return {
+            "state": self.state,
+            "error": self._error,
+            "total": self._total,
+            "examined": self._total - self._remaining(),
+            "count": self._count,
+            "leftOut": self._left_out,
+            "size": self._size_bytes,
+            "notes": list(self._notes)[:5],
+        }
+
+    def end(self, state: str, error: str = "") -> None:
+        """End the export, unless it has ended. A browser discards a download that is cut off."""
+        if self.state in ("waiting", "running"):
+            self.state, self._error, self.changed_at = state, error, time.monotonic()
+            if state != "done" and self._request and self._request.transport:
+                self._request.transport.abort()
+            self._request = None
+
+    async def write(
+        self, request: web.Request, scan: Scan, is_logged_in: Callable[[], bool]
+    ) -> web.StreamResponse:
+        """Answer the request of the download."""
+        extension = self._kind.partition("-")[0]
+        response = web.StreamResponse()
+        response.content_type = "text/csv" if extension == "csv" else "application/x-ndjson"
+        name = f"{self.query.topic}.{extension}"  # names of topics need no escapes
+        response.headers["Content-Disposition"] = f'attachment; filename="{name}"'
+        self._request = request
+
+        async def send(data: bytes) -> None:
+            if not request.transport or request.transport.is_closing() or not is_logged_in():
+                raise ConnectionResetError
+            async with asyncio.timeout(_STALL_SECONDS):
+                await response.write(data)
+            self._size_bytes += len(data)
+
+        try:
+            await response.prepare(request)
+            if extension == "csv":
+                titles = [*_TITLES, *map(_cell, self.view.columns)]
+                await send(codecs.BOM_UTF8 + self._csv([titles]))
+            async with contextlib.aclosing(scan.everything(self._unread)) as groups:
+                async for found in groups:
+                    await send(await asyncio.to_thread(self._encoded, found))
+            await response.write_eof()
+            self.end("done")
+        except (Error, web.HTTPError) as error:
+            self.end("failed", getattr(error, "text", None) or str(error))
+        except TimeoutError:
+            self.end("failed", f"the browser has read nothing for {_STALL_SECONDS} s")
+        except ConnectionError:
+            self.end("cancelled")
+        finally:
+            self._notes |= scan.notes
+        return response
+
+    def _encoded(self, found: list[Found]) -> bytes:
+        kept = found
+        if self._is_committed_only:
+            kept = [each for each in found if each.transaction not in ("aborted", "unstable")]
+        self._count += len(kept)
+        self._left_out += len(found) - len(kept)
+        return b"".join(map(_line, kept)) if self._kind == "jsonl" else self._csv(map(_row, kept))
+
+    def _csv(self, rows: Iterable[Iterable[object]]) -> bytes:
+        text = io.StringIO()
+        csv.writer(text, delimiter=_SEPARATORS[self._kind], quoting=csv.QUOTE_ALL).writerows(rows)
+        return text.getvalue().encode(errors="backslashreplace")
+
+
+def _line(found: Found) -> bytes:
+    def decoded(shown: Shown | None) -> str | None:
+        return shown.text if shown and shown.format not in ("text", "hex") else None
+
+    return line_of(
+        found.record,
+        transaction=found.transaction,
+        key_decoded=decoded(found.key),
+        value_decoded=decoded(found.value),
+    )
+
+
+def _cell(text: str | None) -> str:
+    """The apostrophe keeps a spreadsheet from reading a formula, a number or a date."""
+    return "" if text is None else f"'{text}"
+
+
+def _row(found: Found) -> list[object]:
+    record, moment = found.record, str(found.record.timestamp)
+    with contextlib.suppress(OverflowError):
+        moment = (_EPOCH + timedelta(milliseconds=record.timestamp)).isoformat("T", "milliseconds")
+    headers = "\n".join(f"{name}={part.text if part else 'null'}" for name, part in found.headers)
+    texts = [
+        moment.replace("+00:00", "Z") if record.timestamp >= 0 else None,
+        found.key and found.key.text,
+        found.value and found.value.text,
+        headers or None,
+    ]
+    cells = [*map(_cell, texts), found.transaction, *map(_cell, found.columns)]
+    return [record.partition, record.offset, *cells]
+
+
+class Exports:
+    """The exports of all users, by their tickets."""
+
+    def __init__(self) -> None:
+        self._exports: dict[str, Export] = {}
+
+    async def prepare(self, call: Call, token: str) -> Any:
+        """Return the ticket of a new export for the session `token`."""
+        if call.text("as") not in _SEPARATORS:
+            raise web.HTTPBadRequest(text=f"as must be one of {', '.join(_SEPARATORS)}")
+        query = Query((await call.topic()).name, start_ms=start_ms_of(call))
+        view = await view_of(call, FULL_LENGTH * 32)
+        view = view._replace(columns=()) if call.text("as") == "jsonl" else view
+        export = Export(token, query, view, await ranges_of(call), call)
+        self._forget_old()
+        if sum(e.state in ("waiting", "running") for e in self._exports.values()) >= _MAX_ACTIVE:
+            text = f"{_MAX_ACTIVE} exports are running. Wait until one of them has ended."
+            raise web.HTTPTooManyRequests(text=text)
+        ticket = secrets.token_urlsafe()
+        self._exports[ticket] = export
+        return {"ticket": ticket}
+
+    def find(self, ticket: str, token: str) -> Export:
+        """Return an export of the session `token`. Raises an HTTP error."""
+        self._forget_old()
+        if ticket not in self._exports or self._exports[ticket].token != token:
+            raise web.HTTPNotFound(text="The export has expired. Start it again.")
+        return self._exports[ticket]
+
+    def start(self, ticket: str) -> Export:
+        """Use a ticket for its one download. Raises an HTTP error."""
+        self._forget_old()
+        if ticket not in self._exports or self._exports[ticket].state != "waiting":
+            raise web.HTTPNotFound(text="The export has expired. Start it again.")
+        self._exports[ticket].state = "running"
+        return self._exports[ticket]
+
+    def _forget_old(self) -> None:
+        oldest = time.monotonic() - _TICKET_SECONDS
+        self._exports = {
+            ticket: each
+            for ticket, each in self._exports.items()
+            if each.state == "running" or each.changed_at > oldest
+        }

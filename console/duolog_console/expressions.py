@@ -1,0 +1,106 @@
+"""Evaluates the filter and the columns of a list with JMESPath. Runs in the child process."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+import jmespath
+from jmespath import exceptions
+
+_FIELDS: Final = ("key", "value", "headers", "partition", "offset", "timestamp")
+_MAX_COLUMNS: Final = 20
+_TOKENS: Final = re.compile(r"""(["'`])(?:\\.|(?!\1).)*\1|.""", re.DOTALL)
+_SPELLING: Final = "Write text as 'PAID', numbers and null as `100` and `null`, and equality as ==."
+_WRONG_TYPE: Final = (exceptions.JMESPathTypeError, TypeError)
+"""Records of one topic differ, so these errors concern only one record."""
+_CHAINS: Final = re.compile("subexpression|index_expression|pipe|flatten|.*projection")
+"""Types of nodes in which only the first child sees the record."""
+
+Shown = Sequence[str] | None
+"""The format and the text of a key, a value or a header."""
+
+
+def check(condition: str, columns: str) -> list[str]:
+    """Return the expressions in a list of columns. Raises ValueError for a wrong expression."""
+    found, depth = [""], 0
+    for token in _TOKENS.finditer(columns):
+        depth += (token[0] in "([{") - (token[0] in ")]}")
+        if token[0] == "," and depth == 0:
+            found.append("")
+        else:
+            found[-1] += token[0]
+    found = [each.strip() for each in found if each.strip()]
+    if len(found) > _MAX_COLUMNS:
+        raise ValueError(f"there are more than {_MAX_COLUMNS} columns")
+    for text in filter(None, (condition, *found)):
+        try:
+            tree = jmespath.compile(text).parsed
+        except exceptions.ParseError as error:
+            place = min(error.lex_position + 1, len(text))
+            raise ValueError(
+                f"{text[:200]} is no JMESPath at character {place}. {_SPELLING}"
+            ) from error
+        for name in _first_names(tree):
+            if name not in _FIELDS:
+                raise ValueError(
+                    f"a record has no field {name}, only {', '.join(_FIELDS)}. "
+                    f"Write value.{name} for a field of the value, and '{name}' for text."
+                )
+    return found
+
+
+def _first_names(node: Any) -> Iterator[str]:
+    """Yield the names that an expression looks up in the record itself."""
+    if node["type"] == "field":
+        yield node["value"]
+    elif node["type"] not in ("expref", "slice"):
+        for child in node["children"][: 1 if _CHAINS.fullmatch(node["type"]) else None]:
+            yield from _first_names(child)
+
+
+def evaluate(
+    condition: str, columns: Sequence[str], records: Sequence[Any], max_length: int
+) -> tuple[list[list[str | None] | None], bool]:
+    """Return the columns of each record (None without a match), and whether a type was wrong."""
+    test = jmespath.compile(condition or "@")
+    compiled = list(map(jmespath.compile, columns))
+    has_wrong_types = False
+
+    def result(expression: Any, document: Any) -> Any:
+        nonlocal has_wrong_types
+        try:
+            return expression.search(document)
+        except _WRONG_TYPE:
+            has_wrong_types = True
+            return None
+
+    found: list[list[str | None] | None] = []
+    for key, value, headers, *numbers in records:
+        named = {name: _parsed(shown) for name, shown in headers}
+        document = dict(zip(_FIELDS, (_parsed(key), _parsed(value), named, *numbers), strict=True))
+        outcome = result(test, document)
+        if outcome or type(outcome) in (int, float):  # in JMESPath, 0 is true
+            found.append([_text(result(each, document), max_length) for each in compiled])
+        else:
+            found.append(None)
+    return found, has_wrong_types
+
+
+def _parsed(shown: Shown) -> Any:
+    if shown is None:
+        return None
+    kind, text = shown
+    if kind not in ("text", "hex") or text.lstrip()[:1] in ("{", "["):
+        with contextlib.suppress(ValueError, RecursionError):
+            return json.loads(text)
+    return text
+
+
+def _text(value: Any, max_length: int) -> str | None:
+    if value is None:
+        return None
+    return (value if isinstance(value, str) else json.dumps(value, ensure_ascii=False))[:max_length]

@@ -1,0 +1,79 @@
+"""The child process: answers jobs in msgpack from stdin on stdout, until stdin ends."""
+
+from __future__ import annotations
+
+import contextlib
+import difflib
+import json
+import resource
+import signal
+import sys
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgpack
+
+from . import expressions, templates
+
+_MEMORY_BYTES: Final = 1 << 30
+_MAX_ANSWER_BYTES: Final = 32 << 20
+
+
+def _lines(entry: dict[str, Any]) -> list[str]:
+    text: str = entry["schema"]
+    if entry.get("schemaType") != "PROTOBUF":
+        text = json.dumps(json.loads(text), indent=2, ensure_ascii=False)
+    references = entry.get("references") or ()
+    named = ["reference {name}: {subject}, version {version}".format_map(r) for r in references]
+    return named + text.splitlines()
+
+
+def _differences(old: dict[str, Any], new: dict[str, Any]) -> list[tuple[str, str]]:
+    """Return the lines of two versions, each with "-", "+" or " ". A final comma is no change."""
+    before, after = _lines(old), _lines(new)
+    a, b = [[line.removesuffix(",") for line in lines] for lines in (before, after)]
+    found = []
+    for tag, start, end, new_start, new_end in difflib.SequenceMatcher(None, a, b).get_opcodes():
+        if tag != "equal":
+            found += [("-", line) for line in before[start:end]]
+        found += [(" " if tag == "equal" else "+", line) for line in after[new_start:new_end]]
+    return found
+
+
+_JOBS: Final[dict[str, Callable[..., Any]]] = {
+    "check": expressions.check,
+    "evaluate": expressions.evaluate,
+    "differences": _differences,
+    "templates": templates.templates_of,
+}
+
+
+def _answer(job: str, arguments: tuple[Any, ...]) -> bytes:
+    try:
+        answer = msgpack.packb((_JOBS[job](*arguments), None), unicode_errors="backslashreplace")
+        if len(answer) <= _MAX_ANSWER_BYTES:
+            return bytes(answer)
+        problem = f"its result has more than {_MAX_ANSWER_BYTES >> 20} MiB"
+    except MemoryError:
+        problem = "it needs too much memory"
+    except Exception as error:  # the libraries raise many types for invalid input
+        problem = str(error)[:1000] or type(error).__name__
+    return bytes(msgpack.packb((None, problem), unicode_errors="backslashreplace"))
+
+
+def main() -> None:
+    """Serve jobs. The process ends when a job has used its CPU time."""
+    with contextlib.suppress(ValueError, OSError):
+        resource.setrlimit(resource.RLIMIT_DATA, (_MEMORY_BYTES, _MEMORY_BYTES))
+    while head := sys.stdin.buffer.read(4):
+        request = sys.stdin.buffer.read(int.from_bytes(head))
+        job, cpu_seconds, arguments = msgpack.unpackb(request, use_list=False)
+        signal.setitimer(signal.ITIMER_PROF, cpu_seconds)
+        answer = _answer(job, arguments)
+        signal.setitimer(signal.ITIMER_PROF, 0)
+        sys.stdout.buffer.write(len(answer).to_bytes(4) + answer)
+        sys.stdout.buffer.flush()
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,142 @@
+"""Handlers that prepare the form for a new record, and store the record.
+
+A form can start from an existing record. The parts that the user has not edited keep their bytes.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections import defaultdict
+from typing import Any, Final
+
+from aiohttp import web
+
+from duolog import AuthorizationError, Producer
+from duolog_registry.brokers import MAX_BATCH_BYTES
+from duolog_registry.errors import RegistryError
+from duolog_registry.schemas import Json, resolve, type_of
+
+from .calls import Call, Handler, pairs_of
+from .records import FULL_LENGTH, record_of
+from .rendering import SCHEMA_TYPES, WRITABLE, Shown, bytes_of, format_of
+from .selection import Found
+from .templates import Template
+
+_SAME: Final = "same"
+"""The format of a part that keeps the bytes of the original."""
+_HEADER_LENGTH: Final = 1000
+
+
+async def _choices(call: Call, entry: Json, data: bytes = b"") -> list[Json]:
+    """Return the formats that a schema offers. `isUsed` marks the format of `data`."""
+    schema, templates = await resolve(entry, call.schemas.version), [Template("")]
+    with contextlib.suppress(web.HTTPBadRequest):  # the schema can still encode
+        templates = [Template(*t) for t in await call.child.run("templates", *schema, what="")]
+    label = f"{SCHEMA_TYPES[type_of(entry)]}: {entry['subject']}, version {entry['version']}"
+    return [
+        {
+            "format": f"schema:{entry['id']}:{each.message}",
+            "label": f"{label}, {each.message}" if len(templates) > 1 else label,
+            "template": each.text,
+            "isUsed": data[:5] == b"\0" + entry["id"].to_bytes(4)
+            and data.startswith(each.prefix, 5),
+        }
+        for each in templates
+    ]
+
+
+async def _new_part(call: Call, subject: str) -> Json:
+    choices = []
+    with contextlib.suppress(AuthorizationError, RegistryError):
+        choices = await _choices(call, await call.schemas.version(subject, -1))
+    first = choices[0] if choices else {"format": "text", "template": ""}
+    return {"format": first["format"], "text": first["template"], "schemas": choices}
+
+
+async def _copied_part(call: Call, subject: str, data: bytes | None, shown: Shown | None) -> Json:
+    choices = (await _new_part(call, subject))["schemas"]
+    if data is None or shown is None:
+        return {"format": "null", "text": "", "schemas": choices}
+    style = format_of(shown)
+    if shown.schema_id is not None and shown.problem is None:
+        own = await _choices(call, await call.schemas.with_id(shown.schema_id), data)
+        choices = own + [c for c in choices if c["format"] not in {o["format"] for o in own}]
+        style = next((each["format"] for each in own if each["isUsed"]), _SAME)
+    elif style not in WRITABLE:
+        style = _SAME
+    if style == _SAME or len(shown.text) > FULL_LENGTH:
+        return {"format": _SAME, "text": "", "schemas": choices}
+    return {"format": style, "text": shown.text, "schemas": choices}
+
+
+def _header_lines(found: Found) -> list[str]:
+    lines = [f"{name}={shown.text if shown else ''}" for name, shown in found.headers]
+    return [re.sub(r"[\x00-\x1f]", " ", each[:_HEADER_LENGTH]) for each in lines]
+
+
+async def _draft(call: Call) -> Any:
+    """Return the initial content of the form, from the topic's schemas or from `record`."""
+    topic = (await call.topic()).name
+    if not call.get("record", str):
+        parts = {part: await _new_part(call, f"{topic}-{part}") for part in ("key", "value")}
+        return parts | {"headers": ""}
+    found = await record_of(call)
+    return {
+        "key": await _copied_part(call, f"{topic}-key", found.record.key, found.key),
+        "value": await _copied_part(call, f"{topic}-value", found.record.value, found.value),
+        "headers": "\n".join(_header_lines(found)),
+    }
+
+
+def _headers(call: Call, original: Found | None) -> list[tuple[str, bytes | None]]:
+    if original and "headers" not in call.values:
+        return list(original.record.headers)
+    unchanged = defaultdict(list)
+    if original:
+        for line, header in zip(_header_lines(original), original.record.headers, strict=True):
+            unchanged[line].append(header)
+    found = []
+    for line in call.get("headers", str).split("\n"):
+        if unchanged[line]:
+            found.append(unchanged[line].pop(0))
+        else:
+            found += [(name, text.encode()) for name, text in pairs_of("headers", line)]
+    return found
+
+
+async def _produce(call: Call) -> Any:
+    """Store a record in the topic `to`, by default in `name`."""
+    topic = await call.topic("to" if call.get("to", str) else "name")
+    partition = call.number("partition", -1)
+    if partition != -1 and partition not in topic.partitions:
+        raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {partition}")
+    original = await record_of(call) if call.get("record", str) else None
+
+    async def encoded(part: str) -> bytes | None:
+        text, style = call.get(part, str), call.get(f"{part}Format", str)
+        if original and style in ("", _SAME):
+            return original.record.key if part == "key" else original.record.value
+        if part == "key" and not text:
+            return None
+        if chosen := re.fullmatch(r"schema:([0-9]{1,9}):(.*)", style):
+            return await call.schemas.encode(int(chosen[1]), text, chosen[2])
+        if style == "schema":
+            return await call.schemas.serde.encode(f"{topic.name}-{part}", text)
+        return bytes_of(text, style)
+
+    key, value, headers = await encoded("key"), await encoded("value"), _headers(call, original)
+    async with Producer(
+        **call.client,
+        delivery_timeout_ms=15_000,
+        max_block_ms=5_000,
+        max_request_size=MAX_BATCH_BYTES,  # the topic's limit applies
+    ) as producer:
+        stored = await producer.send_and_wait(
+            topic.name, value, key, None if partition == -1 else partition, headers=headers
+        )
+    return {"partition": stored.partition, "offset": stored.offset}
+
+
+READS: Final[dict[str, Handler]] = {"record/draft": _draft}
+WRITES: Final[dict[str, Handler]] = {"topic/produce": _produce}

@@ -1,0 +1,164 @@
+"""Handlers that list the records of a topic, and return one record."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import astuple
+from typing import Any, Final
+
+from aiohttp import web
+
+from duolog import TopicPartition
+from duolog.values import OffsetSpec
+from duolog_cluster.operations.samples import read_offsets
+from duolog_registry.schemas import Json
+
+from .calls import Call, Handler
+from .rendering import rendered
+from .scan import PARTITIONS_PER_STEP, Query, Scan, Unread
+from .selection import Found, Selection, View
+
+FULL_LENGTH: Final = 1 << 20
+_PAGE: Final = 50
+_PREVIEW_LENGTH: Final = 400
+_HEX_BYTES: Final = 16 << 10
+_MAX_HEADERS: Final = 100
+_MAX_EXPRESSION_LENGTH: Final = 4000
+
+
+def _styles(call: Call) -> View:
+    style = call.get("format", str) or "auto"
+    return View(key_style=call.get("keyFormat", str) or style, value_style=style)
+
+
+async def view_of(call: Call, max_column_length: int) -> View:
+    """Return the view that a request describes. Raises an HTTP error for a wrong expression."""
+    condition, listed = call.get("where", str).strip(), call.get("columns", str).strip()
+    if len(condition) + len(listed) > _MAX_EXPRESSION_LENGTH:
+        text = f"The filter and the columns may have {_MAX_EXPRESSION_LENGTH} characters"
+        raise web.HTTPBadRequest(text=text)
+    columns = []
+    if condition or listed:
+        columns = await call.child.run("check", condition, listed, what="An expression")
+    return _styles(call)._replace(
+        search=call.get("search", str),
+        condition=condition,
+        columns=columns,
+        max_column_length=max_column_length,
+    )
+
+
+def start_ms_of(call: Call) -> int | None:
+    """Return the time at which a list starts, if it starts at a time."""
+    return max(call.number("time"), 0) if call.get("from", str) == "time" else None
+
+
+async def ranges_of(call: Call) -> Json:
+    """Return the offsets that a scan covers. With `after`, these follow earlier ends."""
+    topic, chosen = await call.topic(), call.number("partition", -1)
+    wanted = [TopicPartition(topic.name, n) for n in topic.partitions if chosen in (-1, n)]
+    if not wanted:
+        raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {chosen}")
+    origin, after = call.get("from", str), dict(call.rows("after", int, int))
+    lowest = call.number("offset", 0) if origin == "offset" else 0
+    new = [tp for tp in wanted if tp.partition not in after]
+    starts = await read_offsets(call.brokers, new, OffsetSpec.EARLIEST)
+    starts |= {tp: after[tp.partition] for tp in wanted if tp.partition in after}
+    ends = await read_offsets(call.brokers, starts, OffsetSpec.LATEST)
+    unread = [
+        (tp.partition, max(starts[tp], lowest), end, 0)
+        for tp, end in sorted(ends.items())
+        if max(starts[tp], lowest) < end
+    ]
+    notes = []
+    if missing := [tp.partition for tp in wanted if tp not in ends]:
+        notes.append(f"Unavailable partitions are left out: {', '.join(map(str, missing[:20]))}")
+    after |= {tp.partition: end for tp, end in ends.items()}
+    return {"unread": unread, "ends": list(after.items()), "notes": notes}
+
+
+async def _ranges(call: Call) -> Any:
+    view, found = await view_of(call, 0), await ranges_of(call)
+    if len(found["unread"]) > PARTITIONS_PER_STEP and not (view.search or view.condition):
+        note = f"Each page shows records of the next {PARTITIONS_PER_STEP} partitions."
+        found["notes"].append(note)
+    return found | {"columns": view.columns}
+
+
+def _row(found: Found, max_length: int, header_length: int) -> Json:
+    record = found.record
+    headers = zip(record.headers[:_MAX_HEADERS], found.headers, strict=False)
+    return {
+        "partition": record.partition,
+        "offset": record.offset,
+        "time": record.timestamp,
+        "transaction": found.transaction,
+        "key": rendered(record.key, found.key, max_length),
+        "value": rendered(record.value, found.value, max_length),
+        "headerCount": len(record.headers),
+        "headers": [
+            (name[:header_length], rendered(data, shown, header_length))
+            for (name, data), (_, shown) in headers
+        ],
+        "columns": found.columns,
+    }
+
+
+async def _scan(call: Call) -> Any:
+    query = Query(
+        (await call.topic()).name,
+        is_backward=call.get("from", str) in ("newest", "live"),
+        limit=max(call.number("limit", _PAGE, _PAGE), 1),
+        start_ms=start_ms_of(call),
+    )
+    unread = [Unread(*each) for each in call.rows("unread", int, int, int, int)]
+    if not all(0 <= each.start <= each.end < 2**63 and each.span >= 0 for each in unread):
+        raise web.HTTPBadRequest(text="unread contains an invalid range of offsets")
+    selection = Selection(call.schemas.serde, call.child, await view_of(call, _PREVIEW_LENGTH))
+    found, unread = await Scan(call.brokers, selection, query).step(unread)
+    rows = await asyncio.to_thread(list, (_row(each, _PREVIEW_LENGTH, 100) for each in found))
+    return {"rows": rows, "unread": list(map(astuple, unread)), "notes": list(selection.notes)}
+
+
+async def record_of(call: Call) -> Found:
+    """Return the record that the argument `record` names as PARTITION-OFFSET."""
+    topic, place = await call.topic(), call.text("record")
+    numbers = [int(n) for n in place.split("-") if n.isascii() and n.isdigit() and len(n) < 19]
+    if len(numbers) != 2:
+        raise web.HTTPBadRequest(text=f"record must be PARTITION-OFFSET, not {place[:80]!r}")
+    partition, offset = numbers
+    if partition not in topic.partitions:
+        raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {partition}")
+    selection = Selection(call.schemas.serde, call.child, _styles(call))
+    scan = Scan(call.brokers, selection, Query(topic.name))
+    found, _ = await scan.step([Unread(partition, offset, offset + 1, 1)])
+    if not found:
+        raise web.HTTPNotFound(text=f"partition {partition} has no record at offset {offset}")
+    return found[0]
+
+
+async def _record(call: Call) -> Any:
+    found = await record_of(call)
+    row = await asyncio.to_thread(_row, found, FULL_LENGTH, FULL_LENGTH // _MAX_HEADERS)
+    for name, data in ("key", found.record.key), ("value", found.record.value):
+        if data is not None:
+            row[name]["hex"] = data[:_HEX_BYTES].hex()
+    return row
+
+
+async def _part(call: Call) -> Any:
+    """Return the whole key or value: its bytes, or with `asText` the text that a page shows."""
+    found = await record_of(call)
+    is_key = call.get("part", str) == "key"
+    data, shown = (found.record.key, found.key) if is_key else (found.record.value, found.value)
+    if shown and call.get("asText", bool):
+        data = shown.text.encode(errors="backslashreplace")
+    return web.Response(body=data or b"", content_type="application/octet-stream")
+
+
+READS: Final[dict[str, Handler]] = {
+    "topic/ranges": _ranges,
+    "topic/scan": _scan,
+    "record": _record,
+    "record/part": _part,
+}

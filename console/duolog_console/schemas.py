@@ -1,0 +1,38 @@
+"""The schemas as one request sees them."""
+
+from __future__ import annotations
+
+from duolog_registry.brokers import Brokers
+from duolog_registry.rest import Api
+from duolog_registry.schemas import Json, resolve
+from duolog_registry.serde import Serde
+from duolog_registry.state import State
+from duolog_registry.worker import Worker
+
+
+class Schemas:
+    """Reads the registry's topic at most once. Its methods can raise AuthorizationError."""
+
+    def __init__(self, registry: Api, brokers: Brokers, worker: Worker) -> None:
+        self._registry, self._brokers, self._worker = registry, brokers, worker
+        self._known: State | None = None
+        self.serde = Serde(self, worker)
+
+    async def state(self) -> State:
+        """Return all subjects."""
+        self._known = self._known or await self._registry.state(self._brokers)
+        return self._known
+
+    async def with_id(self, schema_id: int) -> Json:
+        """Return the first version with an id. Raises RegistryError."""
+        return (await self.state()).with_id(schema_id)[0]
+
+    async def version(self, subject: str, number: int) -> Json:
+        """Return a version; -1 means the latest. Raises RegistryError."""
+        return (await self.state()).version(subject, number, deleted=number != -1)
+
+    async def encode(self, schema_id: int, text: str, message: str) -> bytes:
+        """Encode JSON with a schema that need not be the latest. Raises RegistryError."""
+        schema = await resolve(await self.with_id(schema_id), self.version)
+        data = await self._worker.call("encode", schema, text, message)
+        return b"".join([b"\0", schema_id.to_bytes(4), data])

@@ -1,0 +1,163 @@
+"""Turns records into the texts that a page shows, and applies search and filter to those texts."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import re
+from collections.abc import AsyncGenerator, Sequence
+from typing import Final, NamedTuple
+
+from duolog import AuthorizationError
+from duolog_protocol.batches.record_decoding import Record
+from duolog_registry.serde import Decoded, Serde
+
+from .child import Child
+from .rendering import Shown, shown_of
+
+OFFSETS_TOPIC: Final = "__consumer_offsets"
+_GROUP: Final = 1000
+"""Number of records that are decoded and filtered together."""
+_FILTER_SECONDS: Final = 2
+_PUNCTUATION: Final = re.compile(r" ?([{}\[\],:]) ?")
+_WORDS: Final = re.compile(r"[^\s{}\[\],:]+")
+_NO_SCHEMAS: Final = "Decoding by schema needs READ on the topic _schemas."
+_WRONG_TYPES: Final = "An expression counts as null where a field is missing or has another type."
+
+
+class View(NamedTuple):
+    """The records that a user wants, and their presentation."""
+
+    key_style: str = "auto"
+    value_style: str = "auto"
+    search: str = ""
+    condition: str = ""
+    """The filter, in JMESPath."""
+    columns: Sequence[str] = ()
+    max_column_length: int = 0
+
+
+class Found(NamedTuple):
+    """A record with its texts."""
+
+    record: Record
+    transaction: str
+    key: Shown | None
+    value: Shown | None
+    headers: list[tuple[str, Shown | None]]
+    columns: Sequence[str | None] = ()
+
+
+class Search:
+    """Ignores case, and the differences in white space between a record and the page."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text.casefold()
+        self._spaced = re.sub(r"\s+", " ", self._text)
+        self._compact = _compact(self._text)
+        self._word = max(_WORDS.findall(self._text), key=len, default="")
+
+    def is_in(self, text: str) -> bool:
+        """Return whether a text matches."""
+        if "\\u" in text:
+            with contextlib.suppress(ValueError, RecursionError):
+                text += "\n" + json.dumps(json.loads(text), ensure_ascii=False)
+        text = text.casefold()
+        if self._word not in text:
+            return False
+        if self._text in text or self._spaced in " ".join(text.split()):
+            return True
+        is_json = text.lstrip()[:1] in ("{", "[")
+        return is_json and self._compact != "" and self._compact in _compact(text)
+
+    def matches(self, found: Found) -> bool:
+        """Return whether the key, the value or a header matches. A header is `NAME=VALUE`."""
+        if any(part and self.is_in(part.text) for part in (found.value, found.key)):
+            return True
+        return any(
+            self.is_in(f"{name}={part.text if part else 'null'}")
+            or (part and self.is_in(part.text))
+            for name, part in found.headers
+        )
+
+
+def _compact(text: str) -> str:
+    return _PUNCTUATION.sub(r"\1", " ".join(text.split()))
+
+
+class Selection:
+    """Applies a view."""
+
+    def __init__(self, serde: Serde, child: Child, view: View) -> None:
+        self._serde, self._child, self.view = serde, child, view
+        self._search = Search(view.search) if view.search else None
+        self.is_selective = bool(view.search or view.condition)
+        self.notes: dict[str, None] = {}
+        """Remarks for the user, each once."""
+
+    async def of(self, records: Sequence[tuple[Record, str]]) -> AsyncGenerator[list[Found]]:
+        """Yield the matches among records with the states of their transactions, in groups."""
+        for start in range(0, len(records), _GROUP):
+            group = records[start : start + _GROUP]
+            found = await asyncio.to_thread(self._searched, group, await self._decoded(group))
+            if found and (self.view.condition or self.view.columns):
+                found = await self._evaluated(found)
+            yield found
+
+    async def _decoded(self, records: Sequence[tuple[Record, str]]) -> dict[bytes, Decoded]:
+        if _NO_SCHEMAS in self.notes or records[0][0].topic == OFFSETS_TOPIC:
+            return {}
+        keys = [each.key for each, _ in records if self.view.key_style == "auto"]
+        values = [each.value for each, _ in records if self.view.value_style == "auto"]
+        try:
+            return await self._serde.decode(keys + values)
+        except AuthorizationError:
+            self.notes[_NO_SCHEMAS] = None
+            return {}
+
+    def _searched(
+        self, records: Sequence[tuple[Record, str]], decoded: dict[bytes, Decoded]
+    ) -> list[Found]:
+        found = (self._found(record, state, decoded) for record, state in records)
+        return list(filter(self._search.matches, found) if self._search else found)
+
+    def _found(self, record: Record, state: str, decoded: dict[bytes, Decoded]) -> Found:
+        key_style, value_style = self.view.key_style, self.view.value_style
+        key = shown_of(record.key, key_style, decoded.get(record.key or b""), is_key=True)
+        value = shown_of(record.value, value_style, decoded.get(record.value or b""))
+        if record.topic == OFFSETS_TOPIC:
+            from duolog_cluster.operations.offsets_topic import texts_of
+
+            key_text, value_text = texts_of(record.key, record.value)
+            key = Shown("group", key_text) if key_text and key_style == "auto" else key
+            value = Shown("group", value_text) if value_text and value_style == "auto" else value
+        headers = [(name, shown_of(data, "auto")) for name, data in record.headers]
+        return Found(record, state, key, value, headers)
+
+    async def _evaluated(self, found: list[Found]) -> list[Found]:
+        view = self.view
+        documents = [
+            (
+                each.key and each.key[:2],
+                each.value and each.value[:2],
+                [(name, part and part[:2]) for name, part in each.headers],
+                each.record.partition,
+                each.record.offset,
+                each.record.timestamp,
+            )
+            for each in found
+        ]
+        results, has_wrong_types = await self._child.run(
+            "evaluate",
+            view.condition,
+            view.columns,
+            documents,
+            view.max_column_length,
+            what="The filter" if view.condition else "A column",
+            cpu_seconds=_FILTER_SECONDS,
+        )
+        if has_wrong_types:
+            self.notes[_WRONG_TYPES] = None
+        pairs = zip(found, results, strict=True)
+        return [each._replace(columns=columns) for each, columns in pairs if columns is not None]

@@ -1,0 +1,71 @@
+// The forms that store a record: a new one, or a copy of an existing one.
+
+import { h } from "../dom.js";
+import { indented, sentence } from "../format.js";
+import { dialog, input, select, textarea, toast, valuesOf } from "../forms.js";
+import { api } from "../page.js";
+
+const FORMATS = [["text", "Text"], "JSON", ["msgpack", "JSON as msgpack"], ["hex", "Hex"], "int32", "int64"];
+
+/** The fields for the destination. A copy goes to the partition of its original, unless the user changes that. */
+const destination = ({ name, record }) => h(".row",
+  input("Topic", "to", { value: name, required: true }),
+  input("Partition", "partition", { type: "number", min: 0, value: record?.split("-")[0], placeholder: "By key" }));
+
+async function send(source, values, list) {
+  const { partition, offset } = await api("topic/produce", { ...source, ...values });
+  list?.opened?.element.close();
+  if (values.to === source.name) list?.start();
+  return `Stored in partition ${partition} of ${values.to} at offset ${offset}`;
+}
+
+export function sendAgain(source, list) {
+  const { name, record } = source;
+  dialog("Send the record again", "Produce",
+    [h("p", "The new record has the same bytes in its key, value and headers, and the current time."), destination(source)],
+    (values) => send({ name, record }, values, list));
+}
+
+function partFields(title, part, draft, rows) {
+  const isEncoded = /^(schema:|msgpack)/.test(draft.format);
+  const formats = [
+    ...(draft.format === "same" ? [["same", "Unchanged"]] : []),
+    ...draft.schemas.map((each) => [each.format, each.label]), ...FORMATS,
+    ...(part === "value" ? [["null", "Tombstone"]] : []),
+  ];
+  const current = part === "key" && draft.format === "null" ? "text" : draft.format;
+  const hasText = (format) => format !== "same" && format !== "null";
+  const text = textarea(title, part, "", { rows, placeholder: part === "key" && "No key" });
+  const area = text.querySelector("textarea");
+  area.value = isEncoded ? indented(draft.text) : draft.text;
+  text.hidden = !hasText(current);
+  const templates = ["", ...draft.schemas.map((each) => indented(each.template))];
+  const onchange = ({ target }) => {
+    text.hidden = !hasText(target.value);
+    const chosen = draft.schemas.find((each) => each.format === target.value);
+    if (chosen && templates.includes(area.value)) area.value = indented(chosen.template);
+  };
+  return [select(`${title} format`, `${part}Format`, formats, current, { onchange }), text];
+}
+
+/** `source` has the name of the topic, and may name a record to start from. */
+export async function produce(source, list) {
+  const draft = await api("record/draft", source).catch((error) => toast(sentence(error.message)));
+  if (!draft) return;
+  const { name, record } = source;
+  const element = dialog(record ? "Edit and send" : "Produce record", "Produce", [
+    h(".parts",
+      h(".fields", partFields("Key", "key", draft.key, 3),
+        textarea("Headers", "headers", draft.headers, { rows: 4, placeholder: "name=value" }), destination(source)),
+      h(".fields", partFields("Value", "value", draft.value, 14))),
+  ], (values) => {
+    for (const part of record ? ["key", "value"] : []) {
+      if ([part, `${part}Format`].every((each) => values[each] === initial[each])) {
+        Object.assign(values, { [part]: "", [`${part}Format`]: "same" });
+      }
+    }
+    return send({ name, record }, values, list);
+  });
+  element.classList.add("wide");
+  const initial = valuesOf(element.querySelector("form"));
+}

@@ -1,0 +1,49 @@
+"""Records as JSON Lines."""
+
+import random
+
+import pytest
+
+from duolog import Error
+from duolog_cluster.operations.record_lines import entry_of, is_entry, line_of
+from duolog_protocol.batches.record_decoding import Record
+
+
+def test_random_records_return_unchanged():
+    rng = random.Random(1)
+    pieces = [b"a", b'"', b"\\", b"\r", b"\n", b"\0", b"\xff", "\u2028".encode(), "😀".encode()]
+
+    def data():
+        return None if rng.random() < 0.1 else b"".join(rng.choices(pieces, k=rng.randrange(4)))
+
+    for n in range(1000):
+        headers = [(rng.choice(["", "a", "\x85"]), data()) for _ in range(n % 3)]
+        record = Record("t", n, 0, n, 0, data(), data(), headers)
+        (line,) = line_of(record, value_decoded="ignored").decode().splitlines()
+        assert is_entry(line.encode())
+        assert entry_of(line) == (record.key, record.value, headers, n, n)
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ("{", "one complete JSON object"),
+        ("[" * 100_000, "one complete JSON object"),
+        ("[]", "a line must be a JSON object"),
+        ('{"key": "a"}', '"value" is missing'),
+        ('{"Value": "a"}', "'Value' is unknown"),
+        ('{"value": "a", "value": "b"}', "'value' occurs twice"),
+        ('{"value": {"a": 1}}', "value must be a string or null"),
+        ('{"value": "\\ud800"}', "valid Unicode"),
+        ('{"value_base64": "a b"}', "value_base64 must be base64"),
+        ('{"value": "", "value_base64": ""}', "exclude each other"),
+        ('{"value": "", "headers": {"a": "b"}}', "headers must be a list"),
+        ('{"value": "", "headers": [{"value": "b"}]}', "name of a header"),
+        ('{"value": "", "partition": true}', "partition must be an integer"),
+        ('{"value": "", "timestamp": "2024-01-01"}', "ms since 1970"),
+    ],
+    ids=range(14),
+)
+def test_a_wrong_line_is_refused(line, message):
+    with pytest.raises(Error, match=message):
+        entry_of(line)
