@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import difflib
 import json
 import resource
 import signal
@@ -30,6 +29,8 @@ def _lines(entry: dict[str, Any]) -> list[str]:
 
 def _differences(old: dict[str, Any], new: dict[str, Any]) -> list[tuple[str, str]]:
     """Return the lines of two versions, each with "-", "+" or " ". A final comma is no change."""
+    import difflib
+
     before, after = _lines(old), _lines(new)
     a, b = [[line.removesuffix(",") for line in lines] for lines in (before, after)]
     found = []

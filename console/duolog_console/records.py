@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from dataclasses import astuple
 from typing import Any, Final
 
@@ -123,10 +124,9 @@ async def _scan(call: Call) -> Any:
 async def record_of(call: Call) -> Found:
     """Return the record that the argument `record` names as PARTITION-OFFSET."""
     topic, place = await call.topic(), call.text("record")
-    numbers = [int(n) for n in place.split("-") if n.isascii() and n.isdigit() and len(n) < 19]
-    if len(numbers) != 2:
+    if not re.fullmatch("[0-9]{1,9}-[0-9]{1,18}", place):
         raise web.HTTPBadRequest(text=f"record must be PARTITION-OFFSET, not {place[:80]!r}")
-    partition, offset = numbers
+    partition, offset = map(int, place.split("-"))
     if partition not in topic.partitions:
         raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {partition}")
     selection = Selection(call.schemas.serde, call.child, _styles(call))

@@ -78,7 +78,14 @@ class _Window:
             try:
                 if (marker := decode_marker(data, at, header)) and not marker.is_committed:
                     aborted.discard(header.producer_id)
-                batch = decode_records(data, at, start_offset=self.end, max_bytes=MAX_BATCH_BYTES)
+                batch = decode_records(
+                    data,
+                    at,
+                    topic=found.topic,
+                    partition=found.partition,
+                    start_offset=self.end,
+                    max_bytes=MAX_BATCH_BYTES,
+                )
             except CorruptBatchError as error:
                 self.problems.append(f"Partition {found.partition}: skipped the {error}")
             else:

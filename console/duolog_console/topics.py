@@ -114,8 +114,9 @@ async def _loss(call: Call) -> str | None:
             "can no longer be decoded, in any topic."
         )
     if name == OFFSETS_TOPIC:
+        groups = counted(len(call.monitor.groups), "group")
         return (
-            f"All groups lose their committed offsets (you can see {len(call.monitor.groups)}). "
+            f"All groups lose their committed offsets; the console lists {groups}. "
             "Their consumers then skip records or read them again, as auto.offset.reset decides."
         )
     if name == "__transaction_state":

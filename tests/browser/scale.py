@@ -1,4 +1,4 @@
-"""Measures the console with a large cluster: time of each view, memory, cost for the broker.
+"""Measures the console with a large cluster: views, exports, memory, cost for the broker.
 
 The argument is the share of the full size, 1 by default. Needs Linux.
 """
@@ -16,6 +16,7 @@ from duolog_cluster.launch.processes import Daemon, Pair
 from duolog_protocol.batches.records import BatchBuilder
 from duolog_registry.brokers import Brokers
 from tests.browser.chromium import chromium
+from tests.browser.steps import press, shows
 
 VIEWS = {
     "/": ".node",
@@ -36,6 +37,7 @@ VIEWS = {
     "/znodes?path=/many/child-500": ".facts",
 }
 """Path -> an element that appears with the data."""
+EXPORTS = {"jsonl": "", "csv": "&where=value.paid&columns=value.order"}
 
 
 async def fill(pair, share):
@@ -60,7 +62,34 @@ async def fill(pair, share):
     print(f"{sum(counts.values()):,} partitions, {total:,} records, {children:,} children")
 
 
-def measure(console, broker_pid, seconds):
+def peak_mb(pid):
+    """Return the sum of the peaks of a process and of its children."""
+    children = [
+        n for each in Path(f"/proc/{pid}/task").glob("*/children") for n in each.read_text().split()
+    ]
+    peak = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
+    return int(peak[1]) * 1024 / 1e6 + sum(map(peak_mb, children))
+
+
+def start_export(page, kind):
+    press(page, "Export")
+    page.get_by_label("File").select_option(kind)
+    with page.expect_download() as started:
+        press(page, "Export")
+    return started.value
+
+
+def export(page, kind):
+    """Return the number of lines in the download, and its time in seconds."""
+    started_at = time.monotonic()
+    path = start_export(page, kind).path()
+    seconds = time.monotonic() - started_at
+    shows(page, "The export is complete", "dialog")
+    with path.open("rb") as lines:
+        return sum(1 for _ in lines), seconds
+
+
+def measure(console, broker_pid, seconds, record_count):
     def broker_percent():
         def ticks():
             return sum(map(int, Path(f"/proc/{broker_pid}/stat").read_text().split()[13:15]))
@@ -89,8 +118,18 @@ def measure(console, broker_pid, seconds):
         page.goto("/topic?name=long&search=absent")
         page.wait_for_timeout(seconds * 500)
         print(f"search after {seconds / 2:g} s:", page.locator(".progress .muted").inner_text())
-    peak = re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{console.pid}/status").read_text())
-    yield report("peak memory of the console", int(peak[1]) / 1024, "MiB", 200)
+        yield report("peak memory of the console", peak_mb(console.pid), "MB", 150)
+        for kind, query in EXPORTS.items():
+            page.goto(f"/topic?name=wide{query}")
+            count, took = export(page, kind)
+            assert count == record_count + (kind == "csv"), count
+            name = f"peak memory after an export of {record_count:,} records ({kind}, {took:.0f} s)"
+            yield report(name, peak_mb(console.pid), "MB", 150)
+        page.goto("/topic?name=long")
+        download = start_export(page, "jsonl")
+        press(page, "Cancel")
+        shows(page, "The export was cancelled", "dialog")
+        assert download.failure(), "the browser has kept a cancelled export"
 
 
 async def main(share):
@@ -101,7 +140,9 @@ async def main(share):
             console = Daemon("duolog_cluster", ["console", "--json", "--port=0", *addresses])
             await console.start()
             try:
-                results = measure(console, pair.kbroker.pid, max(30 * share, 6))
+                results = measure(
+                    console, pair.kbroker.pid, max(30 * share, 6), 1000 * int(1000 * share)
+                )
                 return not all(await asyncio.to_thread(list, results))
             finally:
                 await console.stop()

@@ -1,4 +1,4 @@
-"""The console in Chromium. A script error or a violation of the security policy fails a test."""
+"""The console in Chromium."""
 
 import json
 import os
@@ -16,17 +16,10 @@ from kazoo.client import KazooClient
 from playwright.sync_api import expect
 
 from duolog_cluster.testing.blocking import BlockingCluster
-from tests.browser.chromium import chromium
+from tests.browser.steps import press, shows, submit
 from tests.harness.web_client import Http, console_of, record
 
 MARKUP = "\"'><img src=x onerror=alert(1)><u>&lt;#?%"
-expect.set_options(timeout=15_000)
-
-
-@pytest.fixture(scope="module")
-def browser():
-    with chromium() as found:
-        yield found
 
 
 @pytest.fixture(scope="module")
@@ -37,40 +30,6 @@ def cluster():
             producer.produce("orders", json.dumps({"item": f"item-{number}.", "id": 2**60 + 1}))
         assert producer.flush(20) == 0
         yield found
-
-
-@pytest.fixture(scope="module")
-def url(cluster):
-    with console_of(cluster) as found:
-        yield found
-
-
-@pytest.fixture
-def page(browser, url):
-    problems = []
-    with browser.new_context(base_url=url, reduced_motion="reduce") as context:
-        found = context.new_page()
-        found.set_default_timeout(15_000)
-        found.on("pageerror", lambda error: problems.append(error.stack))
-        found.on("console", lambda line: "Policy" in line.text and problems.append(line.text))
-        yield found
-    assert not problems
-
-
-def press(page, name):
-    page.get_by_role("button", name=name, exact=True).last.press("Enter")
-
-
-def submit(page, opener, verb, **fields):
-    press(page, opener)
-    for name, value in fields.items():
-        page.locator(f"dialog [name={name}]").fill(value)
-    press(page, verb)
-    expect(page.locator("dialog")).to_have_count(0)
-
-
-def shows(page, text, where="main"):
-    expect(page.locator(where)).to_contain_text(text)
 
 
 def log_in(page, user, password):

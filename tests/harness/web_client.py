@@ -25,6 +25,12 @@ class Http:
             self.response = response = connection.getresponse()
             return json.loads(response.read())
 
+    def download(self, ticket):
+        """Return the file of an export."""
+        with closing(HTTPConnection(self.address, timeout=60)) as connection:
+            connection.request("GET", f"/api/export/{ticket}")
+            return connection.getresponse().read()
+
     get = partialmethod(call, "GET")
     put = partialmethod(call, "PUT")
     post = partialmethod(call, "POST")
@@ -56,3 +62,14 @@ def console_of(cluster, *flags):
             yield thread.call(stack.enter_async_context(server))
         finally:
             thread.call(stack.aclose())
+
+
+def scanned(http, name, origin, **query):
+    """Return the rows of all pages of a list of records in the console."""
+    query |= {"name": name, "from": origin}
+    found, rows = http.post("/api/topic/ranges", query), []
+    while found["unread"]:
+        found = http.post("/api/topic/scan", {**query, "unread": found["unread"]})
+        assert len(found["rows"]) <= 50
+        rows += found["rows"]
+    return rows

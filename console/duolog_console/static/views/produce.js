@@ -7,10 +7,22 @@ import { api } from "../page.js";
 
 const FORMATS = [["text", "Text"], "JSON", ["msgpack", "JSON as msgpack"], ["hex", "Hex"], "int32", "int64"];
 
-/** The fields for the destination. A copy goes to the partition of its original, unless the user changes that. */
 const destination = ({ name, record }) => h(".row",
   input("Topic", "to", { value: name, required: true }),
   input("Partition", "partition", { type: "number", min: 0, value: record?.split("-")[0], placeholder: "By key" }));
+
+/** A copy goes to the partition of its original only while its topic and key are the same, or if the user says so. */
+function followKey(element) {
+  const form = element.querySelector("form");
+  const initial = valuesOf(form);
+  let isChosen = false;
+  form.addEventListener("input", ({ target }) => {
+    isChosen ||= target.name === "partition";
+    const isSame = ["to", "key", "keyFormat"].every((each) => valuesOf(form)[each] === initial[each]);
+    if (!isChosen) form.elements.partition.value = isSame ? initial.partition : "";
+  });
+  return initial;
+}
 
 async function send(source, values, list) {
   const { partition, offset } = await api("topic/produce", { ...source, ...values });
@@ -21,9 +33,9 @@ async function send(source, values, list) {
 
 export function sendAgain(source, list) {
   const { name, record } = source;
-  dialog("Send the record again", "Produce",
+  followKey(dialog("Send the record again", "Produce",
     [h("p", "The new record has the same bytes in its key, value and headers, and the current time."), destination(source)],
-    (values) => send({ name, record }, values, list));
+    (values) => send({ name, record }, values, list)));
 }
 
 function partFields(title, part, draft, rows) {
@@ -67,5 +79,5 @@ export async function produce(source, list) {
     return send({ name, record }, values, list);
   });
   element.classList.add("wide");
-  const initial = valuesOf(element.querySelector("form"));
+  const initial = followKey(element);
 }

@@ -96,7 +96,7 @@ export class Records {
     const opener = (offset, row) => button(number(offset), () => this.open(placeOf(row)), "plain.opener");
     const columns = [
       column("Time", "time", preciseTime, "when"), numeric("Partition", "partition"), numeric("Offset", "offset", opener),
-      column("Key", "key", (key) => h("code", content(key)), this.name === "__consumer_offsets" ? "" : "short"),
+      column("Key", "key", (key) => h("code", content(key)), this.name === "__consumer_offsets" ? "long" : "short"),
       ...this.columns.map((title, at) => column(title, "columns", (texts) => h("code", texts[at] ?? "–"), "chosen")),
       ...(hasHeaders ? [column("Headers", "headers", (pairs) => h("code", headersOf(pairs)), "headers")] : []),
       column("Value", "value", (value, row) => [marks(row), value && h("code", content(value))]),

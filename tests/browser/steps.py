@@ -1,0 +1,19 @@
+"""The steps of a user that several tests take."""
+
+from playwright.sync_api import expect
+
+
+def press(page, name):
+    page.get_by_role("button", name=name, exact=True).last.press("Enter")
+
+
+def submit(page, opener, verb, **fields):
+    press(page, opener)
+    for name, value in fields.items():
+        page.locator(f"dialog [name={name}]").fill(value)
+    press(page, verb)
+    expect(page.locator("dialog")).to_have_count(0)
+
+
+def shows(page, text, where="main"):
+    expect(page.locator(where)).to_contain_text(text)

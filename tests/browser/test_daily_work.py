@@ -1,0 +1,169 @@
+"""Finding, exporting and sending records, and the deletions, in Chromium."""
+
+import json
+import struct
+from contextlib import closing
+
+import pytest
+from confluent_kafka import Consumer, Producer, TopicPartition
+from playwright.sync_api import expect
+
+from duolog_cluster.testing.blocking import BlockingCluster
+from tests.browser.steps import press, shows, submit
+from tests.harness.web_client import Http, record
+
+LARGE = json.dumps({"text": "x" * 1_100_000, "end": 1}).encode()
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    topics = {"orders": 1, "odd": 1, "copies": 1, "typed": 1, "two": 2}
+    with BlockingCluster(topics=topics) as found:
+        producer = Producer(
+            found.confluent_settings()
+            | {"message.max.bytes": 2_000_000, "compression.type": "zstd"}
+        )
+        for n in range(60):
+            value = b'{"id":%d,"state":"%b"}' % (n, b"NEW" if n % 20 else b"PAID")
+            producer.produce("orders", value, struct.pack(">i", n), headers={"trace": f"=t{n}"})
+            producer.produce("two", value, partition=n % 2)
+        producer.produce("odd", b"\0\xffABC", b"a\r\nb", headers={"raw": b"\xfe", "none": None})
+        producer.produce("odd", LARGE)
+        assert producer.flush(20) == 0
+        yield found
+
+
+def saved(page, button):
+    with page.expect_download() as started:
+        press(page, button)
+    return started.value.path().read_bytes()
+
+
+def test_search_filter_columns_and_export(page):
+    page.goto("/topic?name=orders")
+    page.get_by_label("Search").fill('"state": "PAID"')
+    press(page, "Show")
+    expect(page.locator(".opener")).to_have_text(["40", "20", "0"])
+    page.get_by_label("Filter").fill("value.id > 5")
+    press(page, "Show")
+    shows(page, "no JMESPath at character 12")
+    page.get_by_label("Filter").fill("key > `5`")
+    page.get_by_label("Columns").fill("value.id")
+    page.get_by_label("Headers").check()
+    press(page, "Show")
+    expect(page.locator("td.chosen")).to_have_text(["40", "20"])
+    expect(page.locator("td.headers")).to_have_text(["trace==t40", "trace==t20"])
+    press(page, "Export")
+    assert [json.loads(each)["offset"] for each in saved(page, "Export").splitlines()] == [20, 40]
+    shows(page, "The export is complete2 records", "dialog")
+    press(page, "Close")
+    press(page, "Export")
+    page.get_by_label("File").select_option("csv-semicolon")
+    assert saved(page, "Export").endswith(b"""";"'trace==t40";"";"'40"\r\n""")
+
+
+def test_cancel_an_export(page, url):
+    page.goto("/topic?name=orders")
+    page.evaluate("HTMLAnchorElement.prototype.click = () => null; 0")  # the download stays waiting
+    press(page, "Export")
+    with page.expect_response("**/api/export") as answer:
+        press(page, "Export")
+    shows(page, "examined 0 of 60 offsets", "dialog[aria-label=Export]")
+    press(page, "Cancel")
+    shows(page, "The export was cancelled", "dialog")
+    assert b"expired" in Http(url).download(answer.value.json()["ticket"])
+
+
+def test_step_through_records_on_a_phone(page):
+    page.set_viewport_size({"width": 375, "height": 667})
+    page.goto("/topic?name=orders")
+    press(page, "10")
+    assert page.get_by_label("Value", exact=True).locator("pre").inner_text().count("\n") == 3
+    page.keyboard.press("ArrowRight")  # to the second page
+    shows(page, '"id": 9,', "dialog")
+    press(page, "Previous")
+    shows(page, '"id": 10,', "dialog")
+    page.get_by_label("Format JSON").uncheck()
+    page.get_by_label("Hex").check()
+    shows(page, '{"id":10,"state":"NEW"}0000  7b 22 69 64', "dialog")
+    shows(page, "int32", "dialog")
+    for selector in ("html", "dialog", ".details"):
+        assert page.locator(selector).evaluate("each => each.scrollWidth <= each.clientWidth")
+
+
+def test_copy_and_download_give_the_whole_value(page):
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    page.goto("/topic?name=odd&record=0-1")
+    page.get_by_text("The text is cut off here").wait_for()
+    press(page, "Copy")
+    shows(page, "Copied", "#toasts")
+    assert page.evaluate("navigator.clipboard.readText()").encode() == LARGE
+    assert saved(page, "Download") == LARGE
+
+
+def test_send_a_record_again_and_edit_it(page, cluster):
+    page.goto("/topic?name=odd&record=0-0")
+    shows(page, "00 ff 41 42", "dialog")
+    press(page, "Send again")
+    expect(page.locator("dialog [name=partition]")).to_have_value("0")
+    page.get_by_label("Topic").fill("copies")
+    expect(page.locator("dialog [name=partition]")).to_have_value("")
+    press(page, "Produce")
+    expect(page.locator("dialog")).to_have_count(0)
+    press(page, "0")
+    submit(page, "Edit and send", "Produce", to="copies", value="01")
+    with closing(Consumer({**cluster.confluent_settings(), "group.id": "reader"})) as consumer:
+        consumer.assign([TopicPartition("copies", 0, 0)])
+        found = [(each.key(), each.value(), each.headers()) for each in consumer.consume(2, 20)]
+    headers = [("raw", b"\xfe"), ("none", None)]
+    assert found == [(b"a\r\nb", b"\0\xffABC", headers), (b"a\r\nb", b"\1", headers)]
+
+
+def test_the_life_of_a_subject(page, cluster):
+    registry = Http(cluster.schema_registry_url)
+    registry.register("typed-value", record(item="string"))
+    registry.register("typed-value", record(item="string", count=("int", 3)))
+    page.goto("/topic?name=typed")
+    press(page, "Produce record")
+    shows(page, "Avro: typed-value, version 2", "[name=valueFormat] :checked")
+    expect(page.locator("[name=value]")).to_have_value('{\n  "item": "",\n  "count": 3\n}')
+    press(page, "Produce")
+    shows(page, '{"item": "", "count": 3}Avro')
+    page.goto("/schema?subject=typed-value")
+    page.get_by_label("Compare with").select_option("1")
+    shows(page, "5 lines added, 0 removed")
+    assert '"name": "count"' in "".join(page.locator("ins").all_inner_texts())
+
+    page.goto("/topic?name=_schemas&tab=settings")
+    press(page, "Delete topic")
+    shows(page, "loses 1 subject with 2 versions", "dialog")
+    page.keyboard.type("schemas\n")
+    shows(page, "type the name _schemas", "dialog")
+    page.goto("/schema?subject=typed-value")
+    press(page, "Delete subject")
+    page.get_by_label("Delete permanently").check()
+    page.get_by_label("to confirm").fill("typed-value")
+    press(page, "Delete")
+    shows(page, "No schemas")
+    assert registry.get("/subjects?deleted=true") == []
+    page.goto("/topic?name=_schemas&tab=settings")
+    submit(page, "Delete topic", "Delete", confirm="_schemas")
+    shows(page, "Show internal topics")
+
+
+def test_reset_one_partition_and_empty_its_topic(page, cluster):
+    with closing(Consumer({**cluster.confluent_settings(), "group.id": "billing"})) as consumer:
+        both = [TopicPartition("two", n, 20) for n in (0, 1)]
+        consumer.commit(offsets=both, asynchronous=False)
+        page.goto("/group?name=billing")
+        press(page, "Reset")
+        press(page, "Preview")
+        expect(page.locator("dialog td")).to_have_text(["two", "1", "20", "0", "30"])
+        press(page, "Apply")
+        shows(page, "were reset", "#toasts")
+        assert [each.offset for each in consumer.committed(both)] == [20, 0]
+    page.goto("/topic?name=__consumer_offsets&where=key.partition == `1`")
+    shows(page, '"group_id": "billing", "topic": "two", "partition": 1}{"offset": 0,')
+    page.goto("/topic?name=two")
+    submit(page, "Empty topic", "Delete records")
+    shows(page, "This range is empty")
