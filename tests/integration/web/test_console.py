@@ -10,7 +10,7 @@ import pytest
 
 from duolog import Admin, Consumer, Producer, TopicPartition, ZkClient
 from duolog_cluster.testing.blocking import BlockingCluster
-from tests.harness.web_client import Http, console_of, record
+from tests.harness.web_client import Http, console_of, record, scanned
 
 pytestmark = [pytest.mark.one_loop, pytest.mark.duolog(topics={"pages": 3, "wide": 40})]
 
@@ -19,16 +19,6 @@ pytestmark = [pytest.mark.one_loop, pytest.mark.duolog(topics={"pages": 3, "wide
 def http(duolog_module_cluster):
     with console_of(duolog_module_cluster) as url:
         yield Http(url)
-
-
-def scanned(http, name, origin, **query):
-    query |= {"name": name, "from": origin}
-    found, rows = http.post("/api/topic/ranges", query), []
-    while found["unread"]:
-        found = http.post("/api/topic/scan", {**query, "unread": found["unread"]})
-        assert len(found["rows"]) <= 50
-        rows += found["rows"]
-    return rows
 
 
 async def test_pages_contain_each_record_once(http, duolog_module_cluster):
@@ -124,6 +114,9 @@ def test_wrong_arguments_are_refused(http):
         ("topic/create", {"name": "a", "settings": "retention"}),
         ("topic/produce", {"name": "pages", "value": "x", "valueFormat": "hex"}),
         ("topic/scan", {"name": "pages", "unread": [[0, 0, 9, -1]]}),
+        ("topic/produce", {"name": "pages", "value": "2147483648", "valueFormat": "int32"}),
+        ("record", {"name": "pages", "record": "0--1"}),
+        ("export", {"name": "pages", "as": "xlsx"}),
         ("group", {"name": "\ud800"}),
         ("group/reset", {"name": "g", "offsets": [["pages", 0, 2**70]]}),
         ("acl/create", {"principal": 1}),
@@ -178,8 +171,24 @@ def test_users_have_their_own_rights():
             "resource_name": "t",
             "pattern_type": "LITERAL",
             "offsets": [["t", 0, 0]],
+            "as": "csv",
+            "subject": "s",
+            "old": 1,
         }
-        reads = ("topic", "topic/scan", "group", "users", "acls", "znode", "broker")
+        reads = (
+            "topic",
+            "topic/scan",
+            "record",
+            "record/part",
+            "record/draft",
+            "export",
+            "schema/differences",
+            "group",
+            "users",
+            "acls",
+            "znode",
+            "broker",
+        )
         for name in (*reads, *server.WRITES, *znodes.WRITES, "registry/subjects/s"):
             found = bob.post(f"/api/{name}", values)
             assert bob.response.status == 403, (name, found)
@@ -194,6 +203,17 @@ def test_users_have_their_own_rights():
         assert found["notes"] == ["Decoding by schema needs READ on the topic _schemas."]
         refused = eve.post("/api/topic/produce", values | {"valueFormat": "schema"})
         assert refused["error_code"] == 40301
+        assert eve.post("/api/record/draft", values | {"record": "0-0"})["value"]["format"] == "hex"
+
+        first, second = (eve.post("/api/export", {"name": "t", "as": "jsonl"}) for _ in range(2))
+        assert json.loads(eve.download(first["ticket"]))["value_base64"] == "AAAAAAE="
+        token = Http(url).post("/api/login", {"user": "ann", "password": "a"})["token"]
+        assert (
+            Http(url, **{"X-Session": token}).post("/api/export/cancel", second)["error_code"]
+            == 404
+        )
+        eve.post("/api/logout", {})
+        assert json.loads(eve.download(second["ticket"]))["error_code"] == 401
 
 
 @pytest.mark.long
