@@ -32,7 +32,7 @@ from duolog_protocol.errors import Error
 from duolog_runtime.tasks import loop_factory
 
 from .cli.servers import console
-from .launch.processes import POLL_SECONDS, Pair
+from .launch.processes import POLL_SECONDS, ProcessCluster
 
 BROKERS: Final = 3
 PARTITIONS: Final = 4
@@ -75,7 +75,7 @@ async def _run(options: argparse.Namespace, data: str) -> int:
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     started = time.perf_counter()
-    pair = Pair(data, port=options.port, zk_port=options.zk_port, brokers=BROKERS)
+    pair = ProcessCluster(data, port=options.port, zk_port=options.zk_port, brokers=BROKERS)
     async with pair, AsyncExitStack() as stack:
         seconds = time.perf_counter() - started
         print(f"zkserver  {pair.zookeeper}   (process {pair.zkserver.pid})")
@@ -103,7 +103,7 @@ async def _run(options: argparse.Namespace, data: str) -> int:
     return code
 
 
-async def _start_console(stack: AsyncExitStack, pair: Pair, port: int) -> str:
+async def _start_console(stack: AsyncExitStack, pair: ProcessCluster, port: int) -> str:
     """Return the console's address, or the reason for which there is none."""
     try:
         return await stack.enter_async_context(console.beside(pair, "console", port))
@@ -111,14 +111,14 @@ async def _start_console(stack: AsyncExitStack, pair: Pair, port: int) -> str:
         return await _start_console(stack, pair, 0) if port else str(error)
 
 
-async def _show_registration(pair: Pair) -> None:
+async def _show_registration(pair: ProcessCluster) -> None:
     async with ZkClient(pair.zookeeper) as zk:
         brokers = await zk.get_children("/brokers/ids")
         data, _ = await zk.get("/controller")
     print(f"  znodes    /brokers/ids {brokers}, /controller {(data or b'').decode()}", flush=True)
 
 
-async def _proof(options: argparse.Namespace, pair: Pair) -> int:
+async def _proof(options: argparse.Namespace, pair: ProcessCluster) -> int:
     lines = list(_lines(options.limit))
     size = sum(len(value) for _, value in lines)
     files = len({key for key, _ in lines})
@@ -154,7 +154,7 @@ def _lines(limit: int | None) -> Iterator[tuple[bytes, bytes]]:
 
 
 async def _produce(
-    pair: Pair, admin: Admin, topic: str, lines: list[tuple[bytes, bytes]]
+    pair: ProcessCluster, admin: Admin, topic: str, lines: list[tuple[bytes, bytes]]
 ) -> Sequences:
     """Send all lines and return the acknowledged ones, by key. Raises Error if any send failed."""
     killing: asyncio.Task[None] | None = None
@@ -202,7 +202,7 @@ async def _produce(
     return sent
 
 
-async def _kill_and_restart(pair: Pair, admin: Admin, topic: str, broker_id: int) -> None:
+async def _kill_and_restart(pair: ProcessCluster, admin: Admin, topic: str, broker_id: int) -> None:
     """Kill the leader of partition 0, and start it again once other brokers lead."""
     broker = pair.kbrokers[broker_id - 1]
     await broker.kill()
@@ -230,7 +230,7 @@ async def _report(
     print(f"  {step}  after {seconds:.2f} s: {state}", flush=True)
 
 
-async def _consume(pair: Pair, topic: str, expected: int) -> Sequences:
+async def _consume(pair: ProcessCluster, topic: str, expected: int) -> Sequences:
     """Read the topic from its beginning to its end. `expected` is only printed."""
     received: Sequences = {}
     count = 0

@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 from duolog import NewTopic, TopicPartition, ZkClient
-from duolog_cluster.launch.processes import Daemon, Pair
+from duolog_cluster.launch.processes import Daemon, ProcessCluster
 from duolog_protocol.batches.records import BatchBuilder
 from duolog_registry.brokers import Brokers
 from tests.browser.chromium import chromium
@@ -134,7 +134,7 @@ def measure(console, broker_pid, seconds, record_count):
 
 async def main(share):
     with tempfile.TemporaryDirectory() as data:
-        async with Pair(data, kbroker_arguments=["--durability", "replicated"]) as pair:
+        async with ProcessCluster(data, kbroker_arguments=["--durability", "replicated"]) as pair:
             await fill(pair, share)
             addresses = ["-b", pair.bootstrap_servers, "-z", pair.zookeeper]
             console = Daemon("duolog_cluster", ["console", "--json", "--port=0", *addresses])

@@ -431,7 +431,7 @@ async def _start_all(daemons: Sequence[Daemon | ZkEnsemble]) -> None:
 
 
 def kbrokers_in(data: str) -> int:
-    """Return how many brokers of `Pair` have data in this directory. Raises ConfigError."""
+    """Return the number of brokers that have data in this directory. Raises ConfigError."""
     path = Path(data, BROKER_COUNT_FILE)
     try:
         return int(path.read_text())
@@ -441,7 +441,7 @@ def kbrokers_in(data: str) -> int:
         raise ConfigError("data", data, f"write the number of brokers into {path}") from None
 
 
-class Pair:
+class ProcessCluster:
     """One or more kbrokers with their zkservers, as an async context manager.
 
     Several brokers have the ids 1, 2 and so on, and give new topics up to three replicas. With
@@ -597,3 +597,7 @@ def _is_foreign(variable: str) -> bool:
     """
     prefixes = ("KAFKA_", "ZOO_", "ZOOKEEPER_", "ALLOW_ANONYMOUS_LOGIN")
     return variable.startswith(prefixes) or VARIABLES.fullmatch(variable) is not None
+
+
+Pair = ProcessCluster
+"""The name in release 0.3.0."""

@@ -7,16 +7,12 @@ many logs can share one write of the checkpoint in between.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from duolog_runtime.steps import Steps, blocking
 from kbroker.storage import producer_snapshot
 from kbroker.storage.flush import sync_if_present
+from kbroker.storage.log import Log
 from kbroker.storage.log_types import NO_ROOM, DeletedSegment
 from kbroker.storage.retention import StartOffsetReason, decide_retention
-
-if TYPE_CHECKING:
-    from kbroker.storage.log import Log
 
 
 def hide_expired(log: Log, *, high_watermark: int, wall_ms: int) -> Steps[StartOffsetReason | None]:

@@ -37,7 +37,7 @@ from duolog_protocol.errors import (
 from duolog_runtime.file_pool import NO_DESCRIPTOR
 from duolog_runtime.files import Buffer, Files
 from duolog_runtime.steps import Steps, guarded, run_now
-from kbroker.storage import expiry, producer_snapshot, truncation
+from kbroker.storage import producer_snapshot
 from kbroker.storage.aborted_index import AbortedIndex
 from kbroker.storage.checkpoints import PartitionCheckpoints
 from kbroker.storage.compaction import Compaction, Slice
@@ -87,12 +87,15 @@ class Log:
         epochs: EpochCache,
         segments: list[Segment],
         log_start_offset: int,
+        delete_batches: Callable[[Log, int], Steps[list[DeletedSegment]]],
         tail_budget: TailBudget | None = None,
         create_files: Callable[[], None] | None = None,
     ) -> None:
         assert 0 <= log_start_offset <= segments[-1].end_offset, (directory, log_start_offset)
         self.files = files
         self.directory = directory
+        self._delete_batches = delete_batches
+        """Undoes a failed append: `truncation.delete_batches`."""
         self.log_start_offset = log_start_offset
         """Inclusive; log_start_offset <= durable_end_offset <= log_end_offset."""
         self.log_end_offset = segments[-1].end_offset
@@ -446,10 +449,6 @@ class Log:
 
     # ---- deletion ------------------------------------------------------------------------------
 
-    def truncate_to(self, offset: int, *, fully: bool = False) -> list[DeletedSegment]:
-        """Run all steps of `truncation.truncate`; blocking."""
-        return run_now(truncation.truncate(self, offset, fully=fully))
-
     def advance_log_start_offset(self, offset: int) -> bool:
         """Make the records below `offset` invisible. Returns False if they already were.
 
@@ -465,11 +464,6 @@ class Log:
         self.durable_end_offset = max(self.durable_end_offset, offset)
         self.on_start_moved()
         return True
-
-    def apply_retention(self, *, high_watermark: int, wall_ms: int) -> list[DeletedSegment]:
-        """Run all steps of `expiry`; blocking."""
-        reason = run_now(expiry.hide_expired(self, high_watermark=high_watermark, wall_ms=wall_ms))
-        return [] if reason is None else run_now(expiry.delete_hidden(self, reason))
 
     def unlink_deleted(self, deleted: Sequence[DeletedSegment]) -> None:
         """Unlink the files of deleted segments, after `file.delete.delay.ms`. Raises OSError."""
@@ -631,7 +625,7 @@ class Log:
                 active.drop_unfinished_write()
             if active.base_offset > start_offset or self.log_end_offset > start_offset:
                 self.log_end_offset = active.end_offset
-                self.unlink_deleted(run_now(truncation.delete_batches(self, start_offset)))
+                self.unlink_deleted(run_now(self._delete_batches(self, start_offset)))
         except (OSError, CorruptRecordError) as error:
             raise self.go_offline(f"could not undo a failed append: {error}") from error
 

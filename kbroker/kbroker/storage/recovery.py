@@ -47,6 +47,7 @@ from kbroker.storage.segment import (
     file_name,
 )
 from kbroker.storage.segment_swap import complete_swaps
+from kbroker.storage.truncation import delete_batches
 
 _SEARCHED_BYTES = 16 * 1024 * 1024
 _LENGTH_AND_DELTA = Struct(">8xI11xI")
@@ -102,6 +103,7 @@ def create_log(
         epochs=EpochCache(files, f"{directory}/{epoch_cache.FILE_NAME}"),
         segments=[segment],
         log_start_offset=start_offset,
+        delete_batches=delete_batches,
         tail_budget=tail_budget,
         create_files=create_files,
     )
@@ -142,6 +144,7 @@ def open_log(
         epochs=epochs,
         segments=recovery.segments,
         log_start_offset=recovery.log_start_offset,
+        delete_batches=delete_batches,
         tail_budget=tail_budget,
     )
     for offset, error in recovery.report.damage.items():

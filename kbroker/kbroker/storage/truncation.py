@@ -10,19 +10,16 @@ Source: Kafka `UnifiedLog.truncateTo`, `UnifiedLog.truncateFullyAndStartAt`.
 from __future__ import annotations
 
 from bisect import bisect_right
-from typing import TYPE_CHECKING
 
 from duolog_protocol.errors import CorruptRecordError
 from duolog_runtime.steps import Steps, blocking
 from kbroker.storage import producer_snapshot
+from kbroker.storage.log import Log
 from kbroker.storage.log_types import DeletedSegment
 from kbroker.storage.producer_restore import restore_producers
 from kbroker.storage.retention import StartOffsetReason
 from kbroker.storage.scan import WALK_CHUNK_BYTES, scan_headers
 from kbroker.storage.segment import Segment
-
-if TYPE_CHECKING:
-    from kbroker.storage.log import Log
 
 
 def truncate(log: Log, offset: int, *, fully: bool = False) -> Steps[list[DeletedSegment]]:

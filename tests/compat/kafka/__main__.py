@@ -21,7 +21,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from duolog_cluster.launch.processes import Pair
+from duolog_cluster.launch.processes import ProcessCluster
 from tests.harness import ROOT
 from tests.harness.downloads import NotRunError
 
@@ -59,7 +59,7 @@ async def run_all(
     programs: dict[str, dict[str, Outcome] | str] = {}
     with tempfile.TemporaryDirectory(prefix="kafka-clients-") as data:
         secured = SecuredBroker(Path(data, "secured"))
-        async with secured.pair, Pair(data, kbroker_arguments=SETTINGS) as pair:
+        async with secured.pair, ProcessCluster(data, kbroker_arguments=SETTINGS) as pair:
             for client in (each for each in CLIENTS if each.name in chosen):
                 try:
                     command = await asyncio.to_thread(client.prepare)

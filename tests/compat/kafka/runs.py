@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from duolog_cluster.launch.processes import Pair
+from duolog_cluster.launch.processes import ProcessCluster
 
 LINE_SECONDS: Final = 100.0
 """Maximum time between two lines of the program; each scenario has its own, shorter limit."""
@@ -29,7 +29,7 @@ class Run(NamedTuple):
     outcomes: dict[str, Outcome]
 
 
-async def run_client(pair: Pair, command: Sequence[str], names: Sequence[str]) -> Run:
+async def run_client(pair: ProcessCluster, command: Sequence[str], names: Sequence[str]) -> Run:
     """Run scenarios of a client. A scenario without an outcome counts as failed."""
     process = await asyncio.create_subprocess_exec(
         *command,

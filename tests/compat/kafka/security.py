@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from duolog import AclBinding, Admin
-from duolog_cluster.launch.processes import Pair
+from duolog_cluster.launch.processes import ProcessCluster
 from duolog_cluster.launch.zk_members import free_ports
 from duolog_cluster.security.tokens import TokenIssuer
 
@@ -64,7 +64,9 @@ class SecuredBroker:
             "listener_overrides": "OPEN.ssl.client.auth=none",
         }
         flags = [f"--{name.replace('_', '-')}={value}" for name, value in settings.items()]
-        self.pair = Pair(str(directory), port=ports[0], kbroker_arguments=flags, secure=True)
+        self.pair = ProcessCluster(
+            str(directory), port=ports[0], kbroker_arguments=flags, secure=True
+        )
 
     async def prepare(self, client: str) -> None:
         """Create a topic for each scenario that only its user may use, and write the logins."""

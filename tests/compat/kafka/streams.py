@@ -16,7 +16,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from duolog import Admin, Consumer, NewTopic, Producer
-from duolog_cluster.launch.processes import Pair
+from duolog_cluster.launch.processes import ProcessCluster
 from tests.sim.violation import Violation
 
 from .clients import JAVA_3, JAVA_4, PROGRAMS, java_program
@@ -30,7 +30,7 @@ SLOW_COMMIT_MS: Final = 3000
 RUN_SECONDS: Final = 180
 
 
-async def run_streams(pair: Pair) -> dict[str, Outcome]:
+async def run_streams(pair: ProcessCluster) -> dict[str, Outcome]:
     """Return the outcome of each version of Kafka Streams. Raises NotRunError."""
     source = PROGRAMS / "java" / "WordCount.java"
     outcomes = {}
@@ -48,7 +48,7 @@ async def run_streams(pair: Pair) -> dict[str, Outcome]:
     return outcomes
 
 
-async def _count_words(pair: Pair, program: Sequence[str], name: str) -> None:
+async def _count_words(pair: ProcessCluster, program: Sequence[str], name: str) -> None:
     servers, rng = pair.bootstrap_servers, random.Random(1)
     command = [*program, servers, name]
     lines, counts = f"{name}-lines", f"{name}-counts"

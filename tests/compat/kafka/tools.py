@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from confluent_kafka import Producer
 
-from duolog_cluster.launch.processes import Pair, kbroker
+from duolog_cluster.launch.processes import ProcessCluster, kbroker
 from tests.harness.downloads import kafka_jars
 
 from .clients import JVM
@@ -265,7 +265,7 @@ def class_path() -> str:
     return f"{kafka_jars(VERSION)}/*"
 
 
-async def run_tools(pair: Pair, data: str) -> dict[str, Outcome]:
+async def run_tools(pair: ProcessCluster, data: str) -> dict[str, Outcome]:
     """Run all tools; `data` is the directory of the pair, whose broker this function stops.
 
     Raises NotRunError.
@@ -294,7 +294,7 @@ def _leave_transaction_open(servers: str) -> None:
 
 
 @asynccontextmanager
-async def _second_broker(pair: Pair, data: str) -> AsyncIterator[None]:
+async def _second_broker(pair: ProcessCluster, data: str) -> AsyncIterator[None]:
     """Run another broker, and write the input files that move TOPIC to it."""
     moves = [{"topic": TOPIC, "partition": each, "replicas": [SECOND_BROKER]} for each in range(3)]
     Path(data, "plan.json").write_text(json.dumps({"version": 1, "partitions": moves}))

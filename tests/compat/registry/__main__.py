@@ -16,7 +16,7 @@ from urllib.request import urlopen
 
 import aiohttp
 
-from duolog_cluster.launch.processes import Daemon, Pair
+from duolog_cluster.launch.processes import Daemon, ProcessCluster
 from duolog_cluster.testing.blocking import BlockingCluster
 from tests.harness.waits import until, wait
 from tests.harness.web_client import Http, record
@@ -62,7 +62,7 @@ async def _kills(folder):
             except aiohttp.ClientError:
                 await wait(0.02)
 
-    async with Pair(folder, brokers=3) as pair, AsyncExitStack() as stack:
+    async with ProcessCluster(folder, brokers=3) as pair, AsyncExitStack() as stack:
         session = await stack.enter_async_context(aiohttp.ClientSession())
         words = ["registry", "--json", "--port=0", "-b", pair.bootstrap_servers]
         registries = [Daemon("duolog_cluster", words) for _ in range(2)]

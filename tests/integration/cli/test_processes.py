@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from duolog import Admin, NewTopic, Producer
-from duolog_cluster.launch.processes import Daemon, Pair, kbroker, zkserver
+from duolog_cluster.launch.processes import Daemon, ProcessCluster, kbroker, zkserver
 
 
 @pytest.fixture
@@ -112,7 +112,7 @@ async def test_a_broker_refuses_the_directory_of_another_cluster_or_broker(
     zk: Daemon, tmp_path: Path
 ) -> None:
     data = str(tmp_path / "broker")
-    async with Pair(str(tmp_path / "first")) as first:
+    async with ProcessCluster(str(tmp_path / "first")) as first:
         broker = kbroker(data, 0, first.zookeeper)
         await broker.start()
         await until_registered(first.zookeeper, 2)
@@ -161,7 +161,7 @@ async def test_the_daemons_run_on_the_event_loop_of_asyncio(tmp_path: Path) -> N
     loop = ["--loop", "asyncio"]
     async with (
         asyncio.timeout(60),
-        Pair(str(tmp_path), zkserver_arguments=loop, kbroker_arguments=loop) as pair,
+        ProcessCluster(str(tmp_path), zkserver_arguments=loop, kbroker_arguments=loop) as pair,
     ):
         async with Producer(bootstrap_servers=pair.bootstrap_servers) as producer:
             assert (await producer.send_and_wait("t", b"a")).offset == 0
@@ -183,7 +183,7 @@ async def test_sigterm_stops_the_servers_cleanly(
     tmp_path: Path,
 ) -> None:
     async with asyncio.timeout(60):
-        pair = Pair(str(tmp_path))
+        pair = ProcessCluster(str(tmp_path))
         async with pair:
             await until_registered(pair.zookeeper, 1)
             pair.kbroker.send_signal(signal.SIGINT)

@@ -16,7 +16,7 @@ import pytest
 
 from duolog import Admin, ConfigError, Consumer, Producer, ZkClient
 from duolog.values import PartitionDescription
-from duolog_cluster.launch.processes import Pair
+from duolog_cluster.launch.processes import ProcessCluster
 from duolog_cluster.operations.zk_words import state_of
 
 from .process_support import SECONDS, first_line, is_alive, ready, started
@@ -168,7 +168,7 @@ def test_three_brokers_continue_without_one_and_keep_their_number(tmp_path: Path
         assert process.wait(SECONDS) == 0
     assert not any(is_alive(pid) for pid in told["pids"].values())
     with pytest.raises(ConfigError, match="holds the data of 3: use that number"):
-        Pair(str(tmp_path), brokers=2)
+        ProcessCluster(str(tmp_path), brokers=2)
 
 
 @pytest.mark.long

@@ -13,7 +13,7 @@ import pytest
 
 from duolog import read_client_config
 from duolog_cluster.__main__ import main
-from duolog_cluster.launch.processes import Pair
+from duolog_cluster.launch.processes import ProcessCluster
 from duolog_cluster.testing.blocking import BlockingCluster
 from tests.harness import ROOT
 from tests.harness.documents import commands, programs_of
@@ -119,7 +119,7 @@ def test_secrets_are_private_and_survive_a_renewal(up, duolog):
     assert (folder / "kbroker/keystore.pem").read_text() != before
     assert read_client_config(up["java_config"])["sasl_plain_password"] == password
     assert [each for each in folder.rglob("*") if each.stat().st_mode & 0o077] == []
-    again = Pair(up["data"])
+    again = ProcessCluster(up["data"])
     assert again.security is not None
     assert password not in str(again.kbroker.arguments + again.zkserver.arguments)
     duolog("topic list")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from duolog_cluster.launch.processes import Pair
+from duolog_cluster.launch.processes import ProcessCluster
 from tests.compat.kafka.__main__ import SETTINGS
 from tests.compat.kafka.clients import installed
 from tests.compat.kafka.runs import Run, run_client
@@ -18,7 +18,7 @@ from tests.compat.kafka.scenarios import QUICK
 @pytest.mark.sweep
 def test_a_client_works_with_the_broker(program: str, tmp_path: Path) -> None:
     async def run() -> Run:
-        async with Pair(str(tmp_path), kbroker_arguments=SETTINGS) as pair:
+        async with ProcessCluster(str(tmp_path), kbroker_arguments=SETTINGS) as pair:
             return await run_client(pair, installed(program)(), QUICK)
 
     outcomes = asyncio.run(run()).outcomes

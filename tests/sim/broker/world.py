@@ -22,10 +22,12 @@ from duolog_protocol.broker.broker_messages import FetchPartition, ProducePartit
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DiskFullError, StorageError
 from duolog_protocol.types import TopicPartition
+from duolog_runtime.steps import run_now
 from kbroker.config import BrokerConfig
 from kbroker.server.apis.partition_logs import PartitionLogs
 from kbroker.server.control.broker_settings import BrokerSettings
 from kbroker.storage.log import Log
+from kbroker.storage.truncation import truncate
 from tests.sim.violation import Violation
 
 from .ledger import READ_BYTES, TOMBSTONE, Batch, Entry, Ledger, decode, encode, read_all
@@ -163,7 +165,8 @@ class BrokerWorld(BrokerLives):
                 acknowledged_end = ledger.acknowledged_end
                 ledger.acknowledged_end = min(acknowledged_end, lowest)  # it may be interrupted
                 try:
-                    deleted = log.truncate_to(self.rng.randint(lowest, log.log_end_offset))
+                    offset = self.rng.randint(lowest, log.log_end_offset)
+                    deleted = run_now(truncate(log, offset))
                 except StorageError as error:
                     ledger.power_was_cut = True  # the end of the log may be lost, or not
                     self.logs.halt(error)  # as the fetcher does

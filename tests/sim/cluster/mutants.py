@@ -53,7 +53,8 @@ _mutant(
         Replica,
         "__init__",
         "self.appends_count = 0",
-        "self.appends_count = 0; log.truncate_to(known)",
+        "self.appends_count = 0; from kbroker.storage.truncation import truncate; "
+        "from duolog_runtime.steps import run_now; run_now(truncate(log, known))",
     ),
 )
 _mutant(

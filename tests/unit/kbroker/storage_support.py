@@ -17,7 +17,7 @@ from duolog_protocol.checksums import Buffer, crc32c
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.steps import run_now
 from kbroker.partitions.producer_state import ProducerStates
-from kbroker.storage import expiry
+from kbroker.storage import expiry, truncation
 from kbroker.storage.checkpoints import LogDirCheckpoints
 from kbroker.storage.log import Log
 from kbroker.storage.log_types import LogConfig
@@ -356,3 +356,12 @@ class Store:
     def checkpoint(self, log: Log) -> None:
         log.stage_checkpoints()
         self.checkpoints.write()
+
+
+def truncate_to(log, offset, *, fully=False):
+    return run_now(truncation.truncate(log, offset, fully=fully))
+
+
+def apply_retention(log, *, high_watermark, wall_ms):
+    reason = run_now(expiry.hide_expired(log, high_watermark=high_watermark, wall_ms=wall_ms))
+    return [] if reason is None else run_now(expiry.delete_hidden(log, reason))

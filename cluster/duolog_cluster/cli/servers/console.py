@@ -10,7 +10,7 @@ from typing import Any, Final
 from duolog.core.zk_session import parse_hosts
 
 from ...extras import require
-from ...launch.processes import Pair
+from ...launch.processes import ProcessCluster
 from ...operations.zk_words import Reach
 from ..common import add_zookeeper, parser
 from ..common.credentials import file_settings, zk_arguments
@@ -70,7 +70,7 @@ def server_of(options: argparse.Namespace) -> Server:
     return server
 
 
-def beside(pair: Pair, name: str, port: int) -> Server:
+def beside(pair: ProcessCluster, name: str, port: int) -> Server:
     """Return the console or the registry for running servers. Raises Error."""
     words = ["-b", pair.bootstrap_servers, "-z", pair.zookeeper, f"--port={port}"]
     words += ["--command-config", pair.security.java_config if pair.security else ""]

@@ -22,7 +22,7 @@ from typing import Any, Final
 from duolog_protocol.errors import ConfigError, Error
 
 from ...extras import require
-from ...launch.processes import Daemon, DaemonFailedError, Pair, kbrokers_in, zkservers_in
+from ...launch.processes import Daemon, DaemonFailedError, ProcessCluster, kbrokers_in, zkservers_in
 from ...testing.arguments import topic_of
 from ..common import parser
 from ..common.notices import notice
@@ -146,7 +146,7 @@ class _Up:
         self._options = options
         self._data = data
         self._topics = [topic_of(each) for each in options.topic]
-        self._pair = Pair(
+        self._pair = ProcessCluster(
             data,
             port=options.port,
             zk_port=zk_port,

@@ -20,7 +20,14 @@ from tests.unit.kbroker.storage.compaction_support import (
     pairs_of,
     records,
 )
-from tests.unit.kbroker.storage_support import DIRECTORY, Store, append, content
+from tests.unit.kbroker.storage_support import (
+    DIRECTORY,
+    Store,
+    append,
+    apply_retention,
+    content,
+    truncate_to,
+)
 
 
 def grown_log(
@@ -189,7 +196,7 @@ def test_a_truncation_in_the_middle_of_a_run_wins(offset: int) -> None:
             result = run.step()
             log.take_slice(run, result)
             done = result is None
-        log.unlink_deleted(log.truncate_to(offset))
+        log.unlink_deleted(truncate_to(log, offset))
         assert run.step() is None
         assert not log.take_slice(run, Slice())
         found = records(log)
@@ -211,13 +218,13 @@ def test_retention_waits_for_a_running_compaction() -> None:
     log.flush()
     plan = log.plan_compaction(high_watermark=log.log_end_offset, wall_ms=0)
     run = log.start_compaction(plan, memory_bytes=1 << 20, wall_ms=0)
-    assert log.apply_retention(high_watermark=log.log_end_offset, wall_ms=10**6) == []
+    assert apply_retention(log, high_watermark=log.log_end_offset, wall_ms=10**6) == []
     while True:
         result = run.step()
         log.unlink_deleted(log.take_slice(run, result))
         if result is None:
             break
-    assert log.apply_retention(high_watermark=log.log_end_offset, wall_ms=10**6)
+    assert apply_retention(log, high_watermark=log.log_end_offset, wall_ms=10**6)
     assert log.log_start_offset == log.log_end_offset
 
 

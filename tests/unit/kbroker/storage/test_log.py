@@ -25,12 +25,14 @@ from tests.unit.kbroker.storage_support import (
     PARTITION,
     Store,
     append,
+    apply_retention,
     batch,
     content,
     delete_hidden,
     find,
     header_of,
     small_config,
+    truncate_to,
 )
 
 
@@ -139,7 +141,7 @@ def test_a_random_life_of_a_log_equals_a_list_of_batches(seed: int) -> None:
         elif action < 0.7:
             offset = rng.randint(model.log_start_offset, model.log_end_offset)
             first_base_offset = log.segment_infos()[0].base_offset
-            log.unlink_deleted(log.truncate_to(offset))
+            log.unlink_deleted(truncate_to(log, offset))
             model.truncate_to(offset, first_base_offset)
             model.log_end_offset = max(model.log_end_offset, model.log_start_offset)
             epoch += 1
@@ -165,7 +167,7 @@ def test_a_random_life_of_a_log_equals_a_list_of_batches(seed: int) -> None:
             assert log.durable_end_offset == log.log_end_offset
         elif action < 0.96:
             offset = rng.randint(0, model.log_end_offset + 5)
-            log.unlink_deleted(log.truncate_to(offset, fully=True))
+            log.unlink_deleted(truncate_to(log, offset, fully=True))
             model = Model()
             model.log_start_offset = model.log_end_offset = offset
         check(log, model, rng)
@@ -195,7 +197,7 @@ def test_an_epoch_that_an_election_left_without_data_gives_way() -> None:
     append(log, batch(1, epoch=5))
     assert log.epochs.entries == [(4, 0), (5, 1)]
     log.assign_epoch(8)
-    log.truncate_to(log.log_end_offset)
+    truncate_to(log, log.log_end_offset)
     assert log.epochs.entries == [(4, 0), (5, 1)]
 
 
@@ -244,7 +246,7 @@ def test_hot_reads_touch_no_file_and_stop_at_the_budget() -> None:
     assert store.files.read_bytes == 0
     assert 0 < log.tail.size_bytes <= 1000
     assert log.read(10, max_bytes=1000, end_offset=100).regions
-    log.truncate_to(99)
+    truncate_to(log, 99)
     assert store.budget.used_bytes == 0
     assert b"".join(log.read(98, max_bytes=1000, end_offset=99).read()) == batch(98)
 
@@ -313,7 +315,7 @@ def test_a_sync_that_a_truncation_overtook_reports_nothing() -> None:
     append(log, batch(0), batch(1), batch(2))
     target = log.flush_target()
     assert target is not None
-    log.truncate_to(1)
+    truncate_to(log, 1)
     append(log, batch(1, epoch=1), batch(2, epoch=1))
     target.sync()
     assert log.on_flushed(target) == 0
@@ -332,7 +334,7 @@ def test_a_failed_sync_takes_the_log_offline_for_good() -> None:
         lambda: append(log, batch(1)),
         lambda: log.read(0, max_bytes=1, end_offset=1),
         log.flush_target,
-        lambda: log.truncate_to(0),
+        lambda: truncate_to(log, 0),
         lambda: log.assign_epoch(4),
     ):
         with pytest.raises(LogOfflineError):
@@ -427,7 +429,7 @@ def test_the_jitter_spreads_rolls_and_is_the_same_after_a_restart() -> None:
         store = Store(config=small_config(segment_bytes=10_000, segment_ms=1000))
         store.config = replace(store.config, segment_jitter_ms=400)
         log = store.create()
-        log.truncate_to(base_offset, fully=True)
+        truncate_to(log, base_offset, fully=True)
         append(log, batch(base_offset, timestamps=[5000]))
         for age in range(590, 1010, 10):
             append(log, batch(log.log_end_offset, timestamps=[5000 + age]))
@@ -446,12 +448,12 @@ def test_records_without_timestamps_age_from_their_last_write() -> None:
     log = store.create()
     append(log, batch(0, timestamps=[-1]), wall_ms=1000)
     append(log, batch(1, timestamps=[-1]), wall_ms=1100)
-    assert log.apply_retention(high_watermark=2, wall_ms=1150) == []
+    assert apply_retention(log, high_watermark=2, wall_ms=1150) == []
     store.files.nodes[f"{DIRECTORY}/{0:020d}.log"].modified_ms = 1100
     again = Store(store.files, store.config)
     opened = again.open()
-    assert opened.apply_retention(high_watermark=2, wall_ms=1150) == []
-    assert len(opened.apply_retention(high_watermark=2, wall_ms=1151)) == 1
+    assert apply_retention(opened, high_watermark=2, wall_ms=1150) == []
+    assert len(apply_retention(opened, high_watermark=2, wall_ms=1151)) == 1
     assert opened.log_start_offset == 2
 
 
@@ -503,7 +505,7 @@ def test_retention_deletes_files_late_and_readers_keep_theirs() -> None:
     for offset in range(12):
         append(log, batch(offset, timestamps=[1000 + offset]))
     part = log.read(0, max_bytes=1000, end_offset=12)
-    deleted = log.apply_retention(high_watermark=8, wall_ms=10_000)
+    deleted = apply_retention(log, high_watermark=8, wall_ms=10_000)
     assert deleted
     assert deleted[-1].end_offset <= 8
     assert log.log_start_offset == deleted[-1].end_offset
@@ -519,12 +521,12 @@ def test_a_log_that_expires_whole_keeps_its_offsets() -> None:
     log = store.create()
     for offset in range(12):
         append(log, batch(offset))
-    log.unlink_deleted(log.apply_retention(high_watermark=12, wall_ms=10**6))
+    log.unlink_deleted(apply_retention(log, high_watermark=12, wall_ms=10**6))
     assert (log.log_start_offset, log.log_end_offset, log.size_bytes) == (12, 12, 0)
     again = store.reopened()
     opened = again.open()
     assert (opened.log_start_offset, opened.log_end_offset) == (12, 12)
-    assert log.apply_retention(high_watermark=12, wall_ms=10**6) == []
+    assert apply_retention(log, high_watermark=12, wall_ms=10**6) == []
 
 
 def test_the_largest_timestamp_is_found_where_it_is() -> None:
@@ -619,7 +621,7 @@ def test_truncation_takes_producer_state_back() -> None:
     log = store.create()
     for offset in range(12):
         append(log, batch(offset, producer=(7, 0, offset)))
-    log.truncate_to(5)
+    truncate_to(log, 5)
     assert [row[2] for row in store.producers.snapshot()] == [0, 1, 2, 3, 4]
 
 
@@ -634,6 +636,6 @@ def test_a_full_truncation_that_a_crash_interrupts_leaves_the_old_log_or_the_new
         store.checkpoint(log)
         start = rng.choice([0, 5, 12, 50])
         store.files.fail_sync = False
-        log.truncate_to(start, fully=True)
+        truncate_to(log, start, fully=True)
         opened = store.reopened(store.files.after_power_loss(rng)).open()
         assert (opened.log_start_offset, opened.log_end_offset) == (start, start)

@@ -18,6 +18,7 @@ from tests.unit.kbroker.storage_support import (
     batch,
     content,
     find,
+    truncate_to,
 )
 
 BATCHES = [
@@ -339,7 +340,7 @@ def test_after_power_loss_what_was_durable_is_there_and_nothing_is_missing_in_be
             store.checkpoint(log)
         elif action < 0.95 and log.log_end_offset:
             cut = rng.randint(max(0, log.log_end_offset - 6), log.log_end_offset)
-            log.unlink_deleted(log.truncate_to(cut))
+            log.unlink_deleted(truncate_to(log, cut))
             durable = min(durable, log.log_end_offset)
             written = {at: data for at, data in written.items() if at < log.log_end_offset}
             epoch += 1

@@ -22,7 +22,13 @@ from tests.unit.kbroker.storage.compaction_support import (
     keyed,
     pairs_of,
 )
-from tests.unit.kbroker.storage_support import DIRECTORY, Store, append, content
+from tests.unit.kbroker.storage_support import (
+    DIRECTORY,
+    Store,
+    append,
+    content,
+    truncate_to,
+)
 
 ABORT, COMMIT = 0, 1
 
@@ -174,7 +180,7 @@ def test_transactions_match_the_log_after_truncations_and_restarts(seed: int) ->
             end(log, producer_id, result)
             history.append((producer_id, result))
         elif action < 0.86:
-            log.unlink_deleted(log.truncate_to(max(log.log_end_offset - rng.randrange(8), 0)))
+            log.unlink_deleted(truncate_to(log, max(log.log_end_offset - rng.randrange(8), 0)))
         elif action < 0.92:
             log.flush()
             store.checkpoint(log)
