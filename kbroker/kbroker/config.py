@@ -10,6 +10,8 @@ from typing import Final, Literal
 
 from duolog.core.zk_session import parse_hosts
 from duolog_protocol.errors import ConfigError
+from duolog_runtime.config import is_loopback, require
+from duolog_runtime.problems import Problems
 
 from .controller.listeners import ALL_INTERFACES, PLAINTEXT, Listener, parse_listeners
 from .controller.topic_names import MAX_NEW_PARTITIONS
@@ -27,7 +29,15 @@ from .partitions.setting_types import (
     text_of,
 )
 from .partitions.topic_config import TopicConfig
-from .settings.security_config import KafkaSecrets, check_security
+from .settings.security_config import (
+    MECHANISMS,
+    PROTOCOLS,
+    KafkaSecrets,
+    ListenerSecurity,
+    address_limits,
+    check_exposure,
+    split,
+)
 
 TOPIC_DEFAULTS: Final = {
     "cleanup.policy": "log.cleanup.policy",
@@ -64,6 +74,7 @@ TOPIC_DEFAULTS: Final = {
     "unclean.leader.election.enable": "unclean.leader.election.enable",
 }
 """Topic setting -> broker setting with its default. Source: Kafka `ServerTopicConfigSynonyms`."""
+_AUTHORIZERS: Final = ("", "StandardAuthorizer", "AclAuthorizer", "SimpleAclAuthorizer")
 _TOPIC: Final = TopicConfig()
 
 
@@ -385,11 +396,11 @@ class BrokerConfig:
         "SCRAM-SHA-256"
     )
     """Mechanism with which this broker logs in to other brokers (Kafka: same name)."""
-    sasl_server_max_receive_size: int = 32 * 1024
+    sasl_server_max_receive_size: int = setting(32 * 1024, 1024)
     """Maximum size of a request before the login, in bytes; 524288 in Kafka (same name)."""
     sasl_oauthbearer_jwks_endpoint_url: str = ""
     """URL of the public keys that sign tokens: https, http or file (Kafka: same name)."""
-    sasl_oauthbearer_jwks_endpoint_refresh_ms: int = 3_600_000
+    sasl_oauthbearer_jwks_endpoint_refresh_ms: int = setting(3_600_000, 1)
     """Time after which the keys are loaded again (Kafka: same name)."""
     sasl_oauthbearer_expected_audience: str = ""
     """Audiences of which a token must name one, separated by commas (Kafka: same name)."""
@@ -397,15 +408,15 @@ class BrokerConfig:
     """Issuer that a token must name; empty means any issuer (Kafka: same name)."""
     sasl_oauthbearer_sub_claim_name: str = "sub"
     """Claim of a token that has the user name (Kafka: same name)."""
-    sasl_oauthbearer_clock_skew_seconds: int = 30
+    sasl_oauthbearer_clock_skew_seconds: int = setting(30, 0)
     """Maximum difference between the clocks of issuer and broker (Kafka: same name)."""
-    connections_max_reauth_ms: int = 0
+    connections_max_reauth_ms: int = setting(0, 0)
     """Time after which a SASL client must log in again; 0 means never (Kafka: same name)."""
-    connection_failed_authentication_delay_ms: int = 100
+    connection_failed_authentication_delay_ms: int = setting(100, 0)
     """Delay of the response to a failed login (Kafka: same name)."""
-    authentication_timeout_ms: int = 10_000
+    authentication_timeout_ms: int = setting(10_000, 1)
     """Maximum time for the TLS handshake and the login of a connection."""
-    max_unauthenticated_connections: int = 1_000
+    max_unauthenticated_connections: int = setting(1_000, 1)
     """Maximum number of unfinished logins; above it, the address with the most loses its oldest."""
     max_connections_per_ip_overrides: str = setting("", dynamic_from=0)
     """`max_connections_per_ip` of single addresses: IP_ADDRESS:COUNT[,...] (Kafka: same name)."""
@@ -415,9 +426,9 @@ class BrokerConfig:
     """Principals exempt from ACL checks: User:NAME[;...] (Kafka: `super.users`)."""
     allow_everyone_if_no_acl_found: bool = False
     """Allow all operations on a resource that has no ACL (Kafka: same name)."""
-    quota_window_size_seconds: int = 1
+    quota_window_size_seconds: int = setting(1, 1)
     """Time for which a client can save an unused byte or connection rate (Kafka: same name)."""
-    controller_quota_window_num: int = 11
+    controller_quota_window_num: int = setting(11, 1)
     """Seconds for which a client can save an unused rate of topic changes (Kafka: same name)."""
     zookeeper_ssl_client_enable: bool = False
     """Use TLS for the connections to zkserver (Kafka: same name)."""
@@ -540,3 +551,92 @@ class BrokerConfig:
 @lru_cache(maxsize=8)  # each start of a broker asks several times
 def _topic_config(texts: tuple[tuple[str, str], ...]) -> TopicConfig:
     return TopicConfig().with_values(dict(texts))
+
+
+def listener_security(config: BrokerConfig) -> dict[str, ListenerSecurity]:
+    """Return the settings of each listener by its name. Raises ConfigError."""
+    protocols = {each: each for each in PROTOCOLS}
+    for part in split(config.listener_security_protocol_map.upper()):
+        name, _, protocol = map(str.strip, part.partition(":"))
+        rule = f"must be NAME:PROTOCOL, with one of {', '.join(PROTOCOLS)}"
+        require(protocol in PROTOCOLS, "listener_security_protocol_map", part, rule)
+        protocols[name] = protocol
+    names = ListenerSecurity._fields[2:]
+    found: dict[str, ListenerSecurity] = {}
+    for name in config.opened_listeners():
+        given = config.listener_security_protocol_map
+        rule = f"has no protocol for the listener {name}: add {name}:PROTOCOL"
+        require(name in protocols or not given, "listener_security_protocol_map", given, rule)
+        each = ListenerSecurity(
+            name,
+            protocols.get(name, "PLAINTEXT"),
+            *[getattr(config, attribute) for attribute in names],
+        )
+        # KIP-684: a SASL listener requests certificates only by a setting of its own.
+        found[name] = each if each.protocol == "SSL" else each._replace(ssl_client_auth="none")
+    for part in split(config.listener_overrides, ";"):
+        key, _, value = map(str.strip, part.partition("="))
+        name, _, option = key.removeprefix("listener.name.").partition(".")
+        name, attribute = name.upper(), option.replace(".", "_")
+        if name not in found or attribute not in names:
+            rule = f"must be LISTENER.SETTING, with one of {', '.join(found)} and one of "
+            raise ConfigError("listener_overrides", key, rule + ", ".join(names).replace("_", "."))
+        found[name] = found[name]._replace(**{attribute: value})
+    return found
+
+
+def check_security(config: BrokerConfig) -> None:
+    """Raise ConfigError unless the security settings are complete and fit together."""
+    listeners, problems = listener_security(config), Problems()
+    require = problems.require
+    for name, host, _ in config.opened_listeners().values():
+        with problems:
+            _check_listener(config, name, listeners[name])
+            if not is_loopback(host) and not config.insecure:
+                check_exposure("listeners" if config.listeners else "host", host, listeners[name])
+    if config.metrics_port >= 0 and not config.metrics_host and not config.insecure:
+        rule = "is not a loopback address, and metrics need no login: set --metrics-host"
+        require(is_loopback(config.host), "host", config.host, rule)
+    name = config.authorizer_class_name
+    rule = "must be StandardAuthorizer or AclAuthorizer, or empty"
+    require(name.rpartition(".")[2] in _AUTHORIZERS, "authorizer_class_name", name, rule)
+    for user in split(config.super_users, ";"):
+        is_valid = user.startswith("User:") and ",User:" not in user.replace(" ", "")
+        require(is_valid, "super_users", user, "must be User:NAME, separated by semicolons")
+    if user := config.sasl_inter_broker_user:
+        rule = "needs its password in sasl_users_file"
+        require(bool(config.sasl_users_file), "sasl_inter_broker_user", user, rule)
+        enabled = listeners[config.inter_broker_listener()].mechanisms
+        used = config.sasl_mechanism_inter_broker_protocol
+        rule = f"must be one of sasl_enabled_mechanisms: {', '.join(enabled)}"
+        require(not enabled or used in enabled, "sasl_mechanism_inter_broker_protocol", used, rule)
+    with problems:
+        address_limits(config.max_connections_per_ip_overrides)
+    problems.check()
+
+
+def _check_listener(config: BrokerConfig, name: str, listener: ListenerSecurity) -> None:
+    needed = f"is required by the listener {name}"
+    if listener.has_tls:
+        from .settings.security_files import tls_files
+
+        files = tls_files(config.kafka_secrets, listener)
+        require(files.has_identity, "ssl_keystore_location", "", needed)
+        for attribute, text in (
+            ("ssl_keystore_location", "keystore_key"),
+            ("ssl_truststore_location", "truststore_certificates"),
+        ):
+            path, other = getattr(listener, attribute), text.replace("_", ".")
+            rule = f"cannot be combined with ssl.{other} at the listener {name}: remove one"
+            require(not (path and getattr(files.secrets, text)), attribute, path, rule)
+        mode, rule = listener.ssl_client_auth, "must be one of none, requested, required"
+        require(mode in ("none", "requested", "required"), "ssl_client_auth", mode, rule)
+        if mode != "none":
+            require(files.has_authorities, "ssl_truststore_location", "", needed)
+    if listener.protocol.startswith("SASL"):
+        rule = f"must be some of {', '.join(MECHANISMS)}; Kerberos is not supported"
+        for each in listener.mechanisms or ("",):
+            require(each in MECHANISMS, "sasl_enabled_mechanisms", each, rule)
+    if "OAUTHBEARER" in listener.mechanisms and not listener.sasl_oauthbearer_jwks_endpoint_url:
+        rule = f"{needed}, because tokens must be signed"
+        raise ConfigError("sasl_oauthbearer_jwks_endpoint_url", "", rule)

@@ -38,11 +38,11 @@ from duolog_runtime.logs import Logger
 from duolog_runtime.tasks import first_of
 
 from ..access.check import Topics
-from ..config import BrokerConfig
+from ..config import BrokerConfig, listener_security
 from ..controller.listeners import Listener
 from ..controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from ..partitions.purgatory import Purgatory
-from ..settings.security_config import address_limits, listener_security
+from ..settings.security_config import address_limits
 from ..storage.checkpoints import MetaProperties
 from ..storage.continuity import Continuity
 from ..storage.log_types import NO_ROOM

@@ -6,17 +6,15 @@ Errors never show a password. Source: Kafka's `JaasContext`.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.jaas import FILE_SETTING, LoginModule, users_of
 from duolog_runtime.problems import Problems
 from duolog_runtime.properties import HIDDEN
 
-from .security_config import KafkaSecrets, listener_security
-
-if TYPE_CHECKING:
-    from ..config import BrokerConfig
+from ..config import BrokerConfig, listener_security
+from .security_config import KafkaSecrets
 
 PLAIN_MODULE: Final = "org.apache.kafka.common.security.plain.PlainLoginModule"
 _MODULES: Final = (

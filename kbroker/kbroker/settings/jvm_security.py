@@ -9,7 +9,8 @@ from duolog_runtime.jaas import FILE_SETTING
 from duolog_runtime.problems import Problems
 from duolog_runtime.properties import HIDDEN, may_protect, problem_of, written_name
 
-from .security_config import listener_security, split
+from ..config import listener_security
+from .security_config import split
 
 if TYPE_CHECKING:
     from ..config import BrokerConfig
@@ -51,7 +52,7 @@ def _trusts_the_system(config: BrokerConfig) -> bool:
     if (own := listeners.get(config.inter_broker_listener())) and own.has_tls:
         from .security_files import tls_files
 
-        if not tls_files(config, own).has_authorities:
+        if not tls_files(config.kafka_secrets, own).has_authorities:
             return True
     urls = [each.sasl_oauthbearer_jwks_endpoint_url.lower() for each in listeners.values()]
     return any(each.startswith("https:") for each in urls) or (

@@ -26,19 +26,12 @@ from duolog_runtime.properties import (
     written_name,
 )
 
-from ..config import BrokerConfig, field_of
+from ..config import BrokerConfig, check_security, field_of, listener_security
 from ..controller.listeners import parse_listeners
 from . import jaas_users
 from .jvm_security import check_jvm_options
 from .kafka_settings import DURATIONS, SYNONYMS, row_of
-from .security_config import (
-    MECHANISMS,
-    KafkaSecrets,
-    ListenerSecurity,
-    check_security,
-    listener_security,
-    split,
-)
+from .security_config import MECHANISMS, KafkaSecrets, ListenerSecurity, split
 
 PREFIX: Final = "KBROKER_"
 SCRAM_USER: Final = "scram user "
@@ -275,7 +268,7 @@ class KafkaSettings:
                 from .security_files import tls_files
 
                 with self._problems:
-                    if (files := tls_files(config, listener)).has_identity:
+                    if (files := tls_files(config.kafka_secrets, listener)).has_identity:
                         server_tls_context(files)
 
     def _loaded(

@@ -1,20 +1,14 @@
-"""The security settings of each listener, and the checks of their combinations. Reads no files."""
+"""The security settings of one listener, and the secrets of a broker. Reads no files."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.config import is_loopback, require
-from duolog_runtime.problems import Problems
-
-if TYPE_CHECKING:
-    from ..config import BrokerConfig
 
 PROTOCOLS: Final = ("PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL")
 MECHANISMS: Final = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER")
-_AUTHORIZERS: Final = ("", "StandardAuthorizer", "AclAuthorizer", "SimpleAclAuthorizer")
 
 
 class KafkaSecrets:
@@ -84,36 +78,6 @@ def split(text: str, separator: str = ",") -> tuple[str, ...]:
     return tuple(filter(None, map(str.strip, text.split(separator))))
 
 
-def listener_security(config: BrokerConfig) -> dict[str, ListenerSecurity]:
-    """Return the settings of each listener by its name. Raises ConfigError."""
-    protocols = {each: each for each in PROTOCOLS}
-    for part in split(config.listener_security_protocol_map.upper()):
-        name, _, protocol = map(str.strip, part.partition(":"))
-        rule = f"must be NAME:PROTOCOL, with one of {', '.join(PROTOCOLS)}"
-        require(protocol in PROTOCOLS, "listener_security_protocol_map", part, rule)
-        protocols[name] = protocol
-    fields = ListenerSecurity._fields[2:]
-    found: dict[str, ListenerSecurity] = {}
-    for name in config.opened_listeners():
-        given = config.listener_security_protocol_map
-        rule = f"has no protocol for the listener {name}: add {name}:PROTOCOL"
-        require(name in protocols or not given, "listener_security_protocol_map", given, rule)
-        each = ListenerSecurity(
-            name, protocols.get(name, "PLAINTEXT"), *[getattr(config, field) for field in fields]
-        )
-        # KIP-684: a SASL listener requests certificates only by a setting of its own.
-        found[name] = each if each.protocol == "SSL" else each._replace(ssl_client_auth="none")
-    for part in split(config.listener_overrides, ";"):
-        key, _, value = map(str.strip, part.partition("="))
-        name, _, setting = key.removeprefix("listener.name.").partition(".")
-        name, field = name.upper(), setting.replace(".", "_")
-        if name not in found or field not in fields:
-            rule = f"must be LISTENER.SETTING, with one of {', '.join(found)} and one of "
-            raise ConfigError("listener_overrides", key, rule + ", ".join(fields).replace("_", "."))
-        found[name] = found[name]._replace(**{field: value})
-    return found
-
-
 def address_limits(overrides: str) -> dict[str, int]:
     """Return `max.connections.per.ip.overrides` by address. Raises ConfigError."""
     from ipaddress import ip_address
@@ -129,77 +93,8 @@ def address_limits(overrides: str) -> dict[str, int]:
     return found
 
 
-def check_security(config: BrokerConfig) -> None:
-    """Raise ConfigError unless the security settings are complete and fit together."""
-    listeners, problems = listener_security(config), Problems()
-    require = problems.require
-    for name, host, _ in config.opened_listeners().values():
-        with problems:
-            _check_listener(config, name, listeners[name])
-            if not is_loopback(host) and not config.insecure:
-                _check_exposure("listeners" if config.listeners else "host", host, listeners[name])
-    if config.metrics_port >= 0 and not config.metrics_host and not config.insecure:
-        rule = "is not a loopback address, and metrics need no login: set --metrics-host"
-        require(is_loopback(config.host), "host", config.host, rule)
-    name = config.authorizer_class_name
-    rule = "must be StandardAuthorizer or AclAuthorizer, or empty"
-    require(name.rpartition(".")[2] in _AUTHORIZERS, "authorizer_class_name", name, rule)
-    for user in split(config.super_users, ";"):
-        is_valid = user.startswith("User:") and ",User:" not in user.replace(" ", "")
-        require(is_valid, "super_users", user, "must be User:NAME, separated by semicolons")
-    if user := config.sasl_inter_broker_user:
-        rule = "needs its password in sasl_users_file"
-        require(bool(config.sasl_users_file), "sasl_inter_broker_user", user, rule)
-        enabled = listeners[config.inter_broker_listener()].mechanisms
-        used = config.sasl_mechanism_inter_broker_protocol
-        rule = f"must be one of sasl_enabled_mechanisms: {', '.join(enabled)}"
-        require(not enabled or used in enabled, "sasl_mechanism_inter_broker_protocol", used, rule)
-    for field, minimum in (
-        ("authentication_timeout_ms", 1),
-        ("connection_failed_authentication_delay_ms", 0),
-        ("connections_max_reauth_ms", 0),
-        ("controller_quota_window_num", 1),
-        ("max_unauthenticated_connections", 1),
-        ("quota_window_size_seconds", 1),
-        ("sasl_oauthbearer_clock_skew_seconds", 0),
-        ("sasl_oauthbearer_jwks_endpoint_refresh_ms", 1),
-        ("sasl_server_max_receive_size", 1024),
-    ):
-        value = getattr(config, field)
-        require(value >= minimum, field, value, f"must be at least {minimum}")
-    with problems:
-        address_limits(config.max_connections_per_ip_overrides)
-    problems.check()
-
-
-def _check_listener(config: BrokerConfig, name: str, listener: ListenerSecurity) -> None:
-    needed = f"is required by the listener {name}"
-    if listener.has_tls:
-        from .security_files import tls_files
-
-        files = tls_files(config, listener)
-        require(files.has_identity, "ssl_keystore_location", "", needed)
-        for field, text in (
-            ("ssl_keystore_location", "keystore_key"),
-            ("ssl_truststore_location", "truststore_certificates"),
-        ):
-            path, other = getattr(listener, field), text.replace("_", ".")
-            rule = f"cannot be combined with ssl.{other} at the listener {name}: remove one"
-            require(not (path and getattr(files.secrets, text)), field, path, rule)
-        mode, rule = listener.ssl_client_auth, "must be one of none, requested, required"
-        require(mode in ("none", "requested", "required"), "ssl_client_auth", mode, rule)
-        if mode != "none":
-            require(files.has_authorities, "ssl_truststore_location", "", needed)
-    if listener.protocol.startswith("SASL"):
-        rule = f"must be some of {', '.join(MECHANISMS)}; Kerberos is not supported"
-        for each in listener.mechanisms or ("",):
-            require(each in MECHANISMS, "sasl_enabled_mechanisms", each, rule)
-    if "OAUTHBEARER" in listener.mechanisms and not listener.sasl_oauthbearer_jwks_endpoint_url:
-        rule = f"{needed}, because tokens must be signed"
-        raise ConfigError("sasl_oauthbearer_jwks_endpoint_url", "", rule)
-
-
-def _check_exposure(setting: str, host: str, listener: ListenerSecurity) -> None:
+def check_exposure(setting: str, host: str, listener: ListenerSecurity) -> None:
+    """Raise ConfigError unless the listener may have an address other than loopback."""
     if not listener.authenticates:
         problem = "clients are not authenticated"
     elif not listener.has_tls and {"PLAIN", "OAUTHBEARER"} & set(listener.mechanisms):

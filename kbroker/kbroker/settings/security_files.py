@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
 
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.logs import Logger
@@ -11,10 +10,7 @@ from duolog_runtime.tls_context import StoreSecrets, TlsFiles, enabled_versions
 from duolog_runtime.users_file import read_users
 
 from ..access.users import Users
-from .security_config import ListenerSecurity
-
-if TYPE_CHECKING:
-    from ..config import BrokerConfig
+from .security_config import KafkaSecrets, ListenerSecurity
 
 
 class UsersFile:
@@ -52,14 +48,16 @@ class UsersFile:
         return found.st_ctime_ns, found.st_size, found.st_ino
 
 
-def store_secrets(config: BrokerConfig, listener: str = "", prefix: str = "ssl.") -> StoreSecrets:
+def store_secrets(
+    secrets: KafkaSecrets | None, listener: str = "", prefix: str = "ssl."
+) -> StoreSecrets:
     """Return the passwords and PEM texts of a listener, or of the settings with a prefix."""
-    stores = config.kafka_secrets.stores if config.kafka_secrets else {}
+    stores = secrets.stores if secrets else {}
     names = [prefix + each.replace("_", ".") for each in StoreSecrets._fields]
     return StoreSecrets(*[stores.get((listener, e), stores.get(("", e), "")) for e in names])
 
 
-def tls_files(config: BrokerConfig, listener: ListenerSecurity) -> TlsFiles:
+def tls_files(secrets: KafkaSecrets | None, listener: ListenerSecurity) -> TlsFiles:
     """Return the files of a listener."""
     mode = listener.ssl_client_auth
     return TlsFiles(
@@ -69,7 +67,7 @@ def tls_files(config: BrokerConfig, listener: ListenerSecurity) -> TlsFiles:
         listener.ssl_truststore_location,
         "need" if mode == "required" else "want" if mode == "requested" else "none",
         prefix="ssl_",
-        secrets=store_secrets(config, listener.name),
+        secrets=store_secrets(secrets, listener.name),
         versions=enabled_versions("ssl_enabled_protocols", listener.ssl_enabled_protocols),
-        checks_mode=config.kafka_secrets is None,  # Kafka's images mount keys that all can read
+        checks_mode=secrets is None,  # Kafka's images mount keys that all can read
     )

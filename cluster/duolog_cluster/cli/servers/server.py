@@ -78,8 +78,8 @@ def run(words: Sequence[str]) -> int:
 
 def _run_node(words: Sequence[str], environ: Mapping[str, str], *, is_image: bool) -> int:
     from kbroker.__main__ import serve
+    from kbroker.config import listener_security
     from kbroker.settings.kafka_config import KafkaSettings, separate, take_option, unread_variables
-    from kbroker.settings.security_config import listener_security
 
     from ...launch.node import Node, local_host
     from ...testing.arguments import kafka_name, topic_of

@@ -65,7 +65,7 @@ class ZkAccess:
 
             from ...settings.security_files import store_secrets
 
-            secrets = store_secrets(config, prefix="zookeeper.ssl.")
+            secrets = store_secrets(config.kafka_secrets, prefix="zookeeper.ssl.")
             files = TlsFiles(
                 keystore,
                 ca_file=truststore,

@@ -21,9 +21,8 @@ from duolog_runtime.clocks import Clock
 from duolog_runtime.connection import ClientLink, connect
 from duolog_runtime.logs import Logger
 
-from ...config import BrokerConfig
+from ...config import BrokerConfig, listener_security
 from ...controller.metadata_image import BrokerInfo
-from ...settings.security_config import listener_security
 
 if TYPE_CHECKING:
     from duolog_runtime.sasl_client import Mechanism
@@ -103,7 +102,7 @@ def dialer_of(config: BrokerConfig, clock: Clock, log: Logger) -> Dialer:
         from ...settings.security_files import tls_files
 
         checks_host = bool(listener.ssl_endpoint_identification_algorithm)
-        tls = followed_tls(tls_files(config, listener), checks_host, clock, log)
+        tls = followed_tls(tls_files(config.kafka_secrets, listener), checks_host, clock, log)
     return Dialer(name, tls, _login_of(config) if listener.mechanisms else None)
 
 

@@ -22,8 +22,8 @@ from ...access.check import Topics
 from ...access.quotas import Quotas
 from ...access.rules import Rules
 from ...access.users import Users
-from ...config import BrokerConfig
-from ...settings.security_config import ListenerSecurity, listener_security, split
+from ...config import BrokerConfig, listener_security
+from ...settings.security_config import ListenerSecurity, split
 from .limited_log import LimitedLog
 
 if TYPE_CHECKING:
@@ -58,7 +58,9 @@ class Gate:
                 from ...settings.security_files import tls_files
                 from .tls_listener import TlsListener
 
-                self.tls[listener] = TlsListener(listener, tls_files(config, listener), clock, log)
+                self.tls[listener] = TlsListener(
+                    listener, tls_files(config.kafka_secrets, listener), clock, log
+                )
         self.mechanisms = self._new_mechanisms(log)
         """By the name of the listener."""
         self._log = log

@@ -16,8 +16,7 @@ from kbroker.access.principal_mapping import PrincipalMapping
 from kbroker.access.quotas import PRODUCE_RATE, Quotas
 from kbroker.access.sasl import LoginError, Mechanisms, derive
 from kbroker.access.users import Users
-from kbroker.config import BrokerConfig
-from kbroker.settings.security_config import listener_security
+from kbroker.config import BrokerConfig, listener_security
 
 NAMES = ["a", "ab", "abc", "b", "*"]
 HOSTS = {"*": True, "::1": True, "0:0:0:0:0:0:0:1": True, "::/64": True, "10.0.0.1": False}
