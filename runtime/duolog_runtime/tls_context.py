@@ -239,8 +239,16 @@ def _limit_versions(context: ssl.SSLContext, files: TlsFiles) -> None:
         context.maximum_version = ssl.TLSVersion.TLSv1_2
 
 
-def _load_own(context: ssl.SSLContext, files: TlsFiles) -> None:
-    """Load the certificate and its key. Raises ConfigError."""
+def own_certificate(files: TlsFiles) -> bytes:
+    """Return the certificate that a server with these files presents, in DER."""
+    from .keystores import certificates_of_pem
+
+    pem = _load_own(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), files)
+    return certificates_of_pem(pem.decode("latin-1"))[0]
+
+
+def _load_own(context: ssl.SSLContext, files: TlsFiles) -> bytes:
+    """Load the certificate and its key, and return PEM text with the chain. Raises ConfigError."""
     from . import keystores
 
     field, value, secrets = files.setting("certificate_file"), files.certificate_file, files.secrets
@@ -252,7 +260,7 @@ def _load_own(context: ssl.SSLContext, files: TlsFiles) -> None:
         field, value = files.setting("keystore_key"), HIDDEN
     elif not keystores.is_java_store(content := _read(field, value)):
         _load_pem_files(context, files, password or secrets.keystore_password)
-        return
+        return content
     try:
         identity = (
             keystores.identity_of_pem(
@@ -271,6 +279,7 @@ def _load_own(context: ssl.SSLContext, files: TlsFiles) -> None:
         raise ConfigError(field, value, str(error)) from None
     except ImportError:
         raise ConfigError(field, value, _NEEDS_LIBRARY) from None
+    return identity.pem
 
 
 @contextmanager

@@ -48,6 +48,8 @@ class Rights:
         self._cached: dict[tuple[int, int, str], bool] = {}
         self.may_replicate = self.principal in rules.super_users
         """Whether the connection can act as a broker without an ACL."""
+        self.is_broker: Callable[[], bool] = lambda: False
+        """Returns whether a registered broker has this identity."""
 
     def forget(self) -> None:
         """Discard the cached decisions, because the ACLs have changed."""
@@ -58,7 +60,9 @@ class Rights:
     ) -> bool:
         """Return whether an operation is allowed."""
         if self.acls is None:
-            return operation != AclOperation.CLUSTER_ACTION or self.may_replicate
+            return (
+                operation != AclOperation.CLUSTER_ACTION or self.may_replicate or self.is_broker()
+            )
         found = self._cached.get((operation, kind, name))
         if found is None:
             found = self.acls.allows(self.principal, self._address, operation, kind, name)

@@ -67,6 +67,8 @@ class BrokerInfo(NamedTuple):
     """The disk of the broker is full, so it leaves the ISRs that do not need it."""
     log_ends: LogEnds = MappingProxyType({})
     """The ends of the logs that wait for an election."""
+    user: str | None = None
+    """The identity with which the broker connects to others that have no authorizer."""
     log_end: LogEnd | None = None
     """Set by `MetadataImage.brokers_for`: the current entry of `log_ends` for one partition."""
 

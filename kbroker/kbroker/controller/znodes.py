@@ -146,6 +146,7 @@ def encode_broker(
     kill_epoch: int = -1,
     is_full: bool = False,
     log_ends: LogEnds | None = None,
+    user: str | None = None,
 ) -> bytes:
     """Encode a broker's registration, version 5.
 
@@ -179,6 +180,8 @@ def encode_broker(
         value["stopping"] = True
     if kill_epoch != -1:
         value["kill_epoch"] = kill_epoch
+    if user is not None:
+        value["user"] = user
     if is_full:
         value["disk_full"] = True
     for (topic_id, number), (leader_epoch, end) in (log_ends or {}).items():
@@ -227,6 +230,7 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
         log_epoch("kill_epoch"),
         value.get("disk_full") is True,
         _log_ends(path, _field(path, value, "log_ends", dict)) if "log_ends" in value else {},
+        _field(path, value, "user", str) if "user" in value else None,
     )
 
 

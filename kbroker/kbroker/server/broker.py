@@ -431,6 +431,7 @@ class Broker:
             self._partition_count, config.num_partitions, config.auto_create_topics_enable
         )
         gate = Gate(config, topics, self._clock, self._log)
+        gate.brokers = lambda: () if self.control is None else self.control.image.brokers.values()
         connections = Connections(self._loop, tasks, limits, self._log, gate)
         connections.hold_kafka_clients()
         replicas = self.replicas
@@ -460,7 +461,7 @@ class Broker:
         for server in self._servers:
             server.close()
 
-    def _registration(self, broker_id: int) -> Registration:
+    def _registration(self, broker_id: int, user: str | None) -> Registration:
         listeners = tuple(self._addresses.listeners.values())
         name = self.config.inter_broker_listener()
         _, host, port = next(each for each in listeners if each.name == name)
@@ -474,6 +475,7 @@ class Broker:
             continuity=self._continuity,
             protocols=protocols,
             holds_features=not self.config.auto_feature_upgrade_enable,
+            user=user,
         )
 
     def _wire(
@@ -498,7 +500,9 @@ class Broker:
         )
         registrar = Registrar(
             zk,
-            self._registration(broker_id),
+            self._registration(
+                broker_id, connections.gate.own_user() if connections.gate else None
+            ),
             known_cluster_id=cluster_id,
             clock=self._clock,
             rng=self._rng,

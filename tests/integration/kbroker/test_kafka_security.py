@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from contextlib import asynccontextmanager, nullcontext
 from unittest.mock import Mock
 
 import pytest
 
-from duolog import Admin, AuthenticationFailedError, ZkClient
+from duolog import Admin, AuthenticationFailedError, NewTopic, Producer, ZkClient
 from duolog_cluster.launch.node import Node
 from duolog_cluster.security.certificates import Authority
 from duolog_cluster.testing.cluster import Cluster
-from duolog_protocol.errors import SaslAuthRequiredError
+from duolog_protocol.broker.broker_messages import FETCH, FetchRequest
+from duolog_protocol.errors import ClusterAuthorizationFailedError, SaslAuthRequiredError
 from kbroker.__main__ import serve
 from kbroker.server.network.gate import Gate
 from kbroker.settings.jaas_users import PLAIN_MODULE
@@ -30,10 +32,10 @@ WITH_LOGIN = SASL | {
 ACLS = {"authorizer.class.name": "StandardAuthorizer"}
 
 
-def mutual_tls():
-    """Return the settings of a listener with an authority of its own."""
-    pem = Authority.create("ca")
-    key, mark, certificate = pem.issue("k", ["127.0.0.1"]).partition("-----BEGIN CERT")
+def mutual_tls(pem=None, name="k"):
+    """Return the settings of a listener, by default with an authority of its own."""
+    pem = pem or Authority.create("ca")
+    key, mark, certificate = pem.issue(name, ["127.0.0.1"]).partition("-----BEGIN CERT")
     return {
         "listeners": "SSL://127.0.0.1:0",
         "ssl.client.auth": "required",
@@ -104,6 +106,39 @@ async def test_brokers_that_refuse_each_other_log_the_remedy_without_any_topic(t
         for _, log in (first, second):
             await until(lambda log=log: "brokers_refuse_each_other" in events(log.error))
             assert word in log.error.call_args.kwargs["advice"]
+
+
+@pytest.mark.one_loop
+@pytest.mark.parametrize("kind", ["password", "certificate"])
+async def test_brokers_with_different_identities_replicate_and_clients_do_not(tmp_path, kind):
+    authority = Authority.create("ca")
+
+    def settings(name):
+        users = f'username="{name}" password="1" user_k="1" user_l="1" user_a="1"'
+        own = WITH_LOGIN | {JAAS: f"{PLAIN_MODULE} required {users};"}
+        if kind == "certificate":
+            own = mutual_tls(authority, name) | {"super.users": "User:CN=admin"}
+        return own | {"min.insync.replicas": "2"}
+
+    login = {"sasl_plain_username": "a", "sasl_plain_password": "1"}
+    client = {"security_protocol": "SASL_PLAINTEXT", **login}
+    if kind == "certificate":
+        (tmp_path / "a.pem").write_text(authority.issue("a", []))
+        context = ssl.create_default_context(cadata=settings("a")["ssl.truststore.certificates"])
+        context.load_cert_chain(tmp_path / "a.pem")
+        client = {"security_protocol": "SSL", "ssl_context": context}
+    async with (
+        Cluster(brokers=0) as cluster,
+        broker(cluster, tmp_path / "1", settings("k")),
+        broker(cluster, tmp_path / "2", settings("l")) as (address, _),
+        Admin(bootstrap_servers=address, **client) as admin,
+        Producer(bootstrap_servers=address, acks="all", **client) as producer,
+    ):
+        await admin.create_topics(NewTopic("t", 1, 2))
+        assert (await producer.send_and_wait("t", b"x")).offset == 0
+        as_follower = FetchRequest(1001, -1, 0, 0, 0, 0, 0, -1, "", ())
+        with pytest.raises(ClusterAuthorizationFailedError):
+            await admin._calls.node(1002, FETCH, as_follower, None)
 
 
 async def test_a_deleted_scram_user_of_the_settings_stays_deleted(tmp_path):

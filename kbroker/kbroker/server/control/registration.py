@@ -28,6 +28,7 @@ class Registration(NamedTuple):
     is_stopping: bool = False
     is_full: bool = False
     log_ends: LogEnds | None = None
+    user: str | None = None
 
     def encode(self, wall_ms: int) -> bytes:
         """Return the data of the znode."""
@@ -47,4 +48,5 @@ class Registration(NamedTuple):
             kill_epoch=-1 if logs is None else logs.kill_epoch,
             is_full=self.is_full,
             log_ends=self.log_ends,
+            user=self.user,
         )

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -23,6 +24,7 @@ from ...access.quotas import Quotas
 from ...access.rules import Rules
 from ...access.users import Users
 from ...config import BrokerConfig, listener_security
+from ...controller.metadata_image import BrokerInfo
 from ...settings.security_config import ListenerSecurity, split
 from .limited_log import LimitedLog
 
@@ -65,6 +67,8 @@ class Gate:
         """By the name of the listener."""
         self._log = log
         self._brokers_listener = self.listeners[config.inter_broker_listener()]
+        self.brokers: Callable[[], Iterable[BrokerInfo]] = tuple
+        """Returns the registered brokers."""
         self.slow_steps: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         """Limits the logins of each mechanism to one thread."""
         self.counts: Counter[str] = Counter()
@@ -105,9 +109,23 @@ class Gate:
         secrets = self.config.kafka_secrets
         if listener.mechanisms:
             return bool(secrets and secrets.login and secrets.login[0] == user)
-        # Each broker can have its own certificate, so only super.users tells them from clients.
+        # Each broker can have its own certificate, and without super.users, all are accepted.
         is_unknown = listener == self._brokers_listener and not self.config.super_users
         return is_unknown or not listener.authenticates
+
+    def is_broker(self, listener: ListenerSecurity, user: str) -> bool:
+        """Return whether a registered broker has this user at the brokers' listener."""
+        return listener == self._brokers_listener and any(x.user == user for x in self.brokers())
+
+    def own_user(self) -> str | None:
+        """Return the user that the other brokers see, if they need it to recognize this broker."""
+        listener, secrets = self._brokers_listener, self.config.kafka_secrets
+        if self.rules.acls is not None or not listener.authenticates:
+            return None
+        if listener.mechanisms:
+            login = secrets.login[0] if secrets and secrets.login else None
+            return login or self.config.sasl_inter_broker_user or None
+        return self.tls[listener].own_user() if self.config.super_users else None
 
     def on_loaded(self) -> None:
         """Note that the rules are read. The first call warns of states that lock everybody out."""

@@ -122,6 +122,7 @@ class Guard:
         on_denied = partial(_log_denial, gate, self._link.peer)
         self.rights = Rights(gate.rules, user, self._address, on_denied)
         self.rights.may_replicate |= gate.lets_replicate(self._listener, user)
+        self.rights.is_broker = partial(gate.is_broker, self._listener, user)
         self._link.endpoint.raise_limit(gate.config.socket_request_max_bytes)
 
     def mute(self, delay_ms: int) -> None:

@@ -18,7 +18,7 @@ from duolog_runtime.clocks import Clock
 from duolog_runtime.connection import ServerLink
 from duolog_runtime.logs import Logger
 from duolog_runtime.tls import HANDSHAKE_SLICE_BYTES, TlsLayer, TlsState
-from duolog_runtime.tls_context import ServerTls, TlsFiles
+from duolog_runtime.tls_context import ServerTls, TlsFiles, own_certificate
 
 from ...access.principal_mapping import PrincipalMapping
 from ...access.rules import ANONYMOUS
@@ -33,6 +33,7 @@ class TlsListener:
     ) -> None:
         """Raises ConfigError."""
         self._files = ServerTls(files, clock, log)
+        self._own_certificate = partial(own_certificate, files)
         mapping = listener.ssl_principal_mapping_rules
         self._mapping = None if listener.mechanisms else PrincipalMapping(mapping)
         self._clock = clock
@@ -64,6 +65,11 @@ class TlsListener:
         if not user:
             raise RemoteProtocolError(f"TLS: ssl_principal_mapping_rules has no rule for {subject}")
         return user
+
+    def own_user(self) -> str | None:
+        """Return the user of a client that presents the certificate of this listener."""
+        assert self._mapping is not None
+        return self._mapping.user_of(subject_name(self._own_certificate())) or None
 
     def schedule(self) -> None:
         """Continue the oldest waiting handshake, unless another one is being computed."""
