@@ -55,7 +55,7 @@ class Setting(NamedTuple):
     rule: Rule
     default: str
     documentation: str
-    bounds: tuple[int, int] = (0, 0)
+    bounds: tuple[int, int] | None = None
 
 
 def _number(least: int, documentation: str) -> Setting:
@@ -122,7 +122,7 @@ def check(texts: Mapping[str, str], broker: BrokerValue) -> None:
     values = {name: rule_of(name).parse(name, text) for name, text in texts.items()}
     for name, value in values.items():
         if SETTINGS[name].rule.config_type is ConfigType.INT:
-            bounds = SETTINGS[name].bounds
+            bounds = SETTINGS[name].bounds or (0, 0)
             kind, _, rest = name.partition(".")
             names = f"group.{kind}.min.{rest}", f"group.{kind}.max.{rest}"
             low, high = int(broker(names[0]) or bounds[0]), int(broker(names[1]) or bounds[1])
