@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import re
 from dataclasses import astuple
 from typing import Any, Final
 
 from aiohttp import web
 
-from duolog import TopicPartition
+from duolog import OffsetOutOfRangeError, TopicPartition
 from duolog.values import OffsetSpec
 from duolog_cluster.operations.samples import read_offsets
 from duolog_registry.schemas import Json
@@ -131,7 +132,9 @@ async def record_of(call: Call) -> Found:
         raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {partition}")
     selection = Selection(call.schemas.serde, call.child, _styles(call))
     scan = Scan(call.brokers, selection, Query(topic.name))
-    found, _ = await scan.step([Unread(partition, offset, offset + 1, 1)])
+    found: list[Found] = []
+    with contextlib.suppress(OffsetOutOfRangeError):
+        found, _ = await scan.step([Unread(partition, offset, offset + 1, 1)])
     if not found:
         raise web.HTTPNotFound(text=f"partition {partition} has no record at offset {offset}")
     return found[0]

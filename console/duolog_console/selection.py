@@ -10,6 +10,7 @@ from collections.abc import AsyncGenerator, Sequence
 from typing import Final, NamedTuple
 
 from duolog import AuthorizationError
+from duolog_cluster.operations.record_lines import as_text
 from duolog_protocol.batches.record_decoding import Record
 from duolog_registry.serde import Decoded, Serde
 
@@ -71,6 +72,13 @@ class Search:
         is_json = text.lstrip()[:1] in ("{", "[")
         return is_json and self._compact != "" and self._compact in _compact(text)
 
+    def may_match(self, record: Record) -> bool:
+        """Exclude most records of plain text at a fraction of the cost of `matches`."""
+        text = (
+            None if record.headers else as_text(b"%b %b" % (record.key or b"", record.value or b""))
+        )
+        return text is None or "\\u" in text or self._word in text.casefold()
+
     def matches(self, found: Found) -> bool:
         """Return whether the key, the value or a header matches. A header is `NAME=VALUE`."""
         if any(part and self.is_in(part.text) for part in (found.value, found.key)):
@@ -119,6 +127,8 @@ class Selection:
     def _searched(
         self, records: Sequence[tuple[Record, str]], decoded: dict[bytes, Decoded]
     ) -> list[Found]:
+        if self._search and {self.view.key_style, self.view.value_style} <= {"auto", "text"}:
+            records = [each for each in records if self._search.may_match(each[0])]
         found = (self._found(record, state, decoded) for record, state in records)
         return list(filter(self._search.matches, found) if self._search else found)
 

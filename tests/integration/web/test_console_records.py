@@ -106,6 +106,11 @@ def test_search_finds_the_text_of_the_page(http, fill):
     }.items():
         assert offsets(http, "shown", search=search) == expected, search
     assert offsets(http, "shown", search="trace=abc", format="hex") == [3]
+    assert offsets(http, "shown", search="74 77 6f", format="hex") == [2]
+    assert (
+        "no record at offset 9"
+        in http.post("/api/record", {"name": "shown", "record": "0-9"})["message"]
+    )
 
 
 def test_filters_and_columns(http, fill, monkeypatch):
