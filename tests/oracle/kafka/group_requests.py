@@ -58,7 +58,13 @@ def offsets(d: Draft) -> list[dict]:
             "committed_metadata": d.mostly(d.pick("", "note"), None, "é" * 4096, "x" * 4097),
         }
 
-    return d.partitions("name", "partitions", entry)
+    topics = d.partitions("name", "partitions", entry)
+    # A commit that stores nothing creates its group. Kafka shows that group only after the next
+    # write of any group in the same partition, so the answers would depend on other programs.
+    entries = [each for topic in topics for each in topic["partitions"]]
+    if entries and all(len(each["committed_metadata"] or "") > 4096 for each in entries):
+        entries[0]["committed_metadata"] = "note"
+    return topics
 
 
 @request("FindCoordinator", topics=5)
