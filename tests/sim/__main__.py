@@ -20,7 +20,7 @@ from .script import Script
 from .shrinking import Failure, attempt, shrink
 
 
-def tell_script(name: str, seed: int, keep: str | None) -> int:
+def tell_script(name: str, seed: int, keep: str | None, planted: list[str]) -> int:
     """Reduce a seed, or repeat it with the given events. The exit status is 1 after a violation."""
 
     def live(script: Script) -> None:
@@ -40,7 +40,8 @@ def tell_script(name: str, seed: int, keep: str | None) -> int:
     print(f"{name}: seed {seed}: {failure.violation}")
     print("\n".join(map(str, failure.told)))
     kept = ",".join(map(str, failure.kept))
-    print(f"  replay with: python -m tests.sim --only {name} --seed {seed} --keep {kept}")
+    more = "".join(f" --mutants {each}" for each in planted)
+    print(f"  replay with: python -m tests.sim --only {name} --seed {seed} --keep {kept}{more}")
     return 1
 
 
@@ -108,7 +109,7 @@ def run_worlds(options: argparse.ArgumentParser, found: argparse.Namespace) -> i
         if found.seed is None or found.only not in WITH_SCRIPTS:
             names = ", ".join(sorted(WITH_SCRIPTS))
             options.error(f"--shrink and --keep need --seed, and --only with one of {names}")
-        return tell_script(found.only, found.seed, found.keep)
+        return tell_script(found.only, found.seed, found.keep, found.names)
     for name in ALL_WORLDS:
         if found.only not in {None, name}:
             continue

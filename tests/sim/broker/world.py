@@ -1,11 +1,11 @@
 """The storage of a broker on a simulated disk: power losses, torn writes, full disks, failed syncs.
 
-One seed determines one history: several starts of one broker on the same disk (`kbroker_lives`).
+One seed determines one history: several starts of one broker on the same disk (`lives`).
 The broker appends, syncs, reads, compacts and deletes the records of four kinds of topics. It loses
 and regains leadership, sometimes with a truncated log. Topics are deleted and created again, and
 get more partitions and other settings.
 
-These invariants are checked after each start and while reading, with those of `kbroker_ledger`:
+These invariants are checked after each start and while reading, with those of `ledger`:
 
     DuplicatesRecognized  a batch that is sent again gets its old offset
     SyncNeverRetried      a file is not used after its sync has failed

@@ -12,6 +12,7 @@ from kbroker.shares.delivery import Delivery
 from kbroker.shares.window import Window
 from tests.sim.planted import Edit, by_name, mutant
 
+from .share_scenarios import deposed_leader_is_asked
 from .share_world import CLUSTER_SHARE
 
 SEEDS: Final = 300
@@ -67,8 +68,7 @@ _ALL: Final = (
         "deposed_leader_delivers",
         "A leader delivers records without a new snapshot.",
         Edit(SharePartition, "has_stored_after", "self._stored_version > sent_version", "True"),
-        seeds=OF_THREE_BROKERS,
-    ),
+    )._replace(scenarios=(deposed_leader_is_asked,)),
     mutant(
         "deposed_leader_writes",
         "The coordinator stores the snapshots of an ended claim.",

@@ -27,4 +27,5 @@ def test_an_endless_record_is_found() -> None:
 
 
 def test_a_deposed_leader_delivers_no_record_that_its_successor_has_finished() -> None:
-    assert history(1727).marks["deposed"]
+    found = find("shares", "deposed_leader_delivers")  # also runs its scenario without the bug
+    assert found is not None and found.violation.startswith("NoReturn")

@@ -2,8 +2,8 @@
 
 A seed draws the settings, the clients and a few kinds of faults, then a short history in which
 they overlap. Records are in flight when a fault begins, and many faults begin within milliseconds
-of an election or a change of an ISR. `cluster_ledger`, `cluster_observer`, `cluster_clients` and
-`cluster_stage` list the invariants.
+of an election or a change of an ISR. `ledger`, `observer`, `clients` and `stage` list
+the invariants.
 """
 
 from __future__ import annotations

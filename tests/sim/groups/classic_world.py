@@ -1,8 +1,8 @@
 """Consumer groups of a broker that crashes, restarts, and compacts `__consumer_offsets`.
 
 The real request handlers, group coordinator and storage run on a simulated disk and clock, with the
-faults of `kbroker_lives`. Members join, commit, send heartbeats, leave, or disappear. Groups and
-offsets expire or are deleted, and the coordinator moves away and back. `kbroker_group_members`
+faults of `broker.lives`. Members join, commit, send heartbeats, leave, or disappear. Groups and
+offsets expire or are deleted, and the coordinator moves away and back. `classic_members`
 checks the responses that the members get. These invariants are checked here:
 
     OffsetsKept       an acknowledged offset never goes back, and is deleted only if it has expired
