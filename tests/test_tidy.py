@@ -147,6 +147,11 @@ def test_packages_import_only_lower_layers(package: str) -> None:
         assert ours <= allowed, f"{path.relative_to(ROOT)} imports {sorted(ours - allowed)}"
 
 
+def test_the_console_does_not_import_the_commands() -> None:
+    for path in sources("duolog_console"):
+        assert not any(name.startswith("duolog_cluster.cli") for name in imports(path)), path
+
+
 def test_kbroker_uses_only_the_zookeeper_client() -> None:
     for path in sources("kbroker"):
         ours = {name for name in imports(path) if name.split(".")[0] == "duolog"}
