@@ -73,7 +73,7 @@ test: $(VENV)/ready
 	$(PY) -m pytest -n $(TEST_JOBS) --dist worksteal -m 'not long' $(ARGS)
 
 test-long: $(VENV)/ready
-	$(PY) -m pytest -n $(JOBS) --dist worksteal -m long $(ARGS)
+	$(PY) -m pytest -n $(TEST_JOBS) --dist worksteal -m long $(ARGS)
 
 # Playwright is large, so only the targets that drive a browser install it.
 $(VENV)/browser: $(VENV)/ready tests/browser/requirements.txt
