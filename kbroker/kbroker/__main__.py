@@ -40,7 +40,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             sys.argv[1:] if arguments is None else arguments, os.environ
         )
         settings = KafkaSettings(given | unread_variables(environ))
-        config = settings.load(flags, environ)
+        config = settings.load(flags, environ, opens_stores=True)
         settings.check_metadata_protection(config)
         return settings, config
 

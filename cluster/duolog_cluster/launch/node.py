@@ -18,10 +18,11 @@ from duolog_protocol.errors import ConfigError, Error
 from duolog_runtime.config import is_loopback, load_config, require
 from duolog_runtime.files import replace_durably
 from duolog_runtime.logs import DaemonLogs, Logger
+from duolog_runtime.problems import Problems
 from duolog_runtime.properties import HIDDEN
-from kbroker.config import BrokerConfig
+from kbroker.config import BrokerConfig, listener_security
 from kbroker.settings.kafka_config import NO_CONTROLLER_NODES, KafkaSettings
-from kbroker.settings.security_config import split
+from kbroker.settings.security_config import KafkaSecrets, split
 from kbroker.storage.reserve import release_if_full
 from zkserver.__main__ import serve as serve_zkserver
 from zkserver.config import ServerConfig
@@ -50,7 +51,7 @@ class Node:
     ) -> None:
         """Raises the errors of `load_config`."""
         settings.fields.setdefault("zookeeper", _OWN)
-        broker = settings.load(flags, environ)
+        broker = settings.load(flags, environ, opens_stores=True)
         roles = {*split(settings.given.get("process.roles", ""))}
         if broker.zookeeper == _OWN and roles == {"broker"}:
             broker = replace(broker, zookeeper=_zkservers_of_voters(settings.given, environ))
@@ -76,8 +77,10 @@ class Node:
             require(os.path.isdir(zk.data_directory), "data", broker.data, rule)
         self.broker = replace(broker, zookeeper_connection_timeout_ms=_QUORUM_WAIT_MS)
         identity = os.path.join(zk.data_directory, "broker-identity")
-        # Voters with a plain controller listener and no ACLs are open in Kafka too.
-        may_be_open = zk.servers and broker.kafka_secrets and not settings.stores_secrets(broker)
+        # Voters whose plain controller listener admits strangers are open in Kafka too.
+        is_plain = all(each.protocol == "PLAINTEXT" for each in listener_security(broker).values())
+        is_as_kafka = broker.kafka_secrets or is_plain
+        may_be_open = zk.servers and is_as_kafka and not settings.stores_secrets(broker)
         if (settings.is_secured(broker) and not may_be_open) or os.path.exists(identity):
             self._protect(zk, identity)
         elif settings.is_secured(broker):
@@ -85,8 +88,6 @@ class Node:
 
     def _admit_only_own_broker(self, zk: ServerConfig, core: CoreConfig) -> None:
         """Close the client port of a voter, because the brokers have no common identity."""
-        secrets = self.broker.kafka_secrets
-        assert secrets is not None
         if not zk.peer_tls_certificate_file:
             self._open_doors.append(
                 "the port of the voters needs no login: set ZKSERVER_PEER_TLS_* as `duolog "
@@ -100,16 +101,27 @@ class Node:
                 "zookeeper.digest.file, or give zkserver no address and port"
             )
             return
+        secrets = self.broker.kafka_secrets or KafkaSecrets()
         login = secrets.zookeeper_login = "kbroker", os.urandom(24).hex()
+        self.broker = replace(self.broker, kafka_secrets=secrets)
         self.zk = replace(zk, jaas_users=(login,), enforce_auth_schemes=("sasl",)), core
 
     def _protect(self, zk: ServerConfig, identity: str) -> None:
         """Close the znodes, which contain users and ACLs, to everybody but the brokers."""
         if zk.servers:
-            rule = "is required between secured nodes; `duolog secure` creates the settings"
-            has_tls = bool(zk.peer_tls_certificate_file)
-            require(has_tls, "ZKSERVER_PEER_TLS_CERTIFICATE_FILE", "", rule)
-            require(self.broker.zookeeper_set_acl, "zookeeper.set.acl", False, rule)
+            problems, has_tls = Problems(), bool(zk.peer_tls_certificate_file)
+            rule = (
+                "is required between secured nodes: run `duolog secure DIR`, and set it to "
+                "DIR/zkserver/peer-keystore.pem and ZKSERVER_PEER_TLS_CA_FILE to "
+                "DIR/zkserver/peer-ca.pem"
+            )
+            problems.require(has_tls, "ZKSERVER_PEER_TLS_CERTIFICATE_FILE", "", rule)
+            rule = (
+                "must be true between secured nodes, and zookeeper.digest.file must name a file "
+                "with the same line USER:PASSWORD on each node"
+            )
+            problems.require(self.broker.zookeeper_set_acl, "zookeeper.set.acl", False, rule)
+            problems.check()
         os.makedirs(zk.data_directory, exist_ok=True)
         os.chmod(zk.data_directory, 0o700)
         if self.broker.zookeeper_set_acl:

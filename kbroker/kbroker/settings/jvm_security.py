@@ -20,7 +20,11 @@ _OF_CLIENTS: Final = (
     "javax.net.ssl.keystore",
     "org.apache.kafka.sasl.oauthbearer.allowed.files",
 )
-_OFF: Final = {("zookeeper.sasl.client", "false"), ("zookeeper.sasl.enabled", "false")}
+_HONOURED: Final = {
+    ("zookeeper.sasl.client", "true"),
+    ("zookeeper.sasl.client", "false"),
+    ("zookeeper.sasl.enabled", "false"),
+}
 
 
 def check_jvm_options(config: BrokerConfig, jvm: Mapping[str, str]) -> None:
@@ -41,8 +45,8 @@ def check_jvm_options(config: BrokerConfig, jvm: Mapping[str, str]) -> None:
             problems.require(not _trusts_the_system(config), shown, HIDDEN, rule)
         elif not name.startswith((FILE_SETTING, *_OF_CLIENTS)):
             rule = "is an option of the JVM that may protect the broker: use kbroker's settings"
-            is_off = (name, value.lower()) in _OFF
-            problems.require(is_off or not may_protect(name), shown, HIDDEN, rule)
+            is_honoured = (name, value.lower()) in _HONOURED
+            problems.require(is_honoured or not may_protect(name), shown, HIDDEN, rule)
     problems.check()
 
 

@@ -56,6 +56,8 @@ _OF_LISTENER: Final = (
     r"listener\.name\.(.+?)(?:\.(plain|oauthbearer|scram[._-]sha[._-]\d+)(?!\.sasl\.enabled))?"
     r"\.((?:ssl|sasl)\.(?!ssl\.|sasl\.|plain|scram|oauthbearer\.sasl\.|host\.|[a-z]+\.ssl\.).+)"
 )
+_OF_OTHERS: Final = r"(kafka\.)?rest\..+|clusters\.\d+\..+"
+"""Settings of the REST proxy and of kafka-ui, whose variables also begin with KAFKA_."""
 _UNSET: Final = {
     ("broker.id", "-1"),
     ("sasl.mechanism.inter.broker.protocol", ""),
@@ -107,7 +109,7 @@ class KafkaSettings:
         is_redundant = name == "security.protocol" and value.upper() in self._used_protocols()
         if name == FILE_SETTING or name.startswith(SCRAM_USER):
             self.has_jaas = True
-        elif (name, value.upper()) in _UNSET or is_redundant:
+        elif (name, value.upper()) in _UNSET or is_redundant or re.fullmatch(_OF_OTHERS, name):
             self.without_effect.append(name)
         elif re.fullmatch(_SECRET, name):
             self._secrets.stores["", name] = value
@@ -197,8 +199,13 @@ class KafkaSettings:
             if _is_remote(listeners):
                 fields.setdefault("insecure", "true")
 
-    def load(self, flags: Sequence[str], environ: Mapping[str, str]) -> BrokerConfig:
-        """Return the configuration. Raises as `load_config` does, with all problems at once."""
+    def load(
+        self, flags: Sequence[str], environ: Mapping[str, str], *, opens_stores: bool = False
+    ) -> BrokerConfig:
+        """Return the configuration. Raises as `load_config` does, with all problems at once.
+
+        Without `opens_stores`, the keystores are opened only if there are other problems.
+        """
         problems, jvm = self._problems, jvm_properties(environ)
         jaas = self._read_jaas(jvm)
         config = None
@@ -214,7 +221,8 @@ class KafkaSettings:
                 self._add_users(config, jaas, jvm)
             with problems:
                 check_jvm_options(config, jvm)
-            self._check_stores(config)
+            if opens_stores or problems.errors:
+                self._check_stores(config)
         problems.check(lambda field: self._written.get(field_of(field), field))
         assert config is not None
         return config
@@ -255,21 +263,38 @@ class KafkaSettings:
             for mechanism in MECHANISMS[1:3] if name.startswith(SCRAM_USER) else ():
                 user = name.removeprefix(SCRAM_USER)
                 self._secrets.add_scram_user(listeners, mechanism, user, password)
-        uses_client = "zookeeper.connect" in self.given and "zookeeper.sasl.client" not in jvm
+        is_off = jvm.get("zookeeper.sasl.client", "").lower() == "false"
+        uses_client = "zookeeper.connect" in self.given and not is_off
         jaas = jaas or jaas_users.JaasFile("", {})
         jaas_users.add_users(config, self._inline, jaas, self._secrets, uses_client=uses_client)
 
     def _check_stores(self, config: BrokerConfig) -> None:
-        """Report unusable stores together with other problems; else the broker reports them."""
+        """Report unusable stores under the names that the user wrote."""
         for listener in listener_security(config).values():
-            if listener.has_tls and self._problems.errors:
-                from duolog_runtime.tls_context import server_tls_context
+            if not listener.has_tls:
+                continue
+            from duolog_runtime.tls_context import dialling_tls_context, server_tls_context
 
-                from .security_files import tls_files
+            from .security_files import tls_files
 
-                with self._problems:
-                    if (files := tls_files(config.kafka_secrets, listener)).has_identity:
-                        server_tls_context(files)
+            files, found = tls_files(config.kafka_secrets, listener), Problems()
+            with found:
+                if files.has_identity:
+                    server_tls_context(files)
+            with found:
+                if files.has_authorities and listener.name == config.inter_broker_listener():
+                    dialling_tls_context(files, check_hostname=False)
+            for each in found.errors:
+                name, rule = self._name_at(listener, each.field), each.rule
+                if self.given and "the password of its key" in rule:
+                    rule += f": check {self._name_at(listener, 'ssl_key_password')}"
+                self._problems.add(ConfigError(name, each.value, rule))
+
+    def _name_at(self, listener: ListenerSecurity, field: str) -> str:
+        """Return the name of the setting from which a listener has the value of a field."""
+        own = field_of(f"listener.name.{listener.name.lower().replace('-', '_')}.{field}")
+        usual = field.replace("_", ".") if self.given else field
+        return self._written.get(own) or self._written.get(field, usual)
 
     def _loaded(
         self, kind: type[BrokerConfig], flags: Sequence[str], environ: Mapping[str, str]
@@ -328,7 +353,8 @@ class KafkaSettings:
     def protects_controllers(self, config: BrokerConfig) -> bool:
         """Return whether Kafka would refuse a stranger who reaches a controller's listener."""
         used = self._controller_protocols(config)
-        return bool(config.authorizer_class_name) or not used <= {"PLAINTEXT"}
+        admits_all = "User:ANONYMOUS" in split(config.super_users, ";")
+        return bool(config.authorizer_class_name and not admits_all) or not used <= {"PLAINTEXT"}
 
     def _controller_protocols(self, config: BrokerConfig) -> set[str]:
         pairs = split(config.listener_security_protocol_map.upper().replace(" ", ""))

@@ -116,7 +116,8 @@ def test_the_settings_of_one_listener_apply(tmp_path):
         "ssl.keystore.location=k ssl.truststore.location=t "
         "listener.name.a.b.ssl.client.auth=required"
     )
-    assert listener_security(node_of(text, tmp_path).broker)["A_B"].authenticates
+    config = KafkaSettings(pairs(text)).load(["--data", str(tmp_path)], {})
+    assert listener_security(config)["A_B"].authenticates
 
 
 SASL = pairs(

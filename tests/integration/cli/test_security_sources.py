@@ -147,8 +147,44 @@ def test_a_node_that_is_only_a_controller_gets_the_remedy(tmp_path, more):
 
 def test_voters_with_scram_need_a_protected_ensemble(tmp_path):
     text = f"{THREE} listeners=SASL_PLAINTEXT://localhost:9 sasl.enabled.mechanisms=SCRAM-SHA-256"
-    with pytest.raises(ConfigError, match="PEER_TLS"):
+    remedy = r"(?s)peer-keystore.pem.*PEER_TLS_CA_FILE.*zookeeper.set.acl.*zookeeper.digest.file"
+    with pytest.raises(ConfigError, match=remedy):
         node_of(text, tmp_path)
+
+
+def test_voters_whose_controllers_admit_everybody_in_kafka_start_with_a_closed_port(tmp_path):
+    text = f"{THREE} authorizer.class.name=StandardAuthorizer super.users=User:a"
+    node = node_of(f"{text};User:ANONYMOUS", tmp_path)
+    assert node.zk[0].requires_authentication
+    assert node.zk[0].jaas_users == (node.broker.kafka_secrets.zookeeper_login,)
+    secured = "controller.listener.names=C listener.security.protocol.map=C:SSL,PLAINTEXT:PLAINTEXT"
+    for refused in (text, f"{text};User:ANONYMOUS {secured}"):
+        with pytest.raises(ConfigError, match="PEER_TLS"):
+            node_of(refused, tmp_path)
+
+
+@pytest.mark.parametrize("prefix", ["", "listener.name.ssl."])
+def test_unusable_stores_are_all_named_as_written_before_a_server_starts(tmp_path, prefix):
+    stores = [f"{prefix}ssl.{each}store.location" for each in ("key", "trust")]
+    text = "listeners=SSL://localhost:1 " + " ".join(f"{each}=missing" for each in stores)
+    with pytest.raises(ConfigError) as refused:
+        node_of(text, tmp_path)
+    assert [each.field for each in refused.value.errors] == stores
+
+
+def test_the_variables_of_the_rest_proxy_and_of_kafka_ui_have_no_effect():
+    given = pairs("rest.listeners=http://0.0.0.0:1 clusters.0.properties.security.protocol=SSL")
+    settings = KafkaSettings(given)
+    assert settings.load(FLAGS, {}) == KafkaSettings({}).load(FLAGS, {})
+    assert settings.without_effect == [*given]
+
+
+@pytest.mark.parametrize(("value", "login"), [("true", ("a", "1")), ("false", None)])
+def test_an_option_decides_whether_the_broker_logs_in_to_zkserver(tmp_path, value, login):
+    environ = options(tmp_path, CLIENT.replace("KafkaClient", "Client"))
+    environ["EXTRA_ARGS"] = f"-Dzookeeper.sasl.client={value}"
+    config = KafkaSettings({"zookeeper.connect": "localhost:1"}).load(FLAGS, environ)
+    assert config.kafka_secrets.zookeeper_login == login
 
 
 def test_voters_that_flags_secure_need_a_protected_ensemble(tmp_path):

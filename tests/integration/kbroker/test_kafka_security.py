@@ -72,6 +72,12 @@ async def test_who_can_act_as_a_broker_and_the_warnings_of_the_start(given, brok
     assert all(each.kwargs["advice"] for each in log.warning.call_args_list)
 
 
+async def test_a_login_for_another_mechanism_than_that_of_the_brokers_gets_its_remedy():
+    log, given = Mock(), SASL | {JAAS: WITH_LOGIN[JAAS]}
+    Gate(KafkaSettings(given).load(["--data", "/unused"], {}), Mock(), Mock(), log).on_loaded()
+    assert "sasl.mechanism.inter.broker.protocol" in log.warning.call_args.kwargs["advice"]
+
+
 def recorded_logs():
     log = Mock()
     log.bind.return_value = log

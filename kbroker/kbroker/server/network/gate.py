@@ -153,6 +153,8 @@ class Gate:
         has_certificate = not listener.mechanisms and listener.ssl_client_auth != "none"
         if listener.mechanisms and not login:
             advice = "set username and password in JAAS, or sasl.inter.broker.user"
+            if config.sasl_mechanism_inter_broker_protocol not in listener.mechanisms:
+                advice = f"set sasl.mechanism.inter.broker.protocol to an enabled one; {advice}"
         elif self.rules.acls is not None and not config.allow_everyone_if_no_acl_found:
             if has_certificate and not self.rules.super_users:
                 advice = "add the principals of the brokers' certificates to super.users"
