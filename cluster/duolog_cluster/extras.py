@@ -10,7 +10,7 @@ from typing import Final
 from duolog_protocol.errors import Error
 
 _MODULES: Final = (
-    *("aiohttp", "avro", "fastavro", "jsonschema", "grpc_tools"),
+    *("aiohttp", "fastavro", "jsonschema", "regress", "grpc_tools"),
     *("google", "google.protobuf", "google.type"),
 )
 

@@ -23,8 +23,8 @@ class Schemas:
         self._known = self._known or await self._registry.state(self._brokers)
         return self._known
 
-    async def with_id(self, schema_id: int) -> Json:
-        """Return the first version with an id. Raises RegistryError."""
+    async def with_id(self, schema_id: int | str) -> Json:
+        """Return the first version with an id or guid. Raises RegistryError."""
         return (await self.state()).with_id(schema_id)[0]
 
     async def version(self, subject: str, number: int) -> Json:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from duolog import AuthorizationError
 from duolog_cluster.operations.record_lines import as_text
 from duolog_protocol.batches.record_decoding import Record
-from duolog_registry.serde import Decoded, Serde
+from duolog_registry.serde import Decoded, Framed, Serde, framed
 
 from .child import Child
 from .rendering import Shown, shown_of
@@ -20,6 +20,7 @@ from .rendering import Shown, shown_of
 OFFSETS_TOPIC: Final = "__consumer_offsets"
 _GROUP: Final = 1000
 """Number of records that are decoded and filtered together."""
+_Decodings = dict[Framed | None, Decoded]
 _FILTER_SECONDS: Final = 2
 _PUNCTUATION: Final = re.compile(r" ?([{}\[\],:]) ?")
 _WORDS: Final = re.compile(r"[^\s{}\[\],:]+")
@@ -94,6 +95,14 @@ def _compact(text: str) -> str:
     return _PUNCTUATION.sub(r"\1", " ".join(text.split()))
 
 
+def _key_of(record: Record) -> Framed | None:
+    return framed(record.key, record.headers, is_key=True)
+
+
+def _value_of(record: Record) -> Framed | None:
+    return framed(record.value, record.headers)
+
+
 class Selection:
     """Applies a view."""
 
@@ -113,29 +122,27 @@ class Selection:
                 found = await self._evaluated(found)
             yield found
 
-    async def _decoded(self, records: Sequence[tuple[Record, str]]) -> dict[bytes, Decoded]:
+    async def _decoded(self, records: Sequence[tuple[Record, str]]) -> _Decodings:
         if _NO_SCHEMAS in self.notes or records[0][0].topic == OFFSETS_TOPIC:
             return {}
-        keys = [each.key for each, _ in records if self.view.key_style == "auto"]
-        values = [each.value for each, _ in records if self.view.value_style == "auto"]
+        keys = [_key_of(each) for each, _ in records if self.view.key_style == "auto"]
+        values = [_value_of(each) for each, _ in records if self.view.value_style == "auto"]
         try:
             return await self._serde.decode(keys + values)
         except AuthorizationError:
             self.notes[_NO_SCHEMAS] = None
             return {}
 
-    def _searched(
-        self, records: Sequence[tuple[Record, str]], decoded: dict[bytes, Decoded]
-    ) -> list[Found]:
+    def _searched(self, records: Sequence[tuple[Record, str]], decoded: _Decodings) -> list[Found]:
         if self._search and {self.view.key_style, self.view.value_style} <= {"auto", "text"}:
             records = [each for each in records if self._search.may_match(each[0])]
         found = (self._found(record, state, decoded) for record, state in records)
         return list(filter(self._search.matches, found) if self._search else found)
 
-    def _found(self, record: Record, state: str, decoded: dict[bytes, Decoded]) -> Found:
+    def _found(self, record: Record, state: str, decoded: _Decodings) -> Found:
         key_style, value_style = self.view.key_style, self.view.value_style
-        key = shown_of(record.key, key_style, decoded.get(record.key or b""), is_key=True)
-        value = shown_of(record.value, value_style, decoded.get(record.value or b""))
+        key = shown_of(record.key, key_style, decoded.get(_key_of(record)), is_key=True)
+        value = shown_of(record.value, value_style, decoded.get(_value_of(record)))
         if record.topic == OFFSETS_TOPIC:
             from duolog_cluster.operations.offsets_topic import texts_of
 

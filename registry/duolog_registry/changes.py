@@ -21,6 +21,7 @@ _SETTINGS: Final = {
     "normalize": bool,
     "alias": str,
     "compatibilityGroup": str,
+    "validateNewSchemas": bool,
 }
 
 
@@ -80,16 +81,26 @@ def _deletion(state: State, versions: list[Json], permanent: bool) -> list[Recor
 
 
 def set_config(state: State, subject: str | None, body: Json) -> tuple[list[Record], Json]:
-    """Change the given settings and keep the others."""
+    """Change the given settings and keep the others.
+
+    Clients write back all that they have read: `compatibilityLevel`, which Confluent's registry
+    ignores too, and unsupported settings that it has stored.
+    """
     check_writable(state, subject)
-    given = {n: v for n, v in body.items() if v or (v is not None and n in _SETTINGS)}
+    current = state.config(subject)
+    given = {
+        name: value
+        for name, value in body.items()
+        if (value is not None if name in _SETTINGS else value and value != current.get(name))
+        and name != "compatibilityLevel"
+    }
     for name, value in given.items():
         if type(value) is not _SETTINGS.get(name):
             known = ", ".join(f"{n} ({kind.__name__})" for n, kind in _SETTINGS.items())
             text = f"The setting {name!r} is unsupported or has a wrong type; use {known}"
             raise RegistryError(Code.INVALID_REQUEST, text)
     stored = {"subject": subject, **state.configs.get(subject, {}), **given}
-    if "compatibility" in given or not given:
+    if "compatibility" in given or not (given or body.get("compatibilityLevel")):
         level = stored.pop("compatibility", "").upper()
         if level not in LEVELS:
             text = f"Invalid compatibility level {level!r}; use one of {', '.join(LEVELS)}"

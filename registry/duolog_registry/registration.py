@@ -32,7 +32,10 @@ class Registrar:
         self._digests: dict[tuple[Schema, bool], bytes | None] = {}
 
     async def candidate(self, state: State, body: Json, normalize: bool) -> Json:
-        """Check the schema of a request, and return it in the stored form."""
+        """Check the schema of a request, and return it in the stored form.
+
+        An empty `metadata` or `ruleSet` stays, because only an absent one is inherited.
+        """
         text, kind = body.get("schema"), type_of(body)
         if not isinstance(text, str) or not text.strip():
             raise _invalid("the field `schema` must be a string that is not empty")
@@ -47,24 +50,38 @@ class Registrar:
         for name in _CONTRACT:
             if not isinstance(body.get(name), dict | None):
                 raise _invalid(f"`{name}` must be an object")
-            if parts := {key: value for key, value in (body.get(name) or {}).items() if value}:
-                entry[name] = parts
+            if body.get(name) is not None:
+                entry[name] = _parts(body[name])
         schema = await schema_of(state, {**entry, "schema": text})
         return {**entry, "schema": await self._worker.call("text", schema, normalize)}
 
     async def find(
         self, state: State, versions: list[Json], entry: Json, normalize: bool
     ) -> Json | None:
-        """Return the latest of `versions` that has the schema of a candidate."""
+        """Return the latest of `versions` that has the schema of a candidate.
+
+        If none has the same references, an Avro schema without references also finds a version
+        whose inlined text it is.
+        """
         digest = await self._worker.call("digest", await schema_of(state, entry), normalize)
-        for each in reversed(versions):
-            if (
-                (type_of(each), _targets(each)) == (type_of(entry), _targets(entry))
-                and all(entry.get(name) in (None, each.get(name)) for name in _CONTRACT)
-                and digest == await self._stored_digest(state, each, normalize)
-            ):
+        alike = [each for each in reversed(versions) if type_of(each) == type_of(entry)]
+        ordered = [each for each in alike if _targets(each) == _targets(entry)]
+        if type_of(entry) == "AVRO" and not _targets(entry):
+            ordered += filter(_targets, alike)
+        for each in ordered:
+            if all(
+                entry[name] == _parts(each.get(name)) for name in _CONTRACT if name in entry
+            ) and digest == await self._stored_digest(state, each, normalize):
                 return each
         return None
+
+    async def check_new(self, state: State, subject: str, entry: Json) -> None:
+        """Refuse the mistakes that only stored and imported schemas may have."""
+        if state.config(subject).get("validateNewSchemas", True):
+            flaws = await self._worker.call("flaws", await schema_of(state, entry))
+            if flaws and not await self.find(state, state.versions(subject), _bare(entry), False):
+                remedy = 'correct it, or set "validateNewSchemas": false with PUT /config'
+                raise _invalid(f"{'; '.join(flaws)}; {remedy}")
 
     async def _stored_digest(self, state: State, entry: Json, normalize: bool) -> bytes | None:
         with contextlib.suppress(RegistryError):  # another registry may have been more lenient
@@ -108,9 +125,16 @@ class Registrar:
     ) -> tuple[list[Record], Json]:
         """Return the records of a new version, if one is needed, and that version."""
         schema_id, version = _number(body, "id"), _number(body, "version")
-        entry = await self.candidate(state, body, normalize)
         live, stored = state.versions(subject), state.versions(subject, deleted=True)
+        inherited = {n: v[n] for v in live[-1:] for n in _CONTRACT if v.get(n)}
+        if live and not body.get("schema") and any(body.get(n) is not None for n in _CONTRACT):
+            body = body | {n: live[-1].get(n) for n in ("schema", "schemaType", "references")}
+        entry = await self.candidate(state, body, normalize)
         same = await self.find(state, live, entry, normalize)
+        is_removing = any(entry.get(name) == {} and _parts(inherited[name]) for name in inherited)
+        if same and is_removing and not schema_id:
+            # An older version without rules does not take them from the latest one.
+            same = None if await self.find(state, live[-1:], _bare(entry), normalize) else same
         if same and schema_id in (0, same["id"]) and version in (0, same["version"]):
             return [], same
         check_writable(state, subject)
@@ -124,7 +148,8 @@ class Registrar:
         else:
             if version not in (0, following):
                 raise _invalid(f"the next version is {following}, not {version}")
-            entry = {n: v[n] for v in live[-1:] for n in _CONTRACT if v.get(n)} | entry
+            await self.check_new(state, subject, entry)
+            entry = inherited | entry
             if problems := await self.problems(state, subject, live, entry):
                 level = state.config(subject)["compatibilityLevel"]
                 raise RegistryError(
@@ -136,7 +161,7 @@ class Registrar:
             if max(schema_id, following) > MAX_NUMBER:
                 raise RegistryError(Code.NOT_PERMITTED, f"Ids and versions end at {MAX_NUMBER}")
         place = {"subject": subject, "version": version or following, "id": schema_id}
-        entry = {**place, **entry, "deleted": False}
+        entry = {**place, **{n: v for n, v in entry.items() if v}, "deleted": False}
         is_replacing = any(each["version"] == version for each in stored)
         kept = [state.highest_id_record()] if is_replacing else []
         return [*kept, (schema_key(entry), entry)], entry
@@ -145,7 +170,8 @@ class Registrar:
         self, state: State, entry: Json, schema_id: int, version: int, live: list[Json]
     ) -> None:
         owners = list(state.uses.get(schema_id, {}).values())
-        if owners and not await self.find(state, owners, entry, False):
+        alike = [each for each in owners if _targets(each) == _targets(entry)]
+        if owners and not await self.find(state, alike, entry, False):
             raise RegistryError(Code.NOT_PERMITTED, f"Id {schema_id} belongs to another schema")
         if any(each["version"] == version and each["id"] != schema_id for each in live):
             raise RegistryError(Code.NOT_PERMITTED, f"Version {version} has another id")
@@ -166,6 +192,15 @@ def _references(state: State, given: Any) -> list[Json]:
             case _:
                 raise _invalid("each reference needs a name, a subject and a version")
     return found
+
+
+def _parts(contract: Json | None) -> Json:
+    """Return a `metadata` or `ruleSet` without its empty members."""
+    return {key: value for key, value in (contract or {}).items() if value}
+
+
+def _bare(entry: Json) -> Json:
+    return {name: value for name, value in entry.items() if name not in _CONTRACT}
 
 
 def _targets(entry: Json) -> set[tuple[str, str, int]]:

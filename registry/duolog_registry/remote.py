@@ -36,8 +36,9 @@ class _Remote:
     def __init__(self, session: aiohttp.ClientSession, url: str, shown: str) -> None:
         self._session, self._url, self._shown = session, url, shown
 
-    async def with_id(self, schema_id: int) -> Json:
-        return await self._get(f"/schemas/ids/{schema_id}")
+    async def with_id(self, schema_id: int | str) -> Json:
+        kind = "ids" if isinstance(schema_id, int) else "guids"
+        return await self._get(f"/schemas/{kind}/{schema_id}")
 
     async def version(self, subject: str, number: int) -> Json:
         which = "latest" if number == -1 else f"{number}?deleted=true"

@@ -122,7 +122,7 @@ class Api:
         names = ("subject", "version", "id", "schemaType", "references", "metadata", "ruleSet")
         found = {name: entry[name] for name in (*names, "schema", "deleted") if entry.get(name)}
         style = request.query.get("format")
-        if request.method == "POST" and is_base64((await body_of(request))["schema"]):
+        if request.method == "POST" and is_base64((await body_of(request)).get("schema") or ""):
             style = "serialized"  # confluent-kafka caches this answer for its deserializers
         if style and type_of(entry) != "JSON":
             text = await self._worker.call("formatted", await schema_of(state, entry), style)
@@ -211,6 +211,7 @@ class Api:
             if not versions and wanted != -1:
                 raise RegistryError(Code.VERSION_NOT_FOUND, f"Version {wanted} not found.")
         entry = await self._registrar.candidate(state, await body_of(request), False)
+        await self._registrar.check_new(state, subject, entry)
         problems = await self._registrar.problems(state, subject, versions, entry)
         details = {"messages": problems} if flag(request, "verbose") else {}
         return {"is_compatible": not problems, **details}
@@ -282,9 +283,7 @@ def _entry(request: web.Request, state: State) -> Json:
     if "subject" in path:
         deleted = flag(request, "deleted")
         return state.version(_subject(request, state), _version(request), deleted=deleted)
-    if "guid" in path and path["guid"] not in state.ids:
-        raise RegistryError(Code.SCHEMA_NOT_FOUND, f"Schema {path['guid']} not found")
-    return state.with_id(state.ids[path["guid"]] if "guid" in path else int(path["id"]))[0]
+    return state.with_id(path["guid"].lower() if "guid" in path else int(path["id"]))[0]
 
 
 def _normalizes(request: web.Request, state: State) -> bool:

@@ -1,32 +1,67 @@
-"""Converts between JSON and Confluent's wire format: a zero byte, the schema's id, the data."""
+"""Converts between JSON and Confluent's wire format.
+
+A key or value begins with a zero byte and the schema's id. Instead, a header can contain that
+prefix, or the byte 1 and the schema's guid. Protobuf's message indexes follow the id or guid.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple, Protocol
+import uuid
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple, Protocol
 
 from .errors import Code, RegistryError
 from .schemas import Json, Schema, resolve
 from .worker import Worker
 
+_PREFIX_BYTES: Final = {b"\0": 5, b"\1": 17}
+"""By the first byte."""
+
 
 class Source(Protocol):
     """Finds schemas. Its methods raise RegistryError."""
 
-    async def with_id(self, schema_id: int) -> Json:
-        """Return the schema with an id."""
+    async def with_id(self, schema_id: int | str) -> Json:
+        """Return the schema with an id, or with a guid."""
 
     async def version(self, subject: str, number: int) -> Json:
         """Return a version, even a soft-deleted one; -1 means the latest that is not deleted."""
 
 
+class Framed(NamedTuple):
+    """A key or value that names a schema."""
+
+    schema_id: int | str
+    """An id or a guid."""
+    data: bytes
+
+
 class Decoded(NamedTuple):
     """The JSON of a key or value, or the reason for which there is none."""
 
-    schema_id: int
+    schema_id: int | None
+    """None if the source does not know the id of a guid."""
     type: str
     text: str | None
     problem: str | None
+
+
+def framed(
+    data: bytes | None, headers: Sequence[tuple[str, bytes | None]], *, is_key: bool = False
+) -> Framed | None:
+    """Return a key or value with the schema that it names, or None if it names none."""
+    if data is None:
+        return None
+    wanted = "__key_schema_id" if is_key else "__value_schema_id"
+    for name, header in reversed(headers):
+        size = _PREFIX_BYTES.get(header[:1]) if name == wanted and header else None
+        if header and size and len(header) >= size:
+            code = header[1:size]
+            schema_id = str(uuid.UUID(bytes=code)) if header[0] else int.from_bytes(code)
+            return Framed(schema_id, header[size:] + data)
+    if len(data) >= 5 and data[0] == 0:
+        return Framed(int.from_bytes(data[1:5]), data[5:])
+    return None
 
 
 class Serde:
@@ -34,34 +69,34 @@ class Serde:
 
     def __init__(self, source: Source, worker: Worker) -> None:
         self._source, self._worker = source, worker
-        self._schemas: dict[int, Schema] = {}
+        self._schemas: dict[int | str, tuple[int | None, Schema]] = {}
         self._latest: dict[str, int] = {}
 
-    async def _schema(self, schema_id: int) -> Schema:
+    async def _schema(self, schema_id: int | str) -> tuple[int | None, Schema]:
         if schema_id not in self._schemas:
             entry = await self._source.with_id(schema_id)
-            self._schemas[schema_id] = await resolve(entry, self._source.version)
+            number = schema_id if isinstance(schema_id, int) else entry.get("id")
+            self._schemas[schema_id] = number, await resolve(entry, self._source.version)
         return self._schemas[schema_id]
 
-    async def decode(self, values: Sequence[bytes | None]) -> dict[bytes, Decoded]:
-        """Decode those of `values` that begin as the wire format does."""
-        by_id: dict[int, list[bytes]] = {}
-        for each in values:
-            if each and each[0] == 0 and len(each) >= 5:
-                by_id.setdefault(int.from_bytes(each[1:5]), []).append(each)
-        found = {}
-        for schema_id, part in by_id.items():
-            kind = ""
+    async def decode(self, parts: Iterable[Framed | None]) -> dict[Framed | None, Decoded]:
+        """Decode the results of `framed`. The answer has no entry for None."""
+        by_id: dict[int | str, list[Framed]] = {}
+        for each in filter(None, parts):
+            by_id.setdefault(each.schema_id, []).append(each)
+        found: dict[Framed | None, Decoded] = {}
+        for schema_id, group in by_id.items():
+            number, kind = schema_id if isinstance(schema_id, int) else None, ""
             try:
-                schema = await self._schema(schema_id)
+                number, schema = await self._schema(schema_id)
                 kind = schema.type
-                results = await self._worker.call("decode", schema, [each[5:] for each in part])
+                results = await self._worker.call("decode", schema, [each.data for each in group])
             except RegistryError as error:
                 if error.error_code not in (Code.SCHEMA_NOT_FOUND, Code.INVALID_SCHEMA):
                     raise
-                results = [(None, str(error))] * len(part)
-            for each, (text, problem) in zip(part, results, strict=True):
-                found[each] = Decoded(schema_id, kind, text, problem)
+                results = [(None, str(error))] * len(group)
+            for each, (text, problem) in zip(group, results, strict=True):
+                found[each] = Decoded(number, kind, text, problem)
         return found
 
     async def encode(self, subject: str, text: str, message: str = "") -> bytes:
@@ -72,5 +107,6 @@ class Serde:
         if subject not in self._latest:
             self._latest[subject] = (await self._source.version(subject, -1))["id"]
         schema_id = self._latest[subject]
-        data = await self._worker.call("encode", await self._schema(schema_id), text, message)
+        _, schema = await self._schema(schema_id)
+        data = await self._worker.call("encode", schema, text, message)
         return b"".join([b"\0", schema_id.to_bytes(4), data])

@@ -116,11 +116,12 @@ class State:
                 return each
         raise RegistryError(Code.VERSION_NOT_FOUND, f"Version {number} not found.")
 
-    def with_id(self, schema_id: int) -> list[Json]:
-        """Return the versions that have an id, also soft-deleted ones. Raises RegistryError."""
-        if schema_id not in self.uses:
+    def with_id(self, schema_id: int | str) -> list[Json]:
+        """Return the versions with an id or guid, also soft-deleted ones. Raises RegistryError."""
+        number = self.ids.get(schema_id) if isinstance(schema_id, str) else schema_id
+        if number is None or number not in self.uses:
             raise RegistryError(Code.SCHEMA_NOT_FOUND, f"Schema {schema_id} not found")
-        return list(self.uses[schema_id].values())
+        return list(self.uses[number].values())
 
     def referrers(self, targets: list[Json], *, deleted: bool = False) -> list[Json]:
         """Return the other versions that refer to one of `targets`."""

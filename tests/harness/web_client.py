@@ -5,9 +5,11 @@ import json
 from contextlib import AsyncExitStack, closing, contextmanager
 from functools import partialmethod
 from http.client import HTTPConnection
+from importlib import import_module
 
 from duolog_cluster.cli.servers import console
 from duolog_cluster.testing.server_thread import ServerThread
+from duolog_registry.schemas import Schema
 
 
 class Http:
@@ -49,6 +51,13 @@ def record(name="Order", /, **fields):
         dict(zip(("name", "type", "default"), (n, *p), strict=False)) for n, p in parts.items()
     ]
     return {"type": "record", "name": name, "fields": listed}
+
+
+def parsed(kind, schema, **imports):
+    """Parse a schema in this process. `imports` has the texts of its references."""
+    text = schema if isinstance(schema, str) else json.dumps(schema)
+    module = import_module(f"duolog_registry.formats.{kind}_schema")
+    return module.Parsed(Schema(kind.upper(), text, tuple(imports.items())))
 
 
 @contextmanager

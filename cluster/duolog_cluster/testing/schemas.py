@@ -14,7 +14,7 @@ from duolog_protocol.errors import ConfigError, Error
 from duolog_registry.brokers import Brokers
 from duolog_registry.errors import Code, RegistryError
 from duolog_registry.schemas import Json
-from duolog_registry.serde import Serde
+from duolog_registry.serde import Serde, framed
 from duolog_registry.state import State
 from duolog_registry.store import Store
 from duolog_registry.worker import Worker
@@ -24,7 +24,7 @@ class _Source:
     def __init__(self, state: State) -> None:
         self._state = state
 
-    async def with_id(self, schema_id: int) -> Json:
+    async def with_id(self, schema_id: int | str) -> Json:
         return self._state.with_id(schema_id)[0]
 
     async def version(self, subject: str, number: int) -> Json:
@@ -59,21 +59,18 @@ class Schemas:
 
     async def decode(self, records: Sequence[ConsumerRecord]) -> list[ConsumerRecord]:
         """Decode the values, and the keys that have a schema."""
-        parts = [part for each in records for part in (each.key, each.value)]
-        found = await (await self._serde()).decode(parts)
-        values = {data: json.loads(each.text) for data, each in found.items() if each.text}
-        for each in records:
-            if each.value is not None and each.value not in values:
-                problem = (
-                    found[each.value].problem if each.value in found else "it has no schema id"
-                )
+        keys = [framed(each.key, each.headers, is_key=True) for each in records]
+        values = [framed(each.value, each.headers) for each in records]
+        found = await (await self._serde()).decode(keys + values)
+        loaded = {part: json.loads(each.text) for part, each in found.items() if each.text}
+        for each, value in zip(records, values, strict=True):
+            if each.value is not None and value not in loaded:
+                problem = found[value].problem if value else "it has no schema id"
                 place = f"offset {each.offset} of {each.topic}-{each.partition}"
                 raise Error(f"the value at {place} cannot be decoded: {problem}")
         return [
-            each._replace(
-                key=values.get(each.key or b"", each.key), value=values.get(each.value or b"")
-            )
-            for each in records
+            each._replace(key=loaded.get(key, each.key), value=loaded.get(value))
+            for each, key, value in zip(records, keys, values, strict=True)
         ]
 
 

@@ -48,6 +48,7 @@ _CALLS: Final[dict[str, Callable[..., Any]]] = {
     "digest": lambda schema, normalize: hashlib.sha256(
         schema.identity(normalize).encode()
     ).digest(),
+    "flaws": lambda schema: schema.flaws[:5],
     "formatted": lambda schema, style: schema.formatted(style),
     "problems_reading": lambda schema, writer: schema.problems_reading(_parsed(writer))[:20],
     "decode": _decode,

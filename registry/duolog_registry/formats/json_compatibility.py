@@ -6,13 +6,13 @@ their type, a default satisfies `required`, and `format` is ignored.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from fractions import Fraction
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from ..schemas import Json
+from .json_keywords import matches
 from .json_text import compact
 
 _KEYWORDS: Final = {
@@ -102,7 +102,8 @@ class Comparison:
 
     def _compare(self, reader: _Rule, writer: _Rule, at: str) -> Iterator[str]:
         if writer.kind == "anyOf" and reader.kind == "oneOf":
-            yield f"{at}: the reader has oneOf in place of anyOf"
+            if all(self.problems(each, writer, at) for each in reader.body):
+                yield f"{at}: the reader has oneOf in place of anyOf"
         elif reader.kind == "allOf":
             for each in reader.body:
                 yield from self.problems(each, writer, at)
@@ -188,7 +189,7 @@ def _property(parent: Json, name: str) -> Any:
     if name in parent.get("properties", ()):
         return parent["properties"][name]
     patterns = parent.get("patternProperties", {})
-    return next((patterns[each] for each in patterns if re.search(each, name)), _others(parent))
+    return next((patterns[each] for each in patterns if matches(each, name)), _others(parent))
 
 
 def _others(parent: Json) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import Any, Self
 from urllib.parse import urljoin
 
@@ -13,27 +14,29 @@ from referencing.jsonschema import specification_with
 
 from ..schemas import Schema
 from .json_compatibility import Comparison
+from .json_keywords import Number, draft_of
 from .json_text import compact, load
 
 
 class Parsed:
     """A JSON Schema."""
 
+    flaws = ()
+
     def __init__(self, schema: Schema) -> None:
-        self._document = document = load(schema.text)
-        draft = _draft_of(document)
+        document = load(schema.text)
+        draft = draft_of(document)
         error = jsonschema.exceptions.best_match(draft(draft.META_SCHEMA).iter_errors(document))
         if error is not None:
             raise ValueError(f"{error.json_path}: {error.message}")
-        root = _resource(document)
-        base = root.id() or ""
-        known = [(base, root)]
-        for name, text in schema.imports:
-            resource = _resource(load(text))
-            known += [(name, resource), (urljoin(base, name), resource)]
-        registry = META_SCHEMAS.with_resources(known).crawl()
-        self._validator = draft(document, registry=registry)
-        self._targets = _targets(root, registry.resolver(base))
+        root, registry = _registry(schema)
+        self._schema, self._document = schema, root.contents
+        self._targets = _targets(root, registry.resolver(root.id() or ""))
+
+    @cached_property
+    def _validator(self) -> Any:
+        root, registry = _registry(self._schema, Number)
+        return draft_of(root.contents)(root.contents, registry=registry)
 
     def text(self, normalize: bool) -> str:
         """Return the text to store."""
@@ -58,27 +61,39 @@ class Parsed:
 
     def encode(self, text: str, message: str) -> bytes:
         """Validate a record and return its bytes."""
-        error = jsonschema.exceptions.best_match(self._validator.iter_errors(load(text)))
-        if error is not None:
-            raise ValueError(f"{error.json_path}: {error.message}")
+        errors = self._validator.iter_errors(load(text, Number))
+        if (error := jsonschema.exceptions.best_match(errors)) is not None:
+            raise ValueError(_explanation(error))
         return text.encode()
 
 
-def _draft_of(document: Any) -> Any:
-    if not isinstance(document, dict | bool):
-        raise ValueError("it must be an object or a boolean")
-    return jsonschema.validators.validator_for(document, jsonschema.Draft7Validator)
+def _explanation(error: Any) -> str:
+    """Return the place of an error and its reason; for alternatives, the reason of each."""
+    if not error.context:
+        return f"{error.json_path}: {error.message}"
+    return "; or ".join(dict.fromkeys(map(_explanation, error.context)))
+
+
+def _registry(schema: Schema, parse_float: Any = None) -> tuple[Resource[Any], Any]:
+    """Return a schema, and a registry that has its references and fetches nothing."""
+    root = _resource(load(schema.text, parse_float))
+    base = root.id() or ""
+    known = [(base, root)]
+    for name, text in schema.imports:
+        resource = _resource(load(text, parse_float))
+        known += [(name, resource), (urljoin(base, name), resource)]
+    return root, META_SCHEMAS.with_resources(known).crawl()
 
 
 def _resource(document: Any) -> Resource[Any]:
-    return specification_with(_draft_of(document).META_SCHEMA["$schema"]).create_resource(document)
+    return specification_with(draft_of(document).META_SCHEMA["$schema"]).create_resource(document)
 
 
 def _targets(root: Resource[Any], resolver: Any) -> dict[int, Any]:
     """Return the target of each `$ref`, by the `id` of the object that contains it."""
     found: dict[int, Any] = {}
     seen: set[int] = set()
-    draft = specification_with(_draft_of(root.contents).META_SCHEMA["$schema"])
+    draft = specification_with(draft_of(root.contents).META_SCHEMA["$schema"])
     waiting = [(root, resolver)]
     while waiting:
         resource, resolver = waiting.pop()

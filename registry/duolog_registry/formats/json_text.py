@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from decimal import Decimal
 from typing import Any, Final
 
 MAX_DEPTH: Final = 100
@@ -29,3 +30,10 @@ def load(text: str, parse_float: Callable[[str], object] | None = None) -> Any:
 def compact(document: Any, *, sort: bool = False) -> str:
     """Return JSON without white space."""
     return json.dumps(document, separators=(",", ":"), ensure_ascii=False, sort_keys=sort)
+
+
+def shown(value: Any) -> str:
+    """Return the start of a value as JSON, for an error."""
+    if isinstance(value, Decimal):
+        return str(value)[:100]
+    return json.dumps(value, ensure_ascii=False, default=float)[:100]

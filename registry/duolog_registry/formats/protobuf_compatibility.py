@@ -32,12 +32,12 @@ def file_problems(reader: list[Any], writer: list[Any]) -> list[str]:
     """Compare the last file descriptors of two lists, whose other files are their imports."""
     if reader[-1].package != writer[-1].package:
         return [f"the reader has package {reader[-1].package!r}, the writer {writer[-1].package!r}"]
-    comparison = _Comparison(_messages(reader), _messages(writer))
-    declared, found = _messages(reader[-1:]), list[str]()
+    known, found = _messages(reader), list[str]()  # a message may have moved into an import
+    comparison = _Comparison(known, _messages(writer))
     for name, message in _messages(writer[-1:]).items():
         if message.body.options.map_entry:
             continue
-        if name in declared:
+        if name in known:
             found += comparison.messages(name, name)
         else:
             found.append(f"the reader has no message {message.name}")

@@ -16,6 +16,7 @@ from grpc_tools import protoc
 
 from ..schemas import Schema, is_base64
 from .protobuf_compatibility import file_problems
+from .protobuf_records import explanation, text_of
 from .protobuf_text import source_of
 
 _NAME: Final = "registered-schema.proto"
@@ -24,6 +25,8 @@ _BUILT_IN: Final = re.compile(r"(google/(?:protobuf|type)|confluent(?:/types?)?)
 
 class Parsed:
     """A .proto file."""
+
+    flaws = ()
 
     def __init__(self, schema: Schema) -> None:
         self._files: dict[str, Any] = {}
@@ -78,15 +81,7 @@ class Parsed:
             index, at = _read_index(data, at) if count else (0, at)
             names.append(messages[index].name)
             messages = messages[index].nested_type
-        text: str = json_format.MessageToJson(
-            self._class(names).FromString(data[at:]),
-            preserving_proto_field_name=True,
-            always_print_fields_with_no_presence=True,
-            indent=None,
-            ensure_ascii=False,
-            descriptor_pool=self._pool,
-        )
-        return text
+        return text_of(self._class(names).FromString(data[at:]))
 
     def encode(self, text: str, message: str) -> bytes:
         """Return the bytes of a record that is given as JSON; by default of the first type."""
@@ -103,10 +98,11 @@ class Parsed:
         try:
             json_format.Parse(text, value, descriptor_pool=self._pool)
         except json_format.ParseError as error:
+            reason = explanation(text, type(value)) or str(error)
             if message or len(file.message_type) == 1:
-                raise
+                raise ValueError(reason) from error
             hint = "`duolog produce --message NAME` chooses another type than the first"
-            raise ValueError(f"{error}; {hint}") from error
+            raise ValueError(f"{reason}; {hint}") from error
         head = [0] if indexes == [0] else [len(indexes), *indexes]
         return b"".join([*map(_index_bytes, head), value.SerializeToString()])
 

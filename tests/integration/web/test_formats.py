@@ -2,22 +2,15 @@
 
 import json
 from contextlib import aclosing
-from importlib import import_module
 
 import pytest
 
 from duolog_registry.errors import RegistryError
 from duolog_registry.schemas import Schema
 from duolog_registry.worker import Worker
-from tests.harness.web_client import record
+from tests.harness.web_client import parsed, record
 
 INTEGER, NUMBER, CLOSED = {"type": "integer"}, {"type": "number"}, {"additionalProperties": False}
-
-
-def parsed(kind, schema, **imports):
-    text = schema if isinstance(schema, str) else json.dumps(schema)
-    module = import_module(f"duolog_registry.formats.{kind}_schema")
-    return module.Parsed(Schema(kind.upper(), text, tuple(imports.items())))
 
 
 def chain(item):
@@ -103,7 +96,7 @@ def test_avro_encodes_what_it_has_decoded():
     for inner in value, {"Order": value}:
         data = schema.encode(json.dumps({**value, "next": inner}), "")
         assert json.loads(schema.decode(data)) == {**value, "next": {**value, "next": None}}
-    with pytest.raises(ValueError, match="'price' must have the type bytes, but is missing"):
+    with pytest.raises(ValueError, match="'price' is missing, but must be a decimal"):
         schema.encode("{}", "")
 
 

@@ -121,6 +121,49 @@ def test_wrong_input_is_named(http):
     assert http.get("/subjects/wrong/versions")["error_code"] == 40401
 
 
+def test_the_inlined_text_finds_a_version_with_references(http):
+    barn = record("Barn", roof="string")
+    http.register("inlined-barn", barn)
+    references = [{"name": "Barn", "subject": "inlined-barn", "version": 1}]
+    stored = http.register("inlined", record(home="Barn"), references=references)
+    assert http.post("/subjects/inlined", {"schema": json.dumps(record(home=barn))}) == stored
+    assert http.register("inlined", record(home=barn)) == stored
+
+
+def test_only_a_new_schema_must_be_flawless(http):
+    old = record(a=("string", None)) | {"namespace": "farm-db"}
+    assert "'farm-db.Order' may contain only" in http.register("flawed", old)["message"]
+    http.put("/mode/flawed", {"mode": "IMPORT"})
+    assert http.register("flawed", old, id=9000)["id"] == 9000
+    http.delete("/mode/flawed")
+    assert http.register("flawed", old)["id"] == 9000
+    path = "/compatibility/subjects/flawed/versions"
+    assert http.post(path, {"schema": json.dumps(old)}) == {"is_compatible": True}
+    new = old | {"doc": "Newer"}
+    assert "default null of field 'a'" in http.post(path, {"schema": json.dumps(new)})["message"]
+    http.put("/config/flawed", {"validateNewSchemas": False})
+    assert http.register("flawed", new)["version"] == 2
+
+
+def test_rules_are_inherited_replaced_and_removed(http):
+    rules, none = {"domainRules": [{"name": "a"}]}, {"domainRules": []}
+    http.register("rules", V1)
+    assert http.post("/subjects/rules/versions", {"ruleSet": rules})["version"] == 2
+    removed = http.register("rules", V1, ruleSet=none)
+    assert (removed["version"], removed.get("ruleSet")) == (3, None)
+    assert http.register("rules", V1, ruleSet=none) == removed
+    http.register("rules", V2, ruleSet=rules)
+    assert http.register("rules", record(a="long"))["ruleSet"] == rules
+
+
+def test_settings_that_were_read_can_be_written_back(http):
+    http.put("/config/back", {"compatibility": "FULL"})
+    read = http.get("/config/back")
+    assert http.put("/config/back", read) == {}
+    http.put("/config/back", read | {"normalize": True})
+    assert http.get("/config/back") == {"compatibilityLevel": "FULL", "normalize": True}
+
+
 @pytest.mark.parametrize("header", [{"Host": "other.invalid"}, {"Origin": "http://localhost:1"}])
 def test_foreign_pages_are_refused(http, header):
     assert Http(http.address, **header).register("foreign", V1)["error_code"] == 403

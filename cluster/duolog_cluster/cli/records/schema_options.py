@@ -42,15 +42,18 @@ def serde_for(
 
 async def decoded(serde: Serde, records: Sequence[ConsumerRecord]) -> list[ConsumerRecord]:
     """Replace the keys and values that have a schema by JSON, and report values that fail."""
-    found = await serde.decode([part for each in records for part in (each.key, each.value)])
-    texts: dict[bytes | None, bytes] = {
-        data: each.text.encode() for data, each in found.items() if each.text is not None
-    }
-    failed = [each for each in records if each.value in found and each.value not in texts]
-    for each in failed[:3]:
+    from duolog_registry.serde import framed
+
+    keys = [framed(each.key, each.headers, is_key=True) for each in records]
+    values = [framed(each.value, each.headers) for each in records]
+    found = await serde.decode(keys + values)
+    texts = {part: each.text.encode() for part, each in found.items() if each.text is not None}
+    parts = list(zip(records, keys, values, strict=True))
+    failed = [(each, found[value]) for each, _, value in parts if value and value not in texts]
+    for each, result in failed[:3]:
         place = f"offset {each.offset} of partition {each.partition}"
-        say(f"{place} is printed undecoded: {found[each.value or b''].problem}")
+        say(f"{place} is printed undecoded: {result.problem}")
     return [
-        each._replace(key=texts.get(each.key, each.key), value=texts.get(each.value, each.value))
-        for each in records
+        each._replace(key=texts.get(key, each.key), value=texts.get(value, each.value))
+        for each, key, value in parts
     ]

@@ -1,0 +1,1 @@
+"""Compares the verdicts of the registry with those of Apache Avro for Java."""
