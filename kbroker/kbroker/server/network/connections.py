@@ -428,14 +428,12 @@ class Connections:
         client = Client(address)
         self._links[link] = client
         self._per_address[address] += 1
+        if self._stopping or not self.handlers:  # or another listener is still being opened
+            link.abort(RemoteProtocolError("the broker is starting or stopping"))
+            return
         limits = self.limits
-        if (
-            self._stopping
-            or not self.handlers  # another listener is still being opened
-            or len(self._links) > limits.max_connections
-            or self._per_address[address]
-            > limits.by_address.get(address, limits.max_connections_per_ip)
-        ):
+        of_address = limits.by_address.get(address, limits.max_connections_per_ip)
+        if len(self._links) > limits.max_connections or self._per_address[address] > of_address:
             self.refused_count += 1
             self._limited_log.write(
                 "warning", "connection_refused", peer=link.peer, connections=len(self._links)

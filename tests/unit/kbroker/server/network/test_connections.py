@@ -241,6 +241,14 @@ async def test_one_connection_too_many_from_an_address_is_refused(world: World) 
             continue
 
 
+async def test_a_connection_during_the_start_does_not_count_as_one_too_many(world: World) -> None:
+    world.connections.handlers = {}
+    with pytest.raises(ConnectionLostError):
+        await world.client()
+    assert world.connections.refused_count == 0
+    assert "connection_refused" not in world.log.events
+
+
 async def test_producer_ids_come_from_blocks_and_never_twice(world: World) -> None:
     client = await world.client()
     request = kb.InitProducerIdRequest(None, -1, -1, -1)
