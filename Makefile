@@ -21,7 +21,7 @@
 # make compat        compare zkserver with Apache ZooKeeper: its shells, a model of Kafka, the guide's examples
 # make kafka-clients run Kafka's clients with kbroker and write docs/use/kafka-clients.md (ARGS='--only aiokafka')
 # make connect       run MirrorMaker 2 and Kafka Connect as the documents describe (ARGS='--only standby')
-# make differential  run random programs on both servers and on the originals (parts: differential-zk, differential-kafka)
+# make differential  run random programs on both servers and on the originals (parts: differential-zk, -kafka, -avro)
 # make history       record concurrent clients and check the history (ARGS='--server apache')
 # make bench         run the benchmarks (bench/README.md)
 # make install       install zkserver, kbroker and duolog into ~/.local/bin (PREFIX=~/.local)
@@ -48,7 +48,7 @@ PREFIX ?= $(HOME)/.local
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: install run test test-long check sim chaos kazoo compat kafka-clients differential history bench lock clean
-.PHONY: differential-zk differential-kafka cluster-chaos pipeline upgrade compose-check chart-check first-use test-browser console-scale registry-check
+.PHONY: differential-zk differential-kafka differential-avro cluster-chaos pipeline upgrade compose-check chart-check first-use test-browser console-scale registry-check
 
 # The installation compiles the record walk if there is a C compiler.
 $(VENV)/ready: pyproject.toml requirements.lock protocol/duolog_protocol/batches/record_walk.py
@@ -139,7 +139,10 @@ kafka-clients: $(VENV)/ready
 connect: $(VENV)/ready
 	$(PY) -m tests.compat.connect $(ARGS)
 
-differential: differential-zk differential-kafka
+differential: differential-zk differential-kafka differential-avro
+
+differential-avro: $(VENV)/ready
+	$(PY) -m tests.oracle.avro $(ARGS)
 
 differential-kafka: $(VENV)/ready
 	$(PY) -m tests.oracle.kafka --requests $(REQUESTS) $(ARGS)

@@ -24,7 +24,7 @@ class Parsed:
     flaws = ()
 
     def __init__(self, schema: Schema) -> None:
-        document = load(schema.text)
+        self._written = document = load(schema.text)
         draft = draft_of(document)
         error = jsonschema.exceptions.best_match(draft(draft.META_SCHEMA).iter_errors(document))
         if error is not None:
@@ -40,7 +40,7 @@ class Parsed:
 
     def text(self, normalize: bool) -> str:
         """Return the text to store."""
-        return compact(self._document, sort=normalize)
+        return compact(self._written, sort=normalize)
 
     def identity(self, normalize: bool) -> str:
         """Return a text that is equal for all spellings of this schema."""
@@ -85,7 +85,16 @@ def _registry(schema: Schema, parse_float: Any = None) -> tuple[Resource[Any], A
     return root, META_SCHEMAS.with_resources(known).crawl()
 
 
+def _put_lists_first(node: Any) -> None:
+    """`referencing` fails on a list of names that follows a schema in `dependencies`."""
+    if isinstance(node, dict) and isinstance(needs := node.get("dependencies"), dict):
+        node["dependencies"] = {n: v for n, v in needs.items() if isinstance(v, list)} | needs
+    for each in node.values() if isinstance(node, dict) else node if isinstance(node, list) else ():
+        _put_lists_first(each)
+
+
 def _resource(document: Any) -> Resource[Any]:
+    _put_lists_first(document)
     return specification_with(draft_of(document).META_SCHEMA["$schema"]).create_resource(document)
 
 
@@ -112,5 +121,7 @@ def _targets(root: Resource[Any], resolver: Any) -> dict[int, Any]:
             found[id(node)] = target.contents
             waiting.append((Resource.from_contents(target.contents, draft), target.resolver))
         inner = [each for each in resource.subresources() if isinstance(each.contents, dict)]
+        if isinstance(needs := node.get("dependencies"), dict):
+            inner += [draft.create_resource(v) for v in needs.values() if isinstance(v, dict)]
         waiting += [(each, resolver.in_subresource(each)) for each in inner]
     return found

@@ -143,6 +143,10 @@ def _compile(text: str, known: bytes, name: str) -> bytes:
         if status:
             errors.seek(0)
             lines = errors.read(4000).decode(errors="replace").splitlines()
+            # Unlike protoc, Confluent finds `(confluent.field_meta)` in the package `io.confluent`.
+            hidden = re.search(r'Option "\((\w[\w.]*)\)" is resolved to', " ".join(lines))
+            if hidden and f"({hidden[1]})" in text:
+                return _compile(text.replace(f"({hidden[1]})", f"(.{hidden[1]})"), known, name)
             found = [f"line {each.partition(own)[2][1:]}" for each in lines if f"{own}:" in each]
             raise ValueError(" ".join((found or lines)[:3]))
         return Path(folder, "out").read_bytes()

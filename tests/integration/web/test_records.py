@@ -116,6 +116,22 @@ def test_a_choice_within_a_choice_is_compatible_with_itself():
     assert not parsed("json", schema).problems_reading(parsed("json", schema))
 
 
+def test_dependencies_may_mix_schemas_and_lists():
+    def schema(kind):
+        needs = {"a": {"$ref": "#/definitions/a"}, "b": ["a"]}
+        inner = {"properties": {"a": {"type": kind}}}
+        return parsed("json", {"dependencies": needs, "definitions": {"a": inner}})
+
+    assert not schema("number").problems_reading(schema("integer"))
+    assert schema("integer").problems_reading(schema("number"))
+
+
+def test_a_package_does_not_hide_confluents_options():
+    source = """syntax = "proto3"; package io.confluent.shop; import "confluent/meta.proto";
+    message A { int32 a = 1 [(confluent.field_meta) = {tags: "x"}]; }"""
+    assert parsed("protobuf", source).text(False) == source
+
+
 def test_a_message_may_move_into_an_import():
     start, b = 'syntax = "proto3"; message A { B b = 1; }', "message B { int32 n = 1; }"
     split = parsed("protobuf", f'{start} import "b";', b=f'syntax = "proto3"; {b}')
