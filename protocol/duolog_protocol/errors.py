@@ -801,6 +801,11 @@ def broker_error(code: int, message: str = "") -> BrokerError:
     return error
 
 
+def broker_error_about(code: int, subject: str) -> BrokerError:
+    """Return the exception for a code without a text: it names `subject` and explains the code."""
+    return broker_error(code, f"{subject}: {broker_error(code)}")
+
+
 def _name(codes: type[ZkErrorCode] | type[KafkaErrorCode], code: int) -> str:
     try:
         return f"{codes(code).name} ({code})"

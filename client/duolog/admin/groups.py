@@ -14,7 +14,7 @@ from duolog_protocol.broker.classic_subscriptions import (
     decode_subscription,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import DecodeError, LocalProtocolError, broker_error
+from duolog_protocol.errors import DecodeError, LocalProtocolError, broker_error, broker_error_about
 from duolog_protocol.types import TopicPartition
 
 from ..arguments import Names, Partitions, entries, names
@@ -51,7 +51,7 @@ async def list_consumer_groups(
             node_id, gm.LIST_GROUPS, request, timeout
         )
         if response.error_code:
-            raise broker_error(response.error_code, f"broker {node_id}")
+            raise broker_error_about(response.error_code, f"broker {node_id}")
         found += [GroupListing(*each) for each in response.groups]
     return sorted(found)
 
@@ -143,7 +143,7 @@ async def list_consumer_group_offsets(
     offsets: dict[TopicPartition, OffsetAndMetadata] = {}
     for each in found[group_id].result.partitions:
         if each.error_code:
-            raise broker_error(each.error_code, f"{each.topic}-{each.partition}")
+            raise broker_error_about(each.error_code, f"{each.topic}-{each.partition}")
         if each.offset != gm.UNKNOWN_OFFSET:
             offsets[TopicPartition(each.topic, each.partition)] = OffsetAndMetadata(
                 each.offset, each.metadata or "", each.leader_epoch
@@ -227,7 +227,7 @@ async def consumer_group_lag(
 
 def _raise_for(result: gm.PartitionResult) -> None:
     if result.error_code:
-        raise broker_error(result.error_code, f"{result.topic}-{result.partition}")
+        raise broker_error_about(result.error_code, f"{result.topic}-{result.partition}")
 
 
 def _description(found: gm.DescribedGroup) -> GroupDescription:

@@ -7,7 +7,7 @@ from typing import Final
 
 from duolog_protocol.broker import admin_messages as am
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import broker_error
+from duolog_protocol.errors import broker_error, broker_error_about
 from duolog_protocol.types import TopicPartition
 
 from ..arguments import Partitions, entries, several
@@ -166,7 +166,7 @@ async def describe_log_dirs(
             node_id, am.DESCRIBE_LOG_DIRS, request, timeout
         )
         if response.error_code:
-            raise broker_error(response.error_code, f"broker {node_id}")
+            raise broker_error_about(response.error_code, f"broker {node_id}")
         found[node_id] = tuple([_log_dir(each) for each in response.log_dirs])
     return found
 

@@ -9,7 +9,7 @@ from duolog_protocol.broker import transaction_messages as tm
 from duolog_protocol.broker.broker_messages import INIT_PRODUCER_ID, InitProducerIdRequest
 from duolog_protocol.broker.group_messages import TRANSACTION_KEY_TYPE, TopicPartitionName
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import InvalidRequestError, broker_error
+from duolog_protocol.errors import InvalidRequestError, broker_error_about
 from duolog_protocol.types import TopicPartition
 
 from ..arguments import Names, Partitions, names, several
@@ -47,8 +47,7 @@ async def list_transactions(
             node_id, tm.LIST_TRANSACTIONS, request, timeout
         )
         if response.error_code:
-            reason = broker_error(response.error_code)
-            raise broker_error(response.error_code, f"broker {node_id}: {reason}")
+            raise broker_error_about(response.error_code, f"broker {node_id}")
         if response.unknown_states:
             raise InvalidRequestError(
                 f"transactions have no state {response.unknown_states[0]!r}: use Empty, "
@@ -168,7 +167,7 @@ def _description(found: tm.DescribedTransaction) -> TransactionDescription:
     if found.error_code == KafkaErrorCode.TRANSACTIONAL_ID_NOT_FOUND:
         raise TransactionalIdNotFoundError(f"transactional id {name!r} does not exist")
     if found.error_code:
-        raise broker_error(found.error_code, f"transactional id {name!r}")
+        raise broker_error_about(found.error_code, f"transactional id {name!r}")
     return TransactionDescription(
         transactional_id=name,
         state=found.state,

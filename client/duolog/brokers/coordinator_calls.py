@@ -20,7 +20,7 @@ from duolog_protocol.broker.group_messages import (
     FindCoordinatorResponse,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import Error, RequestTimeoutError, broker_error
+from duolog_protocol.errors import Error, RequestTimeoutError, broker_error, broker_error_about
 
 from ..errors import CoordinatorNotAvailableError
 from .cluster_client import ClusterClient
@@ -152,7 +152,7 @@ class Coordinators:
                             continue
                         for result in results_of(response):
                             if result.error_code in COORDINATOR_ERRORS:
-                                error = broker_error(
+                                error = broker_error_about(
                                     result.error_code, f"{self._kind} {result.group_id!r}"
                                 )
                                 self.forget(result.group_id)

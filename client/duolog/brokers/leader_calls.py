@@ -15,7 +15,7 @@ from duolog_protocol.errors import (
     LeaderNotAvailableError,
     RequestTimeoutError,
     UnknownTopicOrPartitionError,
-    broker_error,
+    broker_error_about,
 )
 from duolog_protocol.types import TopicPartition
 
@@ -62,7 +62,9 @@ async def ask_leaders(
                         if result.error_code == KafkaErrorCode.NONE:
                             found[tp] = result
                             continue
-                        problem = broker_error(result.error_code, f"{tp.topic}-{tp.partition}")
+                        problem = broker_error_about(
+                            result.error_code, f"{tp.topic}-{tp.partition}"
+                        )
                         if not problem.retriable:
                             raise problem
                         last = problem

@@ -31,6 +31,7 @@ from duolog_protocol.errors import (
     RequestTimeoutError,
     UnknownLeaderEpochError,
     broker_error,
+    broker_error_about,
 )
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.connection import ClientLink
@@ -335,7 +336,7 @@ class Fetcher:
                 each.topic, each.partition, result.leader_id, result.leader_epoch
             ):
                 return
-            self._fail(each, broker_error(code, f"{each.topic}-{each.partition}"), now_ms)
+            self._fail(each, broker_error_about(code, f"{each.topic}-{each.partition}"), now_ms)
 
     def _prefer(self, each: PartitionPosition, node_id: int, now_ms: int) -> None:
         cluster = self._cluster
@@ -415,6 +416,6 @@ class Fetcher:
             else:
                 code = 0 if result is None else result.error_code
                 where = f"{each.topic}-{each.partition}"
-                self._fail(each, failure or broker_error(code, where), now_ms)
+                self._fail(each, failure or broker_error_about(code, where), now_ms)
         self._wake.set()
         self._on_progress()

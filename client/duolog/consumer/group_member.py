@@ -26,7 +26,12 @@ from duolog_protocol.broker.consumer_group_messages import (
     ConsumerGroupHeartbeatRequest,
 )
 from duolog_protocol.error_codes import KafkaErrorCode as Code
-from duolog_protocol.errors import Error, LocalProtocolError, RequestTimeoutError, broker_error
+from duolog_protocol.errors import (
+    Error,
+    LocalProtocolError,
+    RequestTimeoutError,
+    broker_error_about,
+)
 from duolog_protocol.types import TopicPartition
 
 from ..brokers.cluster_client import ClusterClient
@@ -444,11 +449,11 @@ class GroupMember:
         )
         result = found[group_id]
         if result.error_code:
-            raise broker_error(result.error_code, f"group {group_id!r}")
+            raise broker_error_about(result.error_code, f"group {group_id!r}")
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
         for each in result.result.partitions:
             if each.error_code:
-                raise broker_error(each.error_code, f"{each.topic}-{each.partition}")
+                raise broker_error_about(each.error_code, f"{each.topic}-{each.partition}")
             if each.offset != gm.UNKNOWN_OFFSET:
                 offsets[TopicPartition(each.topic, each.partition)] = OffsetAndMetadata(
                     each.offset, each.metadata or "", each.leader_epoch
@@ -546,7 +551,7 @@ class GroupMember:
                     return False
                 raise self._commit_failed([])
             if each.error_code:
-                raise broker_error(each.error_code, f"{each.topic}-{each.partition}")
+                raise broker_error_about(each.error_code, f"{each.topic}-{each.partition}")
         self.on_committed(GroupOffsets(settings.group_id, offsets, states))
         return True
 

@@ -39,7 +39,13 @@ from duolog_protocol.broker.group_messages import (
     TopicPartitionName,
 )
 from duolog_protocol.error_codes import KafkaErrorCode as Code
-from duolog_protocol.errors import BrokerError, Error, RequestTimeoutError, broker_error
+from duolog_protocol.errors import (
+    BrokerError,
+    Error,
+    RequestTimeoutError,
+    broker_error,
+    broker_error_about,
+)
 
 from ..brokers.cluster_client import ClusterClient
 from ..brokers.connection import Purpose
@@ -549,5 +555,4 @@ def _raise_first(response: Any) -> None:
         failed = [each for each in getattr(part, "partitions", ()) if each.error_code]
         if failed:
             first = min(failed, key=lambda each: each.error_code == Code.OPERATION_NOT_ATTEMPTED)
-            reason = broker_error(first.error_code)
-            raise broker_error(first.error_code, f"{first.topic}-{first.partition}: {reason}")
+            raise broker_error_about(first.error_code, f"{first.topic}-{first.partition}")

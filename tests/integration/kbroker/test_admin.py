@@ -66,7 +66,7 @@ async def test_records_are_deleted_up_to_an_offset(cluster: Cluster, admin: Admi
     await produce(cluster, 0, 5)
     assert await admin.delete_records({T0: 2, T1: 0}) == {T0: 2, T1: 0}
     assert await admin.delete_records({T0: -1}) == {T0: 5}
-    with pytest.raises(OffsetOutOfRangeError):
+    with pytest.raises(OffsetOutOfRangeError, match=r"^t-0: The offset is not in"):
         await admin.delete_records({T0: 9})
     with pytest.raises(UnknownTopicOrPartitionError):
         await admin.delete_records({TopicPartition("t", 7): 0})

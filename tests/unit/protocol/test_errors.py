@@ -12,6 +12,7 @@ from duolog_protocol.errors import (
     TransportError,
     ZkError,
     broker_error,
+    broker_error_about,
     zk_error,
 )
 
@@ -57,3 +58,9 @@ def test_the_flags_are_consistent() -> None:
     for each in (errors.BrokerRequestTimedOutError, errors.NotLeaderOrFollowerError):
         assert each.retriable and not each.definite
     assert errors.StorageFullError.retriable and errors.StorageFullError.definite
+
+
+def test_an_error_about_a_subject_explains_its_code():
+    known = broker_error_about(KafkaErrorCode.GROUP_ID_NOT_FOUND, "group 'g'")
+    assert (known.code, str(known)) == (69, "group 'g': The group does not exist.")
+    assert str(broker_error_about(9999, "t-0")) == "t-0: error 9999"
