@@ -57,7 +57,7 @@ async def test_wrong_settings_are_explained(cluster, change, error, words):
 
 async def test_stop_waits_for_the_end_of_tls(cluster):
     async with Admin(**cluster.client_settings()) as admin:
-        link = admin._cluster.link_to(cluster.brokers[0].broker_id)
+        link = admin._calls.cluster().link_to(cluster.brokers[0].broker_id)
         socket = link.transport.get_extra_info("socket")
         cluster.pause(cluster.brokers[0])
         asyncio.get_running_loop().call_later(0.02, cluster.resume, cluster.brokers[0])
