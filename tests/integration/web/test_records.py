@@ -128,7 +128,7 @@ def test_dependencies_may_mix_schemas_and_lists():
 
 def test_a_package_does_not_hide_confluents_options():
     source = """syntax = "proto3"; package io.confluent.shop; import "confluent/meta.proto";
-    message A { int32 a = 1 [(confluent.field_meta) = {tags: "x"}]; }"""
+    message A { int32 a = 1 [(confluent.field_meta) = {rules: {expr: "x"}}]; }"""
     assert parsed("protobuf", source).text(False) == source
 
 

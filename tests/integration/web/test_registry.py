@@ -2,6 +2,7 @@
 
 import json
 import re
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -175,6 +176,7 @@ def test_foreign_pages_are_refused(http, header):
 def test_serializers_and_commands_read_each_other(duolog_module_cluster, kind, tmp_path, capsys):
     from confluent_kafka import Consumer, Producer, TopicPartition
     from confluent_kafka.schema_registry import SchemaRegistryClient, avro, json_schema, protobuf
+    from confluent_kafka.schema_registry import header_schema_id_serializer as in_header
     from confluent_kafka.serialization import SerializationContext
     from google.rpc.error_details_pb2 import BadRequest
 
@@ -186,30 +188,35 @@ def test_serializers_and_commands_read_each_other(duolog_module_cluster, kind, t
     with SchemaRegistryClient({"url": url}) as registry:
         value, more = {"field": "größe"}, []
         if kind == "avro":
-            write = avro.AvroSerializer(registry, json.dumps(record(field=["null", "string"])))
+            writer = partial(
+                avro.AvroSerializer, registry, json.dumps(record(field=["null", "string"]))
+            )
             read = avro.AvroDeserializer(registry)
         elif kind == "json":
             schema = '{"title": "A", "properties": {"field": {"type": "string"}}}'
-            write = json_schema.JSONSerializer(schema, registry)
+            writer = partial(json_schema.JSONSerializer, schema, registry)
             read = json_schema.JSONDeserializer(None, schema_registry_client=registry)
         else:
             value = BadRequest.FieldViolation(**value)
             more = ["--message", "BadRequest.FieldViolation"]
-            write = protobuf.ProtobufSerializer(type(value), registry)
+            writer = partial(protobuf.ProtobufSerializer, type(value), registry)
             read = protobuf.ProtobufDeserializer(type(value), {}, registry)
         (tmp_path / "in").write_text('{"field": "größe"}\r\n\r\n{"field": 7}', "utf-8-sig")
-        data = write(value, context)
+        data = writer()(value, context)
         assert main(["produce", *options, *more, str(tmp_path / "in")]) == 1
         assert re.search("in:3: .*field", capsys.readouterr().err)
         with Producer({"bootstrap.servers": servers}) as producer:
             producer.produce(kind, data)
+            headers, conf = [], {"schema.id.serializer": in_header}
+            data = writer(conf=conf)(value, SerializationContext(kind, "value", headers))
+            producer.produce(kind, data, headers=headers)
             assert producer.flush(20) == 0
         with Consumer({"bootstrap.servers": servers, "group.id": kind}) as consumer:
             consumer.assign([TopicPartition(kind, 0, 0)])
             assert read(consumer.poll(20).value(), context) == value
     assert main(["consume", *options, "--exit"]) == 0
     lines = capsys.readouterr().out.splitlines()
-    assert [json.loads(each)["field"] for each in lines] == ["größe"] * 2
+    assert [json.loads(each)["field"] for each in lines] == ["größe"] * 3
 
 
 @pytest.mark.long
