@@ -20,6 +20,7 @@ from .protobuf_records import explanation, text_of
 from .protobuf_text import source_of
 
 _NAME: Final = "registered-schema.proto"
+_META: Final = "confluent/meta.proto"
 _BUILT_IN: Final = re.compile(r"(google/(?:protobuf|type)|confluent(?:/types?)?)/\w+\.proto")
 
 
@@ -43,7 +44,13 @@ class Parsed:
         else:
             self._add_built_ins(" ".join(re.findall(r"""import\s*\w*\s*["'](.*?)["']""", text)))
             known = descriptor_pb2.FileDescriptorSet(file=self._files.values())
-            compiled = _compile(text, known.SerializeToString(), name)
+            try:
+                compiled = _compile(text, known.SerializeToString(), name)
+            except ValueError as error:
+                if _META in text or not re.search(r'confluent\.\w+_meta\)" unknown', str(error)):
+                    raise
+                self._add(name, f'{text}\nimport "{_META}";')  # Confluent does not need the import
+                return
             file = descriptor_pb2.FileDescriptorSet.FromString(compiled).file[0]
         file.name = name
         self._pool.Add(file)

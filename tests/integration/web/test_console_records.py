@@ -367,3 +367,12 @@ def test_emptying_and_the_guard_of_internal_topics(http, fill):
     assert http.post("/api/topic/empty", values) is None
     assert scanned(http, "_state", "oldest") == []
     assert "committed offsets" in http.post("/api/topic/loss", {"name": "__consumer_offsets"})
+
+
+def test_a_guid_in_a_header_names_the_schema(http, fill):
+    schema = '{"type": "record", "name": "Cow", "fields": [{"name": "called", "type": "string"}]}'
+    stored_as = http.post("/api/registry/subjects/guid-value/versions", {"schema": schema})
+    header = b"\1" + bytes.fromhex(stored_as["guid"].replace("-", ""))
+    fill("guid", [(None, b"\6Ann", [("__value_schema_id", header)]), b"\6Ann"])
+    rows = scanned(http, "guid", "oldest", where="value.called == 'Ann'")
+    assert [each["value"]["schemaId"] for each in rows] == [stored_as["id"]]

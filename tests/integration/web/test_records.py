@@ -126,9 +126,10 @@ def test_dependencies_may_mix_schemas_and_lists():
     assert schema("integer").problems_reading(schema("number"))
 
 
-def test_a_package_does_not_hide_confluents_options():
-    source = """syntax = "proto3"; package io.confluent.shop; import "confluent/meta.proto";
-    message A { int32 a = 1 [(confluent.field_meta) = {rules: {expr: "x"}}]; }"""
+@pytest.mark.parametrize("line", ['import "confluent/meta.proto";', ""])
+def test_confluents_options_are_always_found(line):
+    source = f'syntax = "proto3"; package io.confluent.shop; {line}'
+    source += """message A { int32 a = 1 [(confluent.field_meta) = {rules: {expr: "x"}}]; }"""
     assert parsed("protobuf", source).text(False) == source
 
 
