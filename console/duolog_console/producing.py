@@ -16,6 +16,7 @@ from duolog import AuthorizationError, Producer
 from duolog_registry.brokers import MAX_BATCH_BYTES
 from duolog_registry.errors import RegistryError
 from duolog_registry.schemas import Json, resolve, type_of
+from duolog_registry.serde import Framed, framed
 
 from .calls import Call, Handler, pairs_of
 from .records import FULL_LENGTH, record_of
@@ -28,8 +29,8 @@ _SAME: Final = "same"
 _HEADER_LENGTH: Final = 1000
 
 
-async def _choices(call: Call, entry: Json, data: bytes = b"") -> list[Json]:
-    """Return the formats that a schema offers. `isUsed` marks the format of `data`."""
+async def _choices(call: Call, entry: Json, used: Framed | None = None) -> list[Json]:
+    """Return the formats that a schema offers. `isUsed` marks that of a part with this schema."""
     schema, templates = await resolve(entry, call.schemas.version), [Template("")]
     with contextlib.suppress(web.HTTPBadRequest):  # the schema can still encode
         templates = [Template(*t) for t in await call.child.run("templates", *schema, what="")]
@@ -39,8 +40,7 @@ async def _choices(call: Call, entry: Json, data: bytes = b"") -> list[Json]:
             "format": f"schema:{entry['id']}:{each.message}",
             "label": f"{label}, {each.message}" if len(templates) > 1 else label,
             "template": each.text,
-            "isUsed": data[:5] == b"\0" + entry["id"].to_bytes(4)
-            and data.startswith(each.prefix, 5),
+            "isUsed": used is not None and used.data.startswith(each.prefix),
         }
         for each in templates
     ]
@@ -54,13 +54,13 @@ async def _new_part(call: Call, subject: str) -> Json:
     return {"format": first["format"], "text": first["template"], "schemas": choices}
 
 
-async def _copied_part(call: Call, subject: str, data: bytes | None, shown: Shown | None) -> Json:
+async def _copied_part(call: Call, subject: str, used: Framed | None, shown: Shown | None) -> Json:
     choices = (await _new_part(call, subject))["schemas"]
-    if data is None or shown is None:
+    if shown is None:
         return {"format": "null", "text": "", "schemas": choices}
     style = format_of(shown)
     if shown.schema_id is not None and shown.problem is None:
-        own = await _choices(call, await call.schemas.with_id(shown.schema_id), data)
+        own = await _choices(call, await call.schemas.with_id(shown.schema_id), used)
         choices = own + [c for c in choices if c["format"] not in {o["format"] for o in own}]
         style = next((each["format"] for each in own if each["isUsed"]), _SAME)
     elif style not in WRITABLE:
@@ -82,9 +82,11 @@ async def _draft(call: Call) -> Any:
         parts = {part: await _new_part(call, f"{topic}-{part}") for part in ("key", "value")}
         return parts | {"headers": ""}
     found = await record_of(call)
+    key = framed(found.record.key, found.record.headers, is_key=True)
+    value = framed(found.record.value, found.record.headers)
     return {
-        "key": await _copied_part(call, f"{topic}-key", found.record.key, found.key),
-        "value": await _copied_part(call, f"{topic}-value", found.record.value, found.value),
+        "key": await _copied_part(call, f"{topic}-key", key, found.key),
+        "value": await _copied_part(call, f"{topic}-value", value, found.value),
         "headers": "\n".join(_header_lines(found)),
     }
 
@@ -112,6 +114,7 @@ async def _produce(call: Call) -> Any:
     if partition != -1 and partition not in topic.partitions:
         raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {partition}")
     original = await record_of(call) if call.get("record", str) else None
+    headers = _headers(call, original)
 
     async def encoded(part: str) -> bytes | None:
         text, style = call.get(part, str), call.get(f"{part}Format", str)
@@ -119,13 +122,15 @@ async def _produce(call: Call) -> Any:
             return original.record.key if part == "key" else original.record.value
         if part == "key" and not text:
             return None
+        if style.startswith("schema"):  # readers would prefer the header to the id in the data
+            headers[:] = [each for each in headers if each[0] != f"__{part}_schema_id"]
         if chosen := re.fullmatch(r"schema:([0-9]{1,9}):(.*)", style):
             return await call.schemas.encode(int(chosen[1]), text, chosen[2])
         if style == "schema":
             return await call.schemas.serde.encode(f"{topic.name}-{part}", text)
         return bytes_of(text, style)
 
-    key, value, headers = await encoded("key"), await encoded("value"), _headers(call, original)
+    key, value = await encoded("key"), await encoded("value")
     async with Producer(
         **call.client,
         delivery_timeout_ms=15_000,

@@ -141,6 +141,13 @@ class Comparison:
             if word in reader and _is_stricter(word, reader[word], writer.get(word)):
                 yield f"{at}/{word}: {compact(reader[word])} is stricter than the writer's schema"
 
+    def _has_default(self, node: Any) -> bool:
+        seen = set()
+        while isinstance(node, dict) and "default" not in node and id(node) not in seen:
+            seen.add(id(node))
+            node = self._targets.get(id(node))
+        return isinstance(node, dict) and "default" in node
+
     def _object(self, reader: Json, writer: Json, at: str) -> Iterator[str]:
         read, written = reader.get("properties", {}), writer.get("properties", {})
         for name in read | written:
@@ -154,7 +161,7 @@ class Comparison:
             else:
                 yield from found
         for name in sorted({*reader.get("required", ())} - {*writer.get("required", ())}):
-            if name in read and not (isinstance(read[name], dict) and "default" in read[name]):
+            if name in read and not self._has_default(read[name]):
                 yield f"{at}/required: only the reader requires {name!r}, which has no default"
         yield from self.problems(_others(reader), _others(writer), f"{at}/additionalProperties")
         promised = _dependencies(writer)

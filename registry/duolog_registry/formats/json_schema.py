@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import Any, Self
 from urllib.parse import urljoin
@@ -78,18 +79,35 @@ def _registry(schema: Schema, parse_float: Any = None) -> tuple[Resource[Any], A
     """Return a schema, and a registry that has its references and fetches nothing."""
     root = _resource(load(schema.text, parse_float))
     base = root.id() or ""
+    imports = {name: _resource(load(text, parse_float)) for name, text in schema.imports}
     known = [(base, root)]
-    for name, text in schema.imports:
-        resource = _resource(load(text, parse_float))
+    for name, resource in imports.items():
         known += [(name, resource), (urljoin(base, name), resource)]
-    return root, META_SCHEMAS.with_resources(known).crawl()
+    # In a reference, the name of a further reference is relative to the first one.
+    nested = [
+        (urljoin(urljoin(address, resource.id() or ""), name), imports[name])
+        for address, resource in known[1:]
+        for name in sorted({*_documents_named_in(resource.contents)} & imports.keys())
+    ]
+    return root, META_SCHEMAS.with_resources(nested + known).crawl()
+
+
+def _documents_named_in(node: Any) -> Iterator[str]:
+    if isinstance(node, dict) and isinstance(node.get("$ref"), str):
+        yield node["$ref"].partition("#")[0]
+    for each in _children(node):
+        yield from _documents_named_in(each)
+
+
+def _children(node: Any) -> Iterable[Any]:
+    return node.values() if isinstance(node, dict) else node if isinstance(node, list) else ()
 
 
 def _put_lists_first(node: Any) -> None:
     """`referencing` fails on a list of names that follows a schema in `dependencies`."""
     if isinstance(node, dict) and isinstance(needs := node.get("dependencies"), dict):
         node["dependencies"] = {n: v for n, v in needs.items() if isinstance(v, list)} | needs
-    for each in node.values() if isinstance(node, dict) else node if isinstance(node, list) else ():
+    for each in _children(node):
         _put_lists_first(each)
 
 

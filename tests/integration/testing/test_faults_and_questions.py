@@ -309,13 +309,20 @@ def test_records_have_schemas_while_the_registry_fails(new_cluster):
         with pytest.raises(HTTPError, match="503") as refused:
             register()
         refused.value.close()
-        register().close()
+        with register() as answer:
+            guid = bytes.fromhex(json.load(answer)["guid"].replace("-", ""))
         cluster.delay_registry(600, count=None)
         with pytest.raises(TimeoutError):
             register(timeout=0.1)
         cluster.produce("t", {"id": 3}, key="k", encode=True)
         assert values(cluster) == [b"\0\0\0\0\1\6"]
         assert [each[5:7] for each in cluster.records("t", decode=True)] == [(b"k", {"id": 3})]
+        headers = [(f"__{part}_schema_id", b"\1" + guid) for part in ("key", "value")]
+        cluster.produce("t", b"\4", key=b"\2", headers=headers)
+        assert cluster.records("t", decode=True)[1][5:7] == ({"id": 1}, {"id": 2})
+        cluster.produce("t", b"\4", headers=[("__value_schema_id", b"\1" + bytes(16))])
+        with pytest.raises(Error, match=r"offset 2 of t-0 .* Schema 00000000-\S+ not found"):
+            cluster.records("t", decode=True)
 
 
 def test_ports_ids_and_the_settings_of_a_container_apply(new_cluster):

@@ -376,3 +376,12 @@ def test_a_guid_in_a_header_names_the_schema(http, fill):
     fill("guid", [(None, b"\6Ann", [("__value_schema_id", header)]), b"\6Ann"])
     rows = scanned(http, "guid", "oldest", where="value.called == 'Ann'")
     assert [each["value"]["schemaId"] for each in rows] == [stored_as["id"]]
+
+    draft = http.post("/api/record/draft", {"name": "guid", "record": "0-0"})
+    assert json.loads(draft["value"]["text"]) == {"called": "Ann"}
+    again = {"name": "guid", "record": "0-0", "headers": draft["headers"]}
+    edit = {"value": '{"called": "Bea"}', "valueFormat": draft["value"]["format"]}
+    for values in (again, again | edit):
+        http.post("/api/topic/produce", values)
+    rows = scanned(http, "guid", "oldest", where="value.called")
+    assert [json.loads(each["value"]["text"])["called"] for each in rows] == ["Ann", "Ann", "Bea"]

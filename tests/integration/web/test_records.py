@@ -3,6 +3,7 @@
 import json
 import re
 import uuid
+from itertools import chain, product
 from random import Random
 
 import pytest
@@ -42,6 +43,47 @@ def test_two_fields_of_one_type(schema):
 def test_two_definitions_of_a_name_must_agree():
     with pytest.raises(ValueError, match="'Barn' has two different definitions"):
         parsed("avro", record(a=BARN, b=record("Barn", roof="int")))
+
+
+def verdicts(schemas):
+    """Check that both spellings of each schema get the same verdicts, and return those."""
+    found = set()
+    for readers, writers in product(schemas, repeat=2):
+        (verdict,) = {not r.problems_reading(w) for r, w in product(readers, writers)}
+        found.add(verdict)
+    return found
+
+
+def test_a_json_schema_with_references_equals_its_inlined_text():
+    text = {"type": "string"}
+    parts = [text, text | {"default": "x"}, text | {"maxLength": 3}, {"type": ["string", "null"]}]
+    schemas = []
+    for part, required in product(parts, ([], ["a"])):
+        imports = {"part.json": json.dumps(part), "types/a.json": '{"$ref": "part.json"}'}
+        inlined, referring = (
+            {"properties": {"a": each}, "required": required}
+            for each in (part, {"$ref": "types/a.json"})
+        )
+        schemas.append((parsed("json", inlined), parsed("json", referring, **imports)))
+    assert verdicts(schemas) == {True, False}
+    for each in chain(*schemas):
+        assert each.decode(each.encode('{"a": "x"}', "")) == '{"a": "x"}'
+        with pytest.raises(ValueError, match=r"\$\.a: 1 is not of type 'string'"):
+            each.encode('{"a": 1}', "")
+
+
+def test_a_protobuf_schema_with_references_equals_its_inlined_text():
+    head, main = 'syntax = "proto3"; package p;', "message A { B b = 1; }"
+    schemas = []
+    for fields in ("string s = 1;", "string s = 1; int32 n = 2;", "int32 n = 1; string s = 2;"):
+        part = f"message B {{ {fields} }}"
+        referring = parsed("protobuf", f'{head} import "b"; {main}', b=head + part)
+        schemas.append((parsed("protobuf", head + main + part), referring))
+    assert verdicts(schemas) == {True, False}
+    for inlined, referring in schemas:
+        data = inlined.encode('{"b": {"s": "x"}}', "")
+        assert referring.encode('{"b": {"s": "x"}}', "") == data
+        assert referring.decode(data) == inlined.decode(data)
 
 
 def test_a_generated_avro_schema_equals_its_inlined_text():
