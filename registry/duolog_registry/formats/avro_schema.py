@@ -22,13 +22,15 @@ class Parsed:
         parser = Parser()
         for _, text in schema.imports:
             parser.parse(_document(text))
-        self._document = _document(schema.text)
+        self._imported, self._document = parser.names, _document(schema.text)
         self._type = parser.parse(self._document)
-        self.flaws = parser.flaws
+        self.flaws, self._is_portable = parser.flaws, parser.is_portable
 
     def text(self, normalize: bool) -> str:
-        """Return the text to store."""
-        return compact(self._document)
+        """Return the text to store. Most clients need each type defined once, at its first use."""
+        if self._is_portable or self._type.name in self._imported:
+            return compact(self._document)
+        return compact(inlined(self._type, seen=set(self._imported)))
 
     def identity(self, normalize: bool) -> str:
         """Return a text that is equal for all spellings of this schema."""

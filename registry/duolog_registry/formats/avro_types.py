@@ -62,10 +62,17 @@ class Parser:
         """The records whose definitions have begun and not ended."""
         self.flaws: list[str] = []
         """The reasons for which Java's strict parser refuses the last document."""
+        self.is_portable = True
+        """False if the last document has a form that only Java's parser reads."""
+
+    @property
+    def names(self) -> set[str]:
+        """Return the full names of all types so far."""
+        return set(self._names)
 
     def parse(self, document: Any) -> Type:
         """Return the type that a document describes. Raises ValueError."""
-        self.flaws, self._fields = [], []
+        self.flaws, self._fields, self.is_portable = [], [], True
         root = self._type(document, "")
         for name, each in self._names.items():
             if not each.kind:
@@ -74,7 +81,7 @@ class Parser:
                     "list it in `references`"
                 )
         for member in self._fields:
-            if "default" in member.node and not _is_default(member.type, default_of(member)):
+            if "default" in member.node and not _has_valid_default(member):
                 self.flaws.append(
                     f"the default {shown(member.node['default'])} of field "
                     f"{member.node['name']!r} does not have the type {_labels(member.type)}"
@@ -102,6 +109,8 @@ class Parser:
             name = kind  # a type without a namespace
             if name in self._open:
                 self.flaws.append(f"{name!r} needs a namespace, because a type in {space} uses it")
+        if name not in self._names or isinstance(node, dict):
+            self.is_portable = False
         return self._names.setdefault(name, Type("", name))
 
     def _definition(self, node: Json, space: str) -> Type:
@@ -118,6 +127,7 @@ class Parser:
                 self._check_name(part, f"the alias {alias!r}")
         known = self._names.setdefault(name, Type("", name))
         new = Type("", name) if known.kind else known
+        self.is_portable &= new is known
         new.kind, new.node = "record" if node["type"] == "error" else node["type"], node
         if new.kind == "record":
             self._open.append(name)
@@ -225,6 +235,13 @@ def _essence(kind: Type, *, is_use: bool = False) -> Any:
 
 def _without(node: Json, *keys: str) -> Json:
     return {key: value for key, value in node.items() if key not in keys}
+
+
+def _has_valid_default(member: Field) -> bool:
+    try:
+        return _is_default(member.type, default_of(member))
+    except RecursionError:  # the default is a record that needs this default again
+        return False
 
 
 def _is_default(kind: Type, value: Any) -> bool:

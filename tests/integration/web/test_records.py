@@ -37,7 +37,19 @@ def test_two_fields_of_one_type(schema):
     schema, plain = parsed("avro", schema), parsed("avro", record(a=BARN, b="Barn"))
     assert not schema.flaws
     assert schema.identity(False) == plain.identity(False)
+    assert json.loads(schema.text(False)) == record(a=BARN, b="Barn")  # which any client parses
     assert schema.encode('{"a": {"roof": "x"}, "b": {"roof": "//"}}', "") == b"\2x\4//"
+
+
+def test_the_stored_text_does_not_define_a_referenced_type_again():
+    schema = parsed("avro", record(a=BARN, b=UNIT, c=UNIT), barn=json.dumps(BARN))
+    assert json.loads(schema.text(False)) == record(a="Barn", b=UNIT, c="Unit")
+
+
+def test_a_stored_schema_whose_default_contains_itself_stays_readable():
+    schema = parsed("avro", record("Node", next=(["null", "Node"], {})))
+    assert "the default {} of field 'next'" in schema.flaws[0]
+    assert schema.decode(b"\2\0") == '{"next": {"next": null}}'
 
 
 def test_two_definitions_of_a_name_must_agree():
@@ -89,11 +101,14 @@ def test_a_protobuf_schema_with_references_equals_its_inlined_text():
 def test_a_generated_avro_schema_equals_its_inlined_text():
     for seed in range(100):
         *references, text = pair(Random(seed))[0]
+        imports = {str(n): each for n, each in enumerate(references)}
         try:
-            schema = parsed("avro", text, **{str(n): each for n, each in enumerate(references)})
+            schema = parsed("avro", text, **imports)
         except ValueError as error:
             assert "repeats a type" in str(error)
             continue
+        stored = parsed("avro", schema.text(False), **imports)
+        assert stored.identity(False) == schema.identity(False)
         inlined = parsed("avro", schema.formatted("resolved"))
         assert inlined.identity(False) == schema.identity(False)
         assert not inlined.problems_reading(schema) + schema.problems_reading(inlined)
