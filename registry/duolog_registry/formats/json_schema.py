@@ -22,8 +22,6 @@ from .json_text import compact, load
 class Parsed:
     """A JSON Schema."""
 
-    flaws = ()
-
     def __init__(self, schema: Schema) -> None:
         self._written = document = load(schema.text)
         draft = draft_of(document)
@@ -32,7 +30,8 @@ class Parsed:
             raise ValueError(f"{error.json_path}: {error.message}")
         root, registry = _registry(schema)
         self._schema, self._document = schema, root.contents
-        self._targets = _targets(root, registry.resolver(root.id() or ""))
+        self.flaws: list[str] = []
+        self._targets = _targets(root, registry.resolver(root.id() or ""), self.flaws)
 
     @cached_property
     def _validator(self) -> Any:
@@ -116,14 +115,17 @@ def _resource(document: Any) -> Resource[Any]:
     return specification_with(draft_of(document).META_SCHEMA["$schema"]).create_resource(document)
 
 
-def _targets(root: Resource[Any], resolver: Any) -> dict[int, Any]:
-    """Return the target of each `$ref`, by the `id` of the object that contains it."""
+def _targets(root: Resource[Any], resolver: Any, flaws: list[str]) -> dict[int, Any]:
+    """Return the target of each `$ref`, by the `id` of the object that contains it.
+
+    A missing target in `dependencies` is only a flaw, because release 0.3.0 stored such schemas.
+    """
     found: dict[int, Any] = {}
     seen: set[int] = set()
     draft = specification_with(draft_of(root.contents).META_SCHEMA["$schema"])
-    waiting = [(root, resolver)]
+    waiting = [(root, resolver, False)]
     while waiting:
-        resource, resolver = waiting.pop()
+        resource, resolver, is_dependency = waiting.pop()
         node = resource.contents
         if not isinstance(node, dict) or id(node) in seen:
             continue
@@ -132,14 +134,23 @@ def _targets(root: Resource[Any], resolver: Any) -> dict[int, Any]:
             try:
                 target = resolver.lookup(node["$ref"])
             except Unresolvable:
-                raise ValueError(
+                flaws.append(
                     f"$ref {node['$ref']!r} was not found; register its schema and list it in "
                     "`references`"
-                ) from None
-            found[id(node)] = target.contents
-            waiting.append((Resource.from_contents(target.contents, draft), target.resolver))
-        inner = [each for each in resource.subresources() if isinstance(each.contents, dict)]
+                )
+                if not is_dependency:
+                    raise ValueError(flaws[-1]) from None
+                found[id(node)] = True
+            else:
+                found[id(node)] = target.contents
+                referred = Resource.from_contents(target.contents, draft)
+                waiting.append((referred, target.resolver, is_dependency))
+        inner = [
+            (x, is_dependency) for x in resource.subresources() if isinstance(x.contents, dict)
+        ]
         if isinstance(needs := node.get("dependencies"), dict):
-            inner += [draft.create_resource(v) for v in needs.values() if isinstance(v, dict)]
-        waiting += [(each, resolver.in_subresource(each)) for each in inner]
+            inner += [
+                (draft.create_resource(v), True) for v in needs.values() if isinstance(v, dict)
+            ]
+        waiting += [(each, resolver.in_subresource(each), below) for each, below in inner]
     return found

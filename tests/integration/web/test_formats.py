@@ -139,3 +139,10 @@ async def test_an_endless_call_ends_only_the_worker():
         with pytest.raises(RegistryError, match=r"more than 1\.5 s"):
             await worker.call("encode", schema, f'"{"a" * 99}b"', "")
         assert await worker.call("encode", schema, '"a"', "") == b'"a"'
+
+
+def test_a_stored_dependency_without_its_target_is_readable_and_has_a_flaw():
+    schema = parsed("json", {"dependencies": {"a": {"$ref": "#/gone"}}})
+    assert schema.flaws and all("'#/gone' was not found" in each for each in schema.flaws)
+    assert schema.decode(b"{}") == "{}"
+    assert not schema.problems_reading(schema)
