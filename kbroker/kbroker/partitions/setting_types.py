@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import Field, field, fields
+from functools import cache
 from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 from duolog_protocol.broker.admin_messages import ConfigType
@@ -146,20 +147,25 @@ def range_of(declared: Field[Any]) -> tuple[Any, Any]:
     return -INT64_MAX - 1 if low is None else low, INT64_MAX if high is None else high
 
 
+@cache  # each start of a broker builds its settings twice
+def _ranges(cls: Any) -> list[tuple[str, Any, Any, str | None]]:
+    numbers = [each for each in fields(cls) if each.type in {"int", "float"}]
+    return [(x.name, *range_of(x), x.metadata.get("clamps")) for x in numbers if x.name != "seed"]
+
+
 def apply_ranges(config: Any) -> None:
     """Move the numbers of a new frozen dataclass into their ranges, or raise ConfigError."""
-    for each in fields(config):
-        if each.type in {"int", "float"} and (name := each.name) != "seed":
-            value, (low, high) = getattr(config, name), range_of(each)
-            if low <= value <= high:
-                continue
-            if value < low and each.metadata.get("clamps") == "low":
-                object.__setattr__(config, name, low)
-            elif value > high and (high == INT64_MAX or each.metadata.get("clamps") == "high"):
-                object.__setattr__(config, name, high)
-            else:
-                rule = f"must be at most {high}" if value > high else f"must be at least {low}"
-                raise ConfigError(name, value, rule)
+    for name, low, high, clamps in _ranges(config.__class__):
+        value = getattr(config, name)
+        if low <= value <= high:
+            continue
+        if value < low and clamps == "low":
+            object.__setattr__(config, name, low)
+        elif value > high and (high == INT64_MAX or clamps == "high"):
+            object.__setattr__(config, name, high)
+        else:
+            rule = f"must be at most {high}" if value > high else f"must be at least {low}"
+            raise ConfigError(name, value, rule)
 
 
 def elements(text: str) -> list[str]:
