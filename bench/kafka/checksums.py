@@ -22,7 +22,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 RECORDS: Final = {100: 1_000_000, 10_000: 40_000}
 """Number of records by their size in bytes."""
-PAIRS: Final = 9
+PAIRS: Final = 25
 WANTED: Final = 0.95
 
 

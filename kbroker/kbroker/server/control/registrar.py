@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -155,13 +155,18 @@ class Registrar:
 
     async def _make_parents(self) -> None:
         paths = znodes.PERSISTENT_PARENTS
+        if self.cluster_id is None and not await self._zk.exists(znodes.CLUSTER_ID):
+            transaction = self._zk.transaction()  # a new cluster starts a tenth sooner with it
+            for path in _with_parents(paths):
+                transaction.create(path, b"")
+            if not any(isinstance(each, Exception) for each in await transaction.commit()):
+                return
         stats = await in_parallel(paths, self._zk.exists)
         missing = [path for path, stat in zip(paths, stats, strict=True) if stat is None]
         # zkserver executes the requests of a session in order, and syncs them together.
-        with_parents = {
-            each for path in missing for each in (path, path.rpartition("/")[0]) if each
-        }
-        await in_parallel(sorted(with_parents), lambda path: create_if_missing(self._zk, path, b""))
+        await in_parallel(
+            _with_parents(missing), lambda path: create_if_missing(self._zk, path, b"")
+        )
 
     async def _join_cluster(self) -> None:
         """Read or create the cluster id and this broker's id.
@@ -197,6 +202,10 @@ class Registrar:
             transaction.create(znodes.FEATURES, znodes.encode_features(SUPPORTED))
         with suppress(NodeExistsError):
             first_error_raised(await transaction.commit())
+
+
+def _with_parents(paths: Iterable[str]) -> list[str]:
+    return sorted({each for path in paths for each in (path, path.rpartition("/")[0]) if each})
 
 
 def session_id_of(zk: ZkClient) -> int:
