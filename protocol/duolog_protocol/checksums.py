@@ -1,6 +1,6 @@
 """CRC-32C (Castagnoli), the checksum of record batches and of duolog's own files.
 
-`fastcrc` computes it at memory speed (60 ns for 100 bytes, 15 µs for 1 MiB) and reads any buffer
+`fastcrc` computes it at memory speed (60 ns for 100 bytes, 15 to 90 µs for 1 MiB) and reads buffers
 without a copy. If `fastcrc` is not installed, a table-driven implementation in Python gives the
 same results, thousands of times slower. Source: RFC 3720 appendix B.4, Kafka `Crc32C`.
 """
