@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[3]
 @pytest.mark.long
 def test_seeds_have_no_violation() -> None:
     failures, marks, _ = run_seeds("cluster", range(3))
-    assert not failures, f"replay with: python -m tests.sim.cluster.world {failures[0][0]}"
+    assert not failures, f"replay with: python -m tests.sim --only cluster --seed {failures[0][0]}"
     assert {"acked", "consumed", "ISR written", "recovered"} <= marks.keys()
 
 
@@ -32,7 +32,7 @@ def test_a_seed_has_the_same_history_in_a_fork_and_in_a_new_process() -> None:
     _, forked = run_families([2, 3])
     assert forked == (3, None, world.marks, world.scheduler.now_us)
     printed = subprocess.check_output(
-        [sys.executable, "-m", "tests.sim.cluster.world", "3"],
+        [sys.executable, "-m", "tests.sim", "--only", "cluster", "--seed", "3", "--journal"],
         cwd=ROOT,
         env={**os.environ, "PYTHONHASHSEED": "1"},
         text=True,
