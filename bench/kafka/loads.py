@@ -104,6 +104,11 @@ def _on_failure(error: object, _message: object) -> None:
     raise NoFigureError(f"a record was refused: {error}")
 
 
+def _on_report(error: object, message: object) -> None:
+    if error is not None:
+        _on_failure(error, message)
+
+
 def _flush(producer: Producer) -> None:
     # Without delivery reports, librdkafka checks only every 10 ms whether a long flush is over.
     deadline = time.monotonic() + TIMEOUT_S
@@ -152,6 +157,22 @@ def producers(target: Target) -> Iterator[Run]:
     with target.topic(12) as topic:
         single = {"linger.ms": 0, "batch.num.messages": 1}
         yield _bursts(target, topic, [target.producer(single) for _ in range(50)], 500)
+
+
+@contextmanager
+def single(target: Target) -> Iterator[Run]:
+    """Send the next record when the previous one is acknowledged."""
+    with target.topic(1) as topic:
+        reports = {"linger.ms": 0, "delivery.report.only.error": False, "on_delivery": _on_report}
+        producer = target.producer(reports)
+
+        def step() -> int:
+            producer.produce(topic, VALUE)
+            if not producer.poll(TIMEOUT_S):
+                raise NoFigureError(f"a record was not acknowledged within {TIMEOUT_S} s")
+            return 1
+
+        yield target.repeat(step)
 
 
 @contextmanager

@@ -8,12 +8,14 @@ The clients share the cores with the brokers. If they use more CPU time than kbr
 rate, and the claim refers to the operations per CPU second of the brokers. The table has both.
 
 Apache Kafka acknowledges records before their fsync, so rows without "fsync" refer to
-`durability=replicated`. It gets each load until its figures are steady.
+`durability=replicated`. It gets each load until its figures are steady. The share of the limit
+compares kbroker with `limit`, a broker that only answers.
 """
 
 from __future__ import annotations
 
 import argparse
+import os
 import statistics
 import sys
 import tempfile
@@ -26,7 +28,7 @@ from typing import Final, NamedTuple
 from confluent_kafka import KafkaException
 from tests.harness.processes import Daemon, NoFigureError
 
-from ..common.session import Figures, Pairs, Row, Session, Wanted, claim, parser
+from ..common.session import HERE, Figures, Pairs, Row, Session, Wanted, claim, parser
 from . import loads, rdkafka
 from .loads import Run, Target
 from .replication import apache_cluster
@@ -41,18 +43,30 @@ class Shape(NamedTuple):
     load: Callable[[Target], AbstractContextManager[Run]]
     wanted: dict[str, float | None]
     brokers: int = 1
+    has_limit: bool = False
+    """Whether `limit` can serve the load."""
 
 
 SHAPES: Final = {
     "producers": Shape(
-        "50 producers, one record a request", loads.producers, {"replicated": 1.2, "fsync": 1}
+        "50 producers, one record a request",
+        loads.producers,
+        {"replicated": 1.15, "fsync": 1},
+        has_limit=True,
     ),
-    "keyed": Shape("keyed, 100 partitions", loads.keyed, {"replicated": 1.2, "fsync": 0.8}),
-    "compacted": Shape("compacted topic", loads.compacted, {"replicated": 1}),
+    "keyed": Shape(
+        "keyed, 100 partitions", loads.keyed, {"replicated": 1.6, "fsync": 0.75}, has_limit=True
+    ),
+    "single": Shape(
+        "one record at a time", loads.single, {"replicated": 1.2, "fsync": None}, has_limit=True
+    ),
+    "compacted": Shape("compacted topic", loads.compacted, {"replicated": 1.15}),
     "fanout": Shape(
         "20 consumers", partial(loads.round_trips, partitions=12, consumers=20), {"replicated": 1.5}
     ),
-    "commits": Shape("offset commits", loads.commits, {"replicated": 1.2, "fsync": None}),
+    "commits": Shape(
+        "offset commits", loads.commits, {"replicated": 1.3, "fsync": 0.7}, has_limit=True
+    ),
     "wide": Shape(
         "consumer of 500 partitions",
         partial(loads.round_trips, partitions=500, consumers=1),
@@ -72,7 +86,11 @@ SHAPES: Final = {
 
 @contextmanager
 def kbrokers(
-    session: Session, count: int, durability: str, python: str = sys.executable
+    session: Session,
+    count: int,
+    durability: str,
+    python: str = sys.executable,
+    module: str = "kbroker",
 ) -> Iterator[Target]:
     """Start a zkserver and brokers."""
     home = Path(tempfile.mkdtemp(prefix=durability, dir=session.directory))
@@ -81,7 +99,7 @@ def kbrokers(
         flags = ["--zookeeper", f"127.0.0.1:{zk.port}", "--durability", durability, "--broker-id"]
         brokers = [
             stack.enter_context(
-                Daemon("kbroker", home / f"kbroker-{at}", *flags, str(at), python=python)
+                Daemon(module, home / f"kbroker-{at}", *flags, str(at), python=python)
             )
             for at in range(1, count + 1)
         ]
@@ -106,6 +124,9 @@ def compare(session: Session, name: str, kafka: Target | None) -> float:
         enter = stack.enter_context
         targets = {each: enter(kbrokers(session, shape.brokers, each)) for each in durabilities}
         ours = {each: enter(shape.load(target)) for each, target in targets.items()}
+        if shape.has_limit and not arguments.checkout:
+            answering = kbrokers(session, 1, "replicated", module="bench.kafka.limit")
+            ours["limit"] = enter(shape.load(enter(answering)))
         theirs: dict[str, Run] = {}
         if kafka is not None:
             run = enter(shape.load(kafka))
@@ -127,6 +148,10 @@ def compare(session: Session, name: str, kafka: Target | None) -> float:
         )
         for each in durabilities:
             add_rows(session, name, each, pairs, shape.wanted.get(each) if kafka else None)
+        if "limit" in ours and "replicated" in ours:
+            limited = pairs._replace(theirs=pairs.ours)
+            what = f"{shape.what}: share of the limit"
+            session.add(limited.row(what, "/s", "replicated_rate", theirs_name="limit_rate"))
         return max(each.rss_mb("VmHWM") for target in targets.values() for each in target.brokers)
 
 
@@ -157,6 +182,7 @@ def add_rows(
 
 def run(session: Session, arguments: argparse.Namespace) -> None:
     """Measure and fill the table."""
+    os.environ["PYTHONPATH"] = str(HERE.parent)  # for the module `limit`
     names, peak_mb = arguments.shapes or list(SHAPES), 0.0
     if session.missing and "java" in names:
         names.remove("java")

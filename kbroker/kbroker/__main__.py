@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from duolog_runtime.clocks import RealClock
 from duolog_runtime.config import exit_on_config_error
-from duolog_runtime.disk import DiskThreads
+from duolog_runtime.disk import DiskExecutor, DiskThreads, QuickDisk
 from duolog_runtime.files import RealFiles
 from duolog_runtime.heap import reuse_large_buffers, set_survivors_aside
 from duolog_runtime.logs import DaemonLogs
@@ -64,6 +64,7 @@ async def serve(
 ) -> None:
     """Run a broker until `stop` is set. `on_listening` gets its addresses as keywords."""
     from .server.broker import Broker
+    from .server.logs.workers import JOURNAL
     from .storage.checkpoints import CLEAN_SHUTDOWN_FILE, META_PROPERTIES_FILE
 
     reuse_large_buffers()
@@ -73,6 +74,10 @@ async def serve(
     # While a thread computes, the event loop waits this long after each of its system calls.
     sys.setswitchinterval(0.0005)
     threads = DiskThreads(asyncio.get_running_loop(), config.data)
+
+    def new_worker(name: str) -> DiskExecutor:
+        return QuickDisk(threads.new(name)) if name == JOURNAL else threads.new(name)
+
     seed = None if config.seed == -1 else config.seed
     try:
         broker = Broker(
@@ -84,7 +89,8 @@ async def serve(
             log=logs.logger(service="kbroker"),
             version=VERSION,
             compaction=threads.new("compaction"),
-            new_worker=threads.new,
+            new_worker=new_worker,
+            polls=True,
         )
         _remove_copied_passwords(config)
         await broker.serve(

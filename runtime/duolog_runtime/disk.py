@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from queue import SimpleQueue
@@ -24,6 +25,11 @@ T = TypeVar("T")
 
 MAX_PENDING: Final = 10_000
 """Maximum number of waiting jobs. Owners combine their work, so there are normally only a few."""
+QUICK_SECONDS: Final = 0.001
+"""Maximum mean duration of the last jobs with which `QuickDisk` uses the event loop."""
+SLOW_SECONDS: Final = 0.01
+SLOW_FACTOR: Final = 100
+"""After a job of `SLOW_SECONDS`, `QuickDisk` uses its thread for this multiple of its duration."""
 
 _Done = Callable[[Any, BaseException | None], None]
 _Job = tuple[Callable[[], Any], _Done]
@@ -181,6 +187,59 @@ class DiskThread:
             # after an exception of `done`, which the event loop reports
             if completions and left_count and not self._loop.is_closed():
                 self._loop.call_soon(self._deliver)
+
+
+class QuickDisk:
+    """An executor that runs its jobs in the event loop while they are quick, else in a thread.
+
+    On a fast disk, waking a thread and then the loop takes longer than a durable write. A job in
+    the loop calls `done` before `submit` returns.
+    """
+
+    def __init__(self, thread: DiskExecutor, now_s: Callable[[], float] = time.monotonic) -> None:
+        self._thread = thread
+        self._now_s = now_s
+        self._mean_s = 2 * QUICK_SECONDS
+        self._slow_until_s = 0.0
+        self._is_running = False
+        self._closed = False
+
+    def submit(
+        self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], None]
+    ) -> None:
+        is_busy = self._is_running or self._closed or self._thread.pending
+        if is_busy or self._mean_s > QUICK_SECONDS or self._now_s() < self._slow_until_s:
+            self._thread.submit(lambda: self._timed(work), done)
+            return
+        self._is_running = True  # a chain of jobs must not keep the event loop here
+        try:
+            try:
+                result = self._timed(work)
+            except Exception as error:  # passed to the owner, as by DiskThread
+                done(None, error)
+            else:
+                done(result, None)
+        finally:
+            self._is_running = False
+
+    def _timed(self, work: Callable[[], T]) -> T:
+        start_s = self._now_s()
+        try:
+            return work()
+        finally:
+            end_s = self._now_s()
+            took_s = end_s - start_s
+            self._mean_s += (took_s - self._mean_s) / 8
+            if took_s >= SLOW_SECONDS:
+                self._slow_until_s = max(self._slow_until_s, end_s + SLOW_FACTOR * took_s)
+
+    @property
+    def pending(self) -> int:
+        return self._thread.pending
+
+    def close(self) -> None:
+        self._closed = True
+        self._thread.close()
 
 
 class DiskThreads:

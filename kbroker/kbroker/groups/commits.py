@@ -61,12 +61,11 @@ def prepare_commit(
     ids = {topic: id_of(topic) or NO_TOPIC_ID for topic in set(topics)}
     is_kept = len(topics) <= _KEPT_PARTITIONS and len(group_id) <= _KEPT_NAME_CHARS
     layout = (_kept_layout if is_kept else _layout)(group_id, topics, numbers, tuple(ids.items()))
-    new = tuple.__new__
-    values = [
-        new(OffsetValue, (offset, epoch, metadata or "", now_ms, expire_ms, ids[topic]))
-        for topic, _, offset, epoch, metadata in partitions
-    ]
-    if layout.frames and expire_ms == NO_TIMESTAMP and not any(texts):
+    has_texts = any(texts)
+    metadata = [each or "" for each in texts] if has_texts else repeat("")
+    rows = zip(offsets, epochs, metadata, repeat(now_ms), repeat(expire_ms), map(ids.get, topics))
+    values: list[OffsetValue] = list(map(tuple.__new__, repeat(OffsetValue), rows))
+    if layout.frames and expire_ms == NO_TIMESTAMP and not has_texts:
         fields = map(_VARIABLE.pack, offsets, epochs, repeat(1), repeat(now_ms))
         ends = list(map(bytes.join, fields, layout.frames))
     else:

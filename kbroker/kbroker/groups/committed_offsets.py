@@ -12,7 +12,7 @@ Source: Kafka `GroupMetadata.offsets`, `GroupMetadataManager.getOffsets`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from duolog_protocol.broker.group_messages import UNKNOWN_OFFSET, CommittedOffset
 from duolog_protocol.error_codes import KafkaErrorCode
@@ -68,9 +68,12 @@ class CommittedOffsets:
         for partition in partitions:
             pending[partition] = pending.get(partition, 0) + 1
 
-    def remove_pending(self, partitions: Iterable[PartitionName]) -> None:
+    def remove_pending(self, partitions: Collection[PartitionName]) -> None:
         """Remove one pending commit from each partition, after its success or failure."""
         pending = self._pending
+        if len(pending) == len(partitions) == sum(pending.values()):
+            pending.clear()  # it was the only commit
+            return
         for partition in partitions:
             if left := pending.pop(partition) - 1:
                 pending[partition] = left

@@ -11,6 +11,7 @@ Source: Kafka `GroupCoordinator`, `GroupMetadataManager`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import attrgetter
 from struct import error as StructError
 from typing import Final
 
@@ -365,11 +366,9 @@ class PartitionCoordinator:
         With a producer id and its epoch, the offsets stay pending until its transaction ends.
         """
         group = self.groups.get(request.group_id)
-        accepted = [
-            each
-            for each in request.partitions
-            if not each.metadata or self._has_valid_metadata(each)
-        ]
+        accepted: Sequence[OffsetCommitPartition] = request.partitions
+        if any(map(attrgetter("metadata"), accepted)):
+            accepted = [each for each in accepted if self._has_valid_metadata(each)]
         if group is not None and isinstance(group.kind, ConsumerGroup):
             is_transactional = producer is not None
             problem = heartbeats.commit_problem(

@@ -131,20 +131,20 @@ class ProducerStates:
         with OUT_OF_ORDER_SEQUENCE_NUMBER. Any sequence of an unknown producer is accepted, because
         its state may have expired. A producer with an open transaction must not write outside it.
         """
-        producer = self._producers.get(header.producer_id)
-        sequence = header.base_sequence
+        producer_id, epoch, sequence = header[9:12]
+        producer = self._producers.get(producer_id)
         if producer is None:
-            epoch, lowest = self._expected.get(header.producer_id, (-1, sequence))
-            has_gap = epoch == header.producer_epoch and sequence > lowest
+            expected_epoch, lowest = self._expected.get(producer_id, (-1, sequence))
+            has_gap = expected_epoch == epoch and sequence > lowest
             return KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER if has_gap else None
-        if header.producer_epoch < producer.epoch:
+        if epoch < producer.epoch:
             return KafkaErrorCode.INVALID_PRODUCER_EPOCH
         if producer.current_txn_first_offset != NO_OFFSET and not header.is_transactional:
             return KafkaErrorCode.INVALID_TXN_STATE
-        if header.producer_epoch != producer.epoch:
+        if epoch != producer.epoch:
             return None if sequence == 0 else KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
         batches = producer.batches
-        expected = next_sequence(batches[-1].last_sequence) if batches else 0
+        expected = (batches[-1].last_sequence + 1) % SEQUENCE_MODULUS if batches else 0
         if sequence == expected:
             return None
         last_sequence = next_sequence(sequence, header.last_offset_delta)

@@ -61,6 +61,7 @@ from .control.broker_settings import BrokerSettings
 from .control.cluster_control import ClusterControl
 from .control.directory_marks import DirectoryMarks
 from .control.disk_reports import DiskReports
+from .control.failovers import Failovers
 from .control.registrar import Registrar
 from .control.registration import Registration
 from .control.running_limits import apply_limits
@@ -81,6 +82,7 @@ from .network.api_table import Apis
 from .network.connections import Connections, Limits
 from .network.dialer import dialer_of
 from .network.gate import Gate
+from .network.polling import Polling
 from .replication.links import ReplicationLinks
 from .replication.replica_fetcher import FetchLimits
 from .replication.replica_manager import ReplicaManager
@@ -110,6 +112,7 @@ class Broker:
         compaction: DiskExecutor | None = None,
         boot_id: str | None = None,
         new_worker: Callable[[str], DiskExecutor] | None = None,
+        polls: bool = False,
     ) -> None:
         """`compaction` runs the compaction of logs; by default, `disk` does.
 
@@ -118,6 +121,8 @@ class Broker:
 
         `new_worker` returns a further executor with the given name, which the caller closes. With
         it, syncs and slow work do not wait for each other.
+
+        `polls` allows `Polling`, which would hinder other threads that run Python code.
         """
         self.config = config
         self.host = next(iter(config.opened_listeners().values())).host
@@ -129,6 +134,7 @@ class Broker:
         self._marks: DirectoryMarks
         self._settings: BrokerSettings
         self._disk = disk
+        self._polls = polls
         self._clock = clock
         self._rng = rng
         self._log = log
@@ -434,6 +440,7 @@ class Broker:
         gate.brokers = lambda: () if self.control is None else self.control.image.brokers.values()
         connections = Connections(self._loop, tasks, limits, self._log, gate)
         connections.hold_kafka_clients()
+        connections.polling = Polling(self._loop) if self._polls else None
         replicas = self.replicas
         connections.is_outdated = lambda: bool(replicas.fenced) and len(replicas.image.brokers) > 1
         return connections
@@ -524,6 +531,9 @@ class Broker:
         DiskReports(control, self._marks, self.replicas.faults, self.logs.space)
         control.link.add_report(control.producer_ids.prepare)
         control.producer_ids.last_logged_id = self.replicas.last_producer_id
+        failovers = Failovers(lambda: control.image, self._clock)
+        control.link.add_report(failovers.on_round)
+        self._replication.on_link = failovers.on_link
         topic_creation = TopicCreation(control, config, self._dialer)
         config_apis = ConfigApis(control, control, settings, self._addresses)
         topic_apis = TopicApis(
@@ -532,6 +542,7 @@ class Broker:
             creation=topic_creation if config.auto_create_topics_enable else None,
             topic_defaults=lambda: settings.topic_defaults,
             describe_settings=config_apis.describe_topic_settings,
+            failovers=failovers,
         )
         partition_logs = PartitionLogs(self.logs, self.replicas, settings, lambda: control.image)
         admin_apis = AdminApis(control, control, partition_logs, self._addresses)
@@ -560,7 +571,9 @@ class Broker:
             max_fetch_bytes=config.fetch_max_bytes,
             response_memory=connections.response_memory,
         )
-        group_apis = GroupApis(groups, control, self._addresses, transactions.coordinator)
+        group_apis = GroupApis(
+            groups, control, self._addresses, transactions.coordinator, failovers
+        )
         shares = self.shares = ShareApis(
             self.replicas,
             groups,
@@ -590,6 +603,7 @@ class Broker:
             ),
             self.control.topic_name,
             self.replicas.fetch_problem,
+            data_apis.routed,
         )
 
     def _internal_topic(

@@ -7,19 +7,18 @@ else when the metrics are requested.
 from __future__ import annotations
 
 from collections import Counter
+from operator import attrgetter
+from time import perf_counter_ns
 from typing import Any, Final
 
 WINDOW_MS: Final = 300_000
 """Quantiles cover the last one to two windows."""
 _BITS: Final = 64
+_code_of: Final = attrgetter("error_code")
 
 
 class Durations:
-    """Number of durations by magnitude, and their sum.
-
-    To add a duration, the caller increases `counts[us.bit_length()]` by one and `total_us` by `us`:
-    a call of a method would take longer than both additions.
-    """
+    """Number of durations by magnitude, and their sum."""
 
     __slots__ = ("_marks", "counts", "total_us")
 
@@ -34,6 +33,12 @@ class Durations:
         """Add one duration."""
         self.counts[us.bit_length()] += 1
         self.total_us += us
+
+    def add_since(self, start_ns: int, count: int = 1) -> None:
+        """Add `count` times the duration since a time of `perf_counter_ns`."""
+        us = (perf_counter_ns() - start_ns) // 1000
+        self.counts[us.bit_length()] += count
+        self.total_us += us * count
 
     def recent(self, now_ms: int) -> list[int]:
         """Return `counts` of the last one to two windows, or since the last call if it was earlier.
@@ -76,6 +81,5 @@ class ApiCounters:
             self.errors[code] += 1
         for field in response:
             if type(field) is tuple and field and hasattr(field[0], "error_code"):
-                for each in field:
-                    if each.error_code:
-                        self.errors[each.error_code] += 1
+                for code in filter(None, map(_code_of, field)):
+                    self.errors[code] += 1

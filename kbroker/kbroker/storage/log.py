@@ -256,6 +256,33 @@ class Log:
         rolled = self.segments.active is not before
         return tuple.__new__(AppendInfo, (base_offset, end_offset, size_bytes, rolled))
 
+    def append_one(self, batch: Buffer, header: BatchHeader, wall_ms: int) -> bool:
+        """Do what `append` does, faster for a usual batch. Returns whether a segment was sealed."""
+        offset, _, epoch, _, _, attributes, delta, _, max_timestamp, producer_id, _, _, _ = header
+        active = self.segments.active
+        if (
+            offset != self.log_end_offset
+            or epoch != self.epochs.latest_epoch
+            or attributes & CONTROL_BIT
+            or not active.size_bytes
+            or self.offline is not None
+            or self.is_truncating
+            or active.should_roll(len(batch), offset + delta, max_timestamp, wall_ms)
+        ):
+            return self.append((batch,), (header,), wall_ms=wall_ms).rolled
+        try:
+            active.append_one(batch, header)
+        except OSError as error:
+            self._undo_append(offset, error)
+            self.refuse(error)
+        active.modified_ms = wall_ms
+        self.log_end_offset = active.end_offset
+        if producer_id >= 0:
+            self.producers.replay(header)
+        self.tail.append(batch, offset, active.end_offset)
+        self.unsynced.on_appended(batch)
+        return False
+
     def roll(self, wall_ms: int) -> None:
         """Seal the active segment and start an empty one. Raises DiskFullError, LogOfflineError."""
         self.check_online()

@@ -254,11 +254,16 @@ class Segment:
         removes them.
         """
         if len(buffers) == 1:
-            (self._file or self.file).pwrite(buffers[0], self.size_bytes)
+            self.file.pwrite(buffers[0], self.size_bytes)
         else:
             self.file.pwritev(buffers, self.size_bytes)
         for header in headers:
             self.note_batch(header)
+
+    def append_one(self, batch: Buffer, header: BatchHeader) -> None:
+        """Do what `append` does, for one batch."""
+        (self._file or self.file).pwrite(batch, self.size_bytes)
+        self.note_batch(header)
 
     def drop_unfinished_write(self) -> None:
         """Remove the bytes of a failed append, durably. Raises OSError.
@@ -271,10 +276,9 @@ class Segment:
 
     def note_batch(self, header: BatchHeader) -> None:
         """Update sizes, offsets and indexes for the next batch in the file."""
-        size_bytes = header.batch_length + LOG_OVERHEAD_BYTES
-        last_offset = header.base_offset + header.last_offset_delta
-        max_timestamp = header.max_timestamp
-        if max_timestamp > self.max_timestamp and header.records_count:
+        offset, length, _, _, _, _, delta, _, max_timestamp, _, _, _, records_count = header
+        size_bytes, last_offset = length + LOG_OVERHEAD_BYTES, offset + delta
+        if max_timestamp > self.max_timestamp and records_count:
             self.max_timestamp = max_timestamp
             self.max_timestamp_offset = last_offset
         if self._bytes_since_index_entry > self.limits.index_interval_bytes:

@@ -9,7 +9,8 @@ Source: Kafka `ProduceRequest.validateRecords`, `LogValidator`.
 
 from __future__ import annotations
 
-from typing import Final, NoReturn
+from collections.abc import Callable
+from typing import Any, Final, NoReturn
 
 from ..checksums import Buffer, crc32c
 from ..errors import BrokerError, InvalidRecordError, InvalidTimestampError
@@ -19,7 +20,6 @@ from .old_message_sets import MAGIC_AT, OldMessages, first_message, to_batch_in_
 from .records import (
     BATCH_HEADER,
     CODEC_AT,
-    CODEC_MASK,
     CRC_START,
     HEADER_BYTES,
     MAGIC,
@@ -31,11 +31,17 @@ from .records import (
     stamp_max_timestamp,
     validate_client_batch,
 )
-from .walk_form import Walk
+from .walk_form import ShortCheck, Walk
 
 NO_LIMIT: Final = (1 << 63) - 1
 PLAUSIBLE_AHEAD_MS: Final = 3_600_000
 """Kafka 4's default of `message.timestamp.after.max.ms`."""
+HeaderFields = tuple[Any, ...]
+"""The fields of a `BatchHeader`, in a tuple of any class."""
+Expand = Callable[[int, bytes], bytes | None]
+"""Decompresses the records of a batch with a codec; None if it cannot do that now."""
+UsualCheck = Callable[[Buffer, int, Expand | None], HeaderFields | None]
+"""Checks a batch at a wall time in ms. The result is None if the batch needs the full check."""
 
 
 class WalkedBatch(bytes):
@@ -64,6 +70,14 @@ def walk_ahead(batch: Buffer) -> WalkSteps[WalkedBatch]:
     return walked
 
 
+def usual_check(
+    max_bytes: int, *, needs_keys: bool, before_max_ms: int, after_max_ms: int
+) -> UsualCheck:
+    """Return a shorter form of `check_client_records` for the batches of one topic."""
+    limit = min(max_bytes, CHUNK_BYTES)
+    return ShortCheck(crc32c, limit, needs_keys, before_max_ms, after_max_ms).header_of
+
+
 def check_client_records(
     batch: bytearray,
     *,
@@ -89,14 +103,7 @@ def check_client_records(
         header, walk = read_header(batch), received.result
     else:
         header = _checked_header(batch)
-        if len(batch) > CHUNK_BYTES or header.attributes & CODEC_MASK:
-            walk = finish(_walk(batch, header))
-        else:  # a generator would cost more than the walk of a small batch
-            walk = new_walk(header)
-            try:
-                walk.feed(bytes(batch[HEADER_BYTES:]), True)
-            except ValueError as error:
-                raise _invalid(error) from error
+        walk = finish(_walk(batch, header))
     if compacted_partition is not None and walk.lacks_key:
         raise InvalidRecordError(
             "Compacted topic cannot accept message without key in topic partition "

@@ -12,7 +12,7 @@ from zlib import crc32
 
 from . import record_walk
 
-__all__ = ["FORM", "IS_COMPILED", "KeyTable", "Selection", "Walk"]
+__all__ = ["FORM", "IS_COMPILED", "KeyTable", "Selection", "ShortCheck", "Walk"]
 
 
 def _load(source: Any) -> Any:
@@ -29,6 +29,7 @@ FORM: Final = f"record walk: {'compiled' if IS_COMPILED else 'interpreted'}"
 """The text for `--version`."""
 
 if TYPE_CHECKING:
-    from .record_walk import KeyTable, Selection, Walk
+    from .record_walk import KeyTable, Selection, ShortCheck, Walk
 else:
     KeyTable, Selection, Walk = _module.KeyTable, _module.Selection, _module.Walk
+    ShortCheck = _module.ShortCheck

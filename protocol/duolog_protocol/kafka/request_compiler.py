@@ -8,6 +8,7 @@ check also detects that the string before them was too long.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from itertools import repeat
 from struct import Struct, unpack_from
 from types import NoneType
 from typing import Any, Final, NamedTuple, get_args, get_type_hints
@@ -64,6 +65,7 @@ class RequestCompiler:
         self._max_elements = max_elements
         self._version = version
         self._repeats_elements = name == "Fetch"
+        self._has_plain_elements = name == "OffsetCommit"
         self._is_flexible = is_flexible
         self._lines: list[str] = []
         self._indent = 1
@@ -266,6 +268,8 @@ class RequestCompiler:
             return
         if self._repeats_elements and field.is_flat and field.fields:
             self._cached_elements(cls, field, outer["topic"], result, size)
+        elif self._has_plain_elements and field.is_flat and field.fields:
+            self._plain_elements(cls, field, outer["topic"], result, size)
         self._line(f"while {size}:")  # most lists are short, and a range is costly
         self._indent += 1
         self._line(f"{size} -= 1")
@@ -307,6 +311,31 @@ class RequestCompiler:
         self._line(f"if len({topic}) <= {MAX_NAME_LENGTH}{untagged}:")
         self._line(f"    {result} += {decode}({topic}, b[p:e], {size})")
         self._line(f"    p = e; {size} = 0")
+
+    def _plain_elements(
+        self, cls: type[Any], field: Field, topic: str, result: str, size: str
+    ) -> None:
+        """Read all elements of a topic by columns, if their last field is an empty or null text."""
+        *numbers, text = in_version(field.fields, self._version)
+        struct = Struct(">" + "".join(_FIXED[each.kind] for each in numbers) + "2s")
+        # Two bytes end such an element: a length, or a compact length and the number of tags.
+        null, empty = (b"\0\0", b"\1\0") if self._is_flexible else (b"\xff\xff", b"\0\0")
+        texts = self._constant("texts", {null: None, empty: ""})
+        rows, repeated = (
+            self._constant("rows", struct.iter_unpack),
+            self._constant("repeat", repeat),
+        )
+        columns = {name: f"{repeated}({value})" for name, value in _defaults(field.fields).items()}
+        columns |= {each.name: f"columns[{at}]" for at, each in enumerate(numbers)}
+        columns |= {"topic": f"{repeated}({topic})", text.name: f"{repeated}({texts}[ends[0]])"}
+        arguments = ", ".join(columns[name] for name in cls._fields)
+        classes = f"{repeated}({self._constant(cls.__name__, cls)})"
+        self._line(f"e = p + {size} * {struct.size}")
+        self._line(f"if {size} > 2 and e <= end and b[e - 2:e] in {texts}:")
+        self._line(f"    columns = [*zip(*{rows}(b[p:e]))]; ends = columns[-1]")
+        self._line(f"    if ends.count(ends[0]) == {size}:")
+        self._line(f"        {result} += map(new, {classes}, zip({arguments}))")
+        self._line(f"        p = e; {size} = 0")
 
     def _flat(self, element: type[Any], field: Field, inner: Field, path: str, result: str) -> None:
         """Read one element of an outer list whose inner lists are merged into one list."""

@@ -22,7 +22,6 @@ from duolog_protocol.broker.broker_messages import (
     ListOffsetsPartitionResponse,
     ListOffsetsRequest,
     ListOffsetsResponse,
-    ProducePartition,
     ProduceRequest,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
@@ -35,12 +34,14 @@ from ...partitions.purgatory import Purgatory
 from ..control_plane import ControlPlane
 from ..network.requests import Handler, RequestContext
 from ..network.response_memory import ResponseMemory
+from ..network.routes import RoutedRequests
 from ..replication.consumer_fetches import ConsumerFetches
 from ..replication.delayed import ColdReads, DelayedFetch, DelayedProduce
 from ..replication.follower_fetches import FollowerFetches
 from ..replication.replica import READ_COMMITTED, Appended
 from ..replication.replica_manager import ReplicaManager
 from .produce_gate import ProduceGate
+from .routed_produce import DelayedResponses, RoutedProduce
 from .transaction_apis import TransactionApis
 
 ACKS: Final = (0, 1, -1)
@@ -49,12 +50,6 @@ SYNC_WAIT_MS: Final = 30_000
 """Minimum wait of Produce for the own disk. As in Kafka, its timeout is that for the followers."""
 MAX_WAIT_MS: Final = 300_000
 """Maximum time that a request waits for data or acknowledgements, even if it allows more."""
-LONE_RUNS: Final = 16
-"""After this many runs with one request, only one in this many requests waits for others: the wait
-costs a single producer a tenth of its rate."""
-RUN_BATCHES: Final = 128
-RUN_BYTES: Final = 128 * 1024
-"""A run of produce requests ends at either size, so that the first of them do not wait long."""
 
 
 class DataApis:
@@ -82,18 +77,14 @@ class DataApis:
         self._clock = clock
         self._max_fetch_bytes = max_fetch_bytes
         self._producer_ids = iter(range(0))
-        self._run: list[tuple[RequestContext, ProduceRequest]] = []
-        """The produce requests of this turn of the event loop. They pass each step together."""
-        self._run_batches: list[tuple[ProducePartition, int]] = []
-        self._run_bytes = 0
-        self._lone_count = 0
-        """Number of consecutive runs with one request."""
+        gate = ProduceGate(self.on_produce, self._max_batch_bytes)
+        self.routed = RoutedProduce(replicas, gate, self._wait_for_appends)
         self._consumer_fetches = ConsumerFetches(replicas, self.cold_reads, purgatory)
         self._follower_fetches = FollowerFetches(
             replicas, self.cold_reads, purgatory, lambda: control.image.brokers, clock
         )
         self.handlers: dict[int, Handler] = {
-            PRODUCE.key: ProduceGate(self.on_produce, self._max_batch_bytes).on_produce,
+            PRODUCE.key: gate.on_produce,
             FETCH.key: self.on_fetch,
             LIST_OFFSETS.key: self.on_list_offsets,
             INIT_PRODUCER_ID.key: self.on_init_producer_id,
@@ -114,41 +105,12 @@ class DataApis:
                 raise InvalidRequiredAcksError("acks is 0, must be -1 (all) in a transaction")
             if acks == 1:  # a commit must not include records that a new leader can lack
                 request = request._replace(acks=-1)
-            self._append_run()
             return self._transactions.verifier.produce(
                 request, partial(self._acknowledge, context, request)
             )
-        self._run.append((context, request))
-        for each in partitions:
-            self._run_batches.append((each, acks))
-            self._run_bytes += len(each.records)
-        # With acks=0, the next request of the connection starts when this handler returns.
-        if not acks or self._run_bytes >= RUN_BYTES or len(self._run_batches) >= RUN_BATCHES:
-            self._append_run()
-        elif len(self._run) == 1:
-            if self._lone_count > LONE_RUNS and self._lone_count % LONE_RUNS:
-                self._append_run()
-            else:
-                self._replicas.defer(self._append_run)
+        append = self._replicas.append
+        self._acknowledge(context, request, [append(each, acks) for each in partitions])
         return None
-
-    def _append_run(self) -> None:
-        """Append the batches of the collected requests, then answer the requests."""
-        run, batches = self._run, self._run_batches
-        if not run:
-            return
-        self._run, self._run_batches, self._run_bytes = [], [], 0
-        self._lone_count = self._lone_count + 1 if len(run) == 1 else 0
-        try:
-            appended, start = self._replicas.append_all(batches), 0
-            for context, request in run:
-                end = start + len(request.partitions)
-                self._acknowledge(context, request, appended[start:end])
-                start = end
-        except Exception as error:
-            for context, _ in run:  # the results are unknown, so the producers must retry
-                context.close(f"produce failed: {error!r}")
-            raise
 
     def _max_batch_bytes(self, topic: str, partition: int) -> int:
         replica = self._replicas.table.replicas.get((topic, partition))
@@ -166,17 +128,25 @@ class DataApis:
                     return
             return
         operation = DelayedProduce(partitions, appended, acks, self._replicas, context.answer)
-        wait_ms = request.timeout_ms
-        if wait_ms < SYNC_WAIT_MS and (acks == 1 or not self._has_followers(request)):
-            wait_ms = SYNC_WAIT_MS
-        if self._wait_for(context, operation, wait_ms):
+        if self._wait_for_appends(context, operation, acks, request.timeout_ms):
             for partition in partitions:
                 if type(partition.records) is memoryview:
                     partition.records.release()  # frees the buffer of the request
 
-    def _has_followers(self, request: ProduceRequest) -> bool:
-        for each in request.partitions:
-            replica = self._replicas.get(each[:2])
+    def _wait_for_appends(
+        self,
+        context: RequestContext | RoutedRequests,
+        operation: DelayedProduce | DelayedResponses,
+        acks: int,
+        timeout_ms: int,
+    ) -> bool:
+        if timeout_ms < SYNC_WAIT_MS and (acks == 1 or not self._has_followers(operation.keys())):
+            timeout_ms = SYNC_WAIT_MS
+        return self._wait_for(context, operation, timeout_ms)
+
+    def _has_followers(self, keys: list[tuple[str, int]]) -> bool:
+        for key in keys:
+            replica = self._replicas.get(key)
             if replica is not None and len(replica.state.isr) > 1:
                 return True
         return False
@@ -196,7 +166,10 @@ class DataApis:
         self._wait_for(context, operation, request.max_wait_ms)
 
     def _wait_for(
-        self, context: RequestContext, operation: DelayedProduce | DelayedFetch, wait_ms: int
+        self,
+        context: RequestContext | RoutedRequests,
+        operation: DelayedProduce | DelayedResponses | DelayedFetch,
+        wait_ms: int,
     ) -> bool:
         """Answer the request now if possible, else within `wait_ms`. Returns whether it waits.
 

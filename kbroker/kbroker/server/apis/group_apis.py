@@ -9,8 +9,10 @@ Source: Kafka `KafkaApis`, `GroupCoordinator.validateGroupStatus`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final
 
 from duolog_protocol.broker.group_messages import (
@@ -63,10 +65,11 @@ from duolog_protocol.broker.group_messages import (
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, InvalidRequestError
 
-from ...controller.metadata_image import NO_LEADER
+from ...controller.metadata_image import NO_LEADER, TopicImage
 from ...groups.classic.errors import join_error, sync_error
 from ...groups.classic.members import Client
 from ...groups.consumers.group import ConsumerGroup
+from ..control.failovers import Failovers
 from ..control_plane import ControlPlane
 from ..coordinators.coordinator_host import CoordinatorHost, CoordinatorTopic
 from ..coordinators.group_coordinator import GroupCoordinator
@@ -88,6 +91,7 @@ class GroupApis:
         control: ControlPlane,
         addresses: Addresses,
         transactions: CoordinatorHost[Any] | None = None,
+        failovers: Failovers | None = None,
     ) -> None:
         """FindCoordinator needs `transactions` for transactional ids."""
         self._by_key_type: dict[int, CoordinatorHost[Any] | None] = {
@@ -95,6 +99,7 @@ class GroupApis:
             TRANSACTION_KEY_TYPE: transactions,
         }
         self._coordinator = coordinator
+        self._failovers = failovers
         self._control = control
         self._addresses = addresses
         self.handlers: dict[int, Handler] = {
@@ -131,6 +136,8 @@ class GroupApis:
         partitions = [host.partition_of(each) for each in request.keys]
         closed = asyncio.Event()
         context.on_gone(closed.set)
+        if self._failovers is not None and self._failovers.is_recent and context.speaks_kafka:
+            await self._failovers.wait_for_leaders([host.topic.name])
         try:
             async with asyncio.timeout(COORDINATOR_WAIT_SECONDS):
                 if any(host.topic.coordinator_of(each) is None for each in partitions):
@@ -211,14 +218,7 @@ class GroupApis:
 
     def on_offset_commit(self, context: RequestContext, request: OffsetCommitRequest) -> None:
         """Commit offsets of existing partitions. The response follows when they are stored."""
-        topics = self._control.image.topics
-        known = tuple(
-            [
-                each
-                for each in request.partitions
-                if each.topic in topics and each.partition in topics[each.topic].partitions
-            ]
-        )
+        known = _existing(request.partitions, self._control.image.topics)
         reply: Callable[[OffsetCommitResponse], None] = context.answer
         if len(known) < len(request.partitions):
             all_partitions = request.partitions
@@ -370,3 +370,16 @@ def _reply_while_connected(context: RequestContext) -> Callable[[Any], None]:
 
     context.on_gone(forget)
     return reply
+
+
+def _existing(
+    partitions: tuple[OffsetCommitPartition, ...], topics: Mapping[str, TopicImage]
+) -> tuple[OffsetCommitPartition, ...]:
+    """Return the elements whose partitions exist."""
+    for name, run in groupby(partitions, itemgetter(0)):
+        topic = topics.get(name)
+        if topic is None or not all(map(topic.partitions.__contains__, map(itemgetter(1), run))):
+            break
+    else:
+        return partitions
+    return tuple([x for x in partitions if x[0] in topics and x[1] in topics[x[0]].partitions])

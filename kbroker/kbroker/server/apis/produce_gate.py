@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from duolog_protocol.batches.batch_walks import WalkSteps
+from duolog_protocol.batches.compression import Codec, check_portable, decompress
 from duolog_protocol.batches.old_message_sets import OldMessages
 from duolog_protocol.batches.record_validation import walk_ahead
 from duolog_protocol.batches.records import CODEC_AT, CODEC_MASK
@@ -87,16 +88,31 @@ class ProduceGate:
                 records = yield from walk_ahead(records)
             walked.append(ProducePartition(topic, partition, records))
 
+    def expand(self, codec: int, data: bytes) -> bytes | None:
+        """Decompress the records of a batch if they are few and valid, and this turn has time."""
+        if self._turn_bytes >= TURN_BYTES:
+            return None
+        try:
+            check_portable(codec, data)
+            records = decompress(Codec(codec), data, _SHARE_BYTES)
+        except ValueError:
+            records = None
+        self._spend(_SHARE_BYTES if records is None else len(records))
+        return records
+
     def _run_in_this_turn(self, steps: WalkSteps[None]) -> bool:
         """Run steps while this turn of the loop has time; return whether all have run."""
         while self._turn_bytes < TURN_BYTES:
             size_bytes = next(steps, None)
             if size_bytes is None:
                 return True
-            if not self._turn_bytes:
-                asyncio.get_running_loop().call_soon(self._on_next_turn)
-            self._turn_bytes += size_bytes + _STEP_BYTES
+            self._spend(size_bytes)
         return False
+
+    def _spend(self, size_bytes: int) -> None:
+        if not self._turn_bytes:
+            asyncio.get_running_loop().call_soon(self._on_next_turn)
+        self._turn_bytes += size_bytes + _STEP_BYTES
 
     def _on_next_turn(self) -> None:
         self._turn_bytes = 0

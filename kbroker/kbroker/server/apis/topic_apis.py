@@ -36,10 +36,11 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError
 from duolog_protocol.kafka.conversions import CreatedTopics
 
-from ...controller.metadata_image import NO_LEADER, MetadataImage, TopicImage
+from ...controller.metadata_image import NO_LEADER, BrokerInfo, MetadataImage, TopicImage
 from ...controller.partition_pages import page_of
 from ...controller.topic_names import INTERNAL_TOPICS, name_problem
 from ...partitions.topic_config import TopicConfig, documentation
+from ..control.failovers import Failovers
 from ..control.topic_creation import TopicCreation
 from ..control_plane import ControlPlane
 from ..network.addresses import Addresses
@@ -57,12 +58,14 @@ class TopicApis:
         creation: TopicCreation | None,
         topic_defaults: Callable[[], TopicConfig],
         describe_settings: Callable[[Mapping[str, str]], tuple[DescribedConfig, ...]] | None = None,
+        failovers: Failovers | None = None,
     ) -> None:
         """`creation` creates missing topics on first use; None disables that.
 
         `describe_settings` returns all settings of a topic that overrides the given ones.
         """
         self._describe_settings = describe_settings
+        self._failovers = failovers
         self._control = control
         self._addresses = addresses
         self._creation = creation
@@ -88,7 +91,11 @@ class TopicApis:
             ]
             if missing:
                 errors = await self._creation.create_on_first_use(missing)
-        context.answer(self._describe(context, self._control.image, names, errors))
+        departed: list[BrokerInfo] = []
+        if self._failovers is not None and self._failovers.is_recent and context.speaks_kafka:
+            await self._failovers.wait_for_leaders(names)
+            departed = self._failovers.departed(names or ())
+        context.answer(self._describe(context, self._control.image, names, errors, departed))
 
     def _describe(
         self,
@@ -96,6 +103,7 @@ class TopicApis:
         image: MetadataImage,
         names: tuple[str, ...] | None,
         errors: Mapping[str, int],
+        departed: list[BrokerInfo],
     ) -> MetadataResponse:
         """Return the response. `errors` has the error codes of topics that were not created."""
         topics: list[TopicMetadata] = []
@@ -115,7 +123,7 @@ class TopicApis:
             image.controller_id,
             [
                 BrokerMetadata(each.broker_id, *self._addresses.of(each, context), each.rack)
-                for each in image.brokers.values()
+                for each in (*image.brokers.values(), *departed)
             ],
             topics,
             partitions,

@@ -8,6 +8,8 @@ from typing import Final, NamedTuple
 from duolog_runtime.disk import DiskExecutor
 
 SYNC_THREADS: Final = 4
+JOURNAL: Final = "journal"
+"""Name of the executor whose jobs are short if the disk is fast."""
 
 
 class Workers(NamedTuple):
@@ -30,4 +32,4 @@ class Workers(NamedTuple):
     def separate(cls, new: Callable[[str], DiskExecutor]) -> Workers:
         """`new` returns an executor with the given name."""
         syncs = tuple([new(f"sync {number}") for number in range(SYNC_THREADS)])
-        return cls(new("upkeep"), new("search"), new("journal"), new("write-back"), syncs)
+        return cls(new("upkeep"), new("search"), new(JOURNAL), new("write-back"), syncs)

@@ -37,7 +37,7 @@ class Apis:
         broker_id: Callable[[], int] = lambda: -1,
     ) -> None:
         self._version, self._max_frame_bytes = version, max_frame_bytes
-        self._image, self._broker_id = image, broker_id
+        self.image, self._broker_id = image, broker_id
         self.handlers: dict[int, Handler] = {API_VERSIONS.key: self.on_api_versions}
         self.handlers |= dict.fromkeys(SASL_APIS, _on_sasl)
         for family in handlers:
@@ -51,12 +51,12 @@ class Apis:
 
     def topic_id(self, name: str) -> str | None:
         """Return the id of a topic, None if it does not exist."""
-        topic = self._image().topics.get(name)
+        topic = self.image().topics.get(name)
         return None if topic is None else topic.topic_id
 
     def on_api_versions(self, context: RequestContext, _request: ApiVersionsRequest) -> None:
         """Return the supported APIs and versions, and the feature levels."""
-        image = self._image()
+        image = self.image()
         found = BrokerVersions(
             "kbroker", self._version, self._ranges, _levels(image.features), self._max_frame_bytes
         )

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from time import perf_counter_ns
 from typing import Any, Final, Protocol
 
 from duolog_protocol.broker.broker_messages import FETCH
@@ -21,6 +20,10 @@ LARGE_RESPONSE_BYTES: Final = 64 * 1024
 """Minimum size of a response whose request ends only when the client has read it."""
 
 
+Place = list[Any]
+"""A place in the order of responses: its unsent pieces, and whether no more will follow."""
+
+
 class Replies:
     """Sends the responses of one connection in the order of the requests."""
 
@@ -28,27 +31,32 @@ class Replies:
 
     def __init__(self, link: ServerLink) -> None:
         self._link = link
-        self._open: deque[list[list[Piece] | None]] = deque()
+        self._open: deque[Place] = deque()
 
-    def expect(self) -> list[list[Piece] | None]:
-        """Reserve the next place in the order, for one call of `send`."""
-        place: list[list[Piece] | None] = [None]
+    def expect(self) -> Place:
+        """Reserve the next place in the order."""
+        place: Place = [[], False]
         self._open.append(place)
         return place
 
-    def send(self, place: list[list[Piece] | None], pieces: list[Piece]) -> None:
-        """Send a response once all earlier responses are sent.
+    def send(self, place: Place, pieces: list[Piece], is_last: bool = True) -> None:
+        """Send responses once those of all earlier places are sent.
 
-        Without `pieces`, the request has no response, and later responses do not wait for it.
+        A request without a response has no `pieces`, so that later responses do not wait for it.
         """
-        place[0] = pieces
+        place[0] += pieces
+        place[1] = is_last
         waiting = self._open
-        while waiting and (ready := waiting[0][0]) is not None:
-            waiting.popleft()
-            if ready and waiting:
-                self._link.write(ready)
-            elif ready:
-                self._link.write_now(ready)  # no other response can join it
+        if place is not waiting[0]:
+            return
+        ready: list[Piece] = []
+        while waiting and waiting[0][1]:
+            ready += waiting.popleft()[0]
+        if waiting:
+            ready += waiting[0][0]
+            waiting[0][0] = []
+        if ready:  # without an open place, no other response can join them
+            (self._link.write if waiting else self._link.write_now)(ready)
 
 
 class RequestOwner(Protocol):
@@ -60,11 +68,11 @@ class RequestOwner(Protocol):
     def failed(self, api: str, error: Exception) -> None:
         """Log an error of the broker."""
 
-    def waits(self, link: ServerLink, request: Request, forget: Callable[[], None]) -> None:
+    def waits(self, link: ServerLink, request: object, forget: Callable[[], None]) -> None:
         """Register a delayed request."""
 
-    def finished(self, link: ServerLink, request: Request) -> None:
-        """End a request."""
+    def finished(self, link: ServerLink, request: object, count: int = 1) -> None:
+        """End requests."""
 
     def sent(self, link: ServerLink, request: Request, size_bytes: int) -> None:
         """End a request once the client has read its large response."""
@@ -118,6 +126,11 @@ class Request:
         return self.call.client_id
 
     @property
+    def speaks_kafka(self) -> bool:
+        """Whether the request is in Kafka's protocol."""
+        return self._replies is not None
+
+    @property
     def principal(self) -> str:
         """Identity of the client, such as User:alice, for logs."""
         return getattr(self, "_principal", "User:ANONYMOUS")  # only a guard spends time to set it
@@ -168,10 +181,7 @@ class Request:
             (self._link.write_now if is_fetch else self._link.write)(pieces)
         if self._open:
             self._open = False
-            durations = self._counters.durations
-            duration_us = (perf_counter_ns() - self._received_ns) // 1000
-            durations.counts[duration_us.bit_length()] += 1
-            durations.total_us += duration_us
+            self._counters.durations.add_since(self._received_ns)
             size_bytes = len(pieces[0]) if len(pieces) == 1 else sum(map(len, pieces))
             if size_bytes < LARGE_RESPONSE_BYTES:
                 self._connections.finished(self._link, self)

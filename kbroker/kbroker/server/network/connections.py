@@ -33,7 +33,7 @@ from duolog_protocol.errors import (
     RemoteProtocolError,
     StorageError,
 )
-from duolog_protocol.kafka.codec import KafkaCodec
+from duolog_protocol.kafka.codec import KafkaCall, KafkaCodec
 from duolog_protocol.kafka.stream import KafkaDecoder, zookeeper_problem
 from duolog_protocol.kafka.wire import MAX_LIST_ELEMENTS
 from duolog_protocol.preamble import Caller
@@ -47,8 +47,10 @@ from .client_codecs import ClientCodec, NativeCodec
 from .client_requests import Replies, Request
 from .gate import Gate
 from .limited_log import LimitedLog, one_line
+from .polling import Polling
 from .requests import Attachment, Handler
 from .response_memory import UNLIMITED, ResponseMemory
+from .routes import RoutedHandler, RoutedRequests, Routes
 
 if TYPE_CHECKING:
     from .guard import Guard
@@ -107,6 +109,7 @@ class Client:
         "backlog_bytes",
         "codec",
         "guard",
+        "has_routes",
         "has_sent_request",
         "heard_s",
         "in_flight",
@@ -133,6 +136,8 @@ class Client:
         """Received frames that cannot be processed yet; reading is paused meanwhile."""
         self.backlog_bytes = 0
         """Size of the large frames in `backlog`."""
+        self.has_routes = False
+        """Whether the next request may take a route."""
         self.has_sent_request = False
         self.heard_s = 0.0
         """Time of the last received frame, on the clock of the event loop."""
@@ -141,7 +146,7 @@ class Client:
         self.unread: list[Request] = []
         """Requests with a large response that the client has not read. They count as in flight."""
         self.unread_bytes = 0
-        self.waiting: dict[Request, Callable[[], None]] = {}
+        self.waiting: dict[object, Callable[[], None]] = {}
         """Delayed requests, with the function that removes each one when the connection ends."""
 
     def detach(self, *, for_rules: bool = False) -> None:
@@ -172,6 +177,9 @@ class Connections:
         self._apis: dict[int, AnyApi] = {}
         self._kafka_codec: KafkaCodec | None = None
         """None until `serve` is called."""
+        self.polling: Polling | None = None
+        self.routes: Routes | None = None
+        """None lets every request pass `handlers`."""
         self.limits = limits
         self._log = log
         self._limited_log = LimitedLog(loop, log) if gate is None else gate.log
@@ -198,8 +206,12 @@ class Connections:
         apis: Apis,
         topic_name: Callable[[str], str | None],
         fetch_problem: Callable[[str, int, int], int] | None = None,
+        routed: RoutedHandler | None = None,
     ) -> None:
-        """Set the handlers, before the first request. `KafkaCodec` describes the functions."""
+        """Set the handlers, before the first request. `KafkaCodec` describes the functions.
+
+        `routed` is the handler of the requests that have `routes`.
+        """
         self.handlers = apis.handlers
         self._apis = apis.served
         self.counters = {
@@ -214,6 +226,8 @@ class Connections:
             topic_id=apis.topic_id,
             max_elements=self.limits.max_elements,
         )
+        if routed is not None:
+            self.routes = Routes(self._kafka_codec, routed, apis.image, self._loop.time)
 
     def hold_kafka_clients(self) -> None:
         """Process no requests in Kafka's protocol until `release_kafka_clients`.
@@ -233,6 +247,8 @@ class Connections:
         """Apply new ACLs and quotas to the open connections."""
         assert self.gate is not None
         self.gate.on_loaded()
+        if self.routes is not None:
+            self.routes.clear()
         for link, client in self._links.items():
             if client.guard is None:
                 self._add_guard(link, client)
@@ -319,7 +335,7 @@ class Connections:
         text = f"{type(error).__name__}: {one_line(error)}"
         self._limited_log.write("error", "request_failed", api=api, error=text)
 
-    def waits(self, link: ServerLink, request: Request, forget: Callable[[], None]) -> None:
+    def waits(self, link: ServerLink, request: object, forget: Callable[[], None]) -> None:
         """Register a delayed request; `forget` is called if its connection ends first."""
         client = self._links.get(link)
         if client is None:
@@ -327,14 +343,17 @@ class Connections:
         else:
             client.waiting[request] = forget
 
-    def finished(self, link: ServerLink, request: Request) -> None:
-        """End a request in flight, and continue with waiting frames or with reading."""
+    def finished(self, link: ServerLink, request: object, count: int = 1) -> None:
+        """End requests in flight, and continue with waiting frames or with reading.
+
+        `request` is the argument of `waits` that no longer waits, if there is one.
+        """
         client = self._links.get(link)
         if client is None:
             return
         if client.waiting:
             client.waiting.pop(request, None)
-        client.in_flight -= 1
+        client.in_flight -= count
         assert client.in_flight >= 0, client.in_flight
         if client.in_flight < self.limits.max_in_flight and not self._stopping:
             if client.backlog:
@@ -478,6 +497,8 @@ class Connections:
         client = self._links.pop(link)
         self._release(link, client)
         self._forget_unread(client)
+        if self.routes is not None:
+            self.routes.forget(link)
         self._per_address[client.address] -= 1
         if not self._per_address[client.address]:
             del self._per_address[client.address]
@@ -505,6 +526,8 @@ class Connections:
             return
         client.heard_s = self._loop.time()
         self.received_ns = perf_counter_ns()
+        if self.polling is not None:
+            self.polling.on_read(id(link), self.received_ns)
         if client.backlog:
             client.backlog += frames
             return
@@ -518,9 +541,11 @@ class Connections:
             self._postpone(link, client, frames)
             return
         limit, guard = self.limits.max_in_flight, client.guard
-        for index, frame in enumerate(frames):
+        index = 0
+        while index < len(frames):
             if link.closed:
                 return
+            frame = frames[index]
             if (guard is not None and guard.is_held) or (
                 client.in_flight
                 and (
@@ -530,11 +555,15 @@ class Connections:
             ):
                 self._postpone(link, client, frames[index:])
                 return
+            if client.has_routes and (count := self._on_routed(link, client, frames, index)):
+                index += count
+                continue
             try:
                 self._on_request(link, client, codec, frame)
             except DecodeError as error:
                 link.close(error)
                 return
+            index += 1
         if client.in_flight >= limit:
             link.pause_reading()
         else:
@@ -549,6 +578,33 @@ class Connections:
             client.replies = Replies(link)
         client.codec = codec
         return codec
+
+    def _on_routed(self, link: ServerLink, client: Client, frames: list[Any], start: int) -> int:
+        """Start the requests from `start` on as far as they have routes; return their number."""
+        routes, guard = self.routes, client.guard
+        table = None if routes is None else routes.of(link)
+        if routes is None or table is None or (guard is not None and not guard.allows_routes):
+            client.has_routes = False
+            return 0
+        limit = self.limits.max_in_flight
+        responses, appends = routes.handler.append(
+            table, frames[start : start + limit - client.in_flight], not client.in_flight
+        )
+        if responses:
+            link.write_now(responses)
+            self.counters[PRODUCE.key].durations.add_since(self.received_ns, len(responses))
+        if appends:
+            assert client.replies is not None
+            client.in_flight += len(appends)
+            client.is_overlapping = True
+            routes.handler.wait(RoutedRequests(self, link, client.replies), table, appends)
+        count = len(responses) + len(appends)
+        self.requests_count += count
+        return count
+
+    def _learn_route(self, link: ServerLink, client: Client, frame: Any, call: KafkaCall) -> None:
+        if self.routes is not None and (client.guard is None or client.guard.allows_routes):
+            client.has_routes = self.routes.learn(link, frame, call)
 
     def _on_request(self, link: ServerLink, client: Client, codec: ClientCodec, frame: Any) -> None:
         guard = client.guard
@@ -576,6 +632,7 @@ class Connections:
             self._fail(request, error)
             return
         if waiting is not None:
+            client.has_routes = False  # a later batch must not overtake this request
             task = self._tasks.create_task(
                 self._finish(request, waiting), name=f"{call.name} {link.peer}"
             )
@@ -585,6 +642,8 @@ class Connections:
                 task.add_done_callback(lambda _task: waiting.close())
         elif getattr(message, "acks", None) == 0:
             request.finish()
+        elif call.key == PRODUCE.key and type(call) is KafkaCall and request.encoder is codec:
+            self._learn_route(link, client, frame, call)
 
     def _answer_at_once(self, link: ServerLink, client: Client, pieces: list[Piece]) -> None:
         if client.replies is None:

@@ -68,6 +68,17 @@ class Guard:
         """Whether the next request must wait: for a quota, a step of the login, or the rules."""
         return self._unmute is not None or self._is_logging_in or not self._gate.is_loaded
 
+    @property
+    def allows_routes(self) -> bool:
+        """Whether a request that was allowed before needs no check: see `routes`."""
+        gate, login = self._gate, self._login
+        if login is not None and (
+            login.expects_bare_token
+            or (login.expiry_ms is not None and gate.clock.now_ms() >= login.expiry_ms)
+        ):
+            return False
+        return not gate.rules.quotas.by_entity
+
     def on_connected(self) -> None:
         """Charge a new connection to the quota of its address."""
         bucket = self._gate.rules.quotas.of_address(self._address)

@@ -38,6 +38,11 @@ class RequestContext(Protocol):
         ...
 
     @property
+    def speaks_kafka(self) -> bool:
+        """Whether the request is in Kafka's protocol."""
+        ...
+
+    @property
     def principal(self) -> str:
         """Identity of the client, such as User:alice, for logs."""
         ...

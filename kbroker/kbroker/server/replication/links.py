@@ -115,6 +115,8 @@ class ReplicationLinks:
         lag_check_seconds: float = 15.0,
         dialer: Dialer = PLAIN_DIALER,
     ) -> None:
+        self.on_link: Callable[[int, bool], None] = lambda _broker_id, _is_open: None
+        """Called when the connection to a leader has opened or closed."""
         self._dialer = dialer
         self._replicas = replicas
         self._logs = logs
@@ -259,6 +261,7 @@ class ReplicationLinks:
         def on_closed(_reason: BaseException | None) -> None:
             if link is not None and source.link is link:
                 source.link = None
+                self.on_link(source.broker_id, False)
                 self._fetch_soon(source)
 
         try:
@@ -280,6 +283,7 @@ class ReplicationLinks:
             source.link = None if link.closed else link
             source.address, source.in_flight = address, 0
             source.fetcher.begin_session()
+            self.on_link(source.broker_id, not link.closed)
         finally:
             source.is_connecting = False
         self._fetch(source)

@@ -11,14 +11,20 @@ Source: Kafka `Partition.appendRecordsToLeader`, `Partition.fetchRecords`, `Unif
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container
 from enum import Enum
 from struct import Struct
 from typing import Final, NamedTuple
 
 from duolog_protocol.batches.batch_rewriting import without_empty_markers
 from duolog_protocol.batches.markers import decode_marker
-from duolog_protocol.batches.record_validation import NO_LIMIT, check_client_records
+from duolog_protocol.batches.record_validation import (
+    NO_LIMIT,
+    HeaderFields,
+    UsualCheck,
+    check_client_records,
+    usual_check,
+)
 from duolog_protocol.batches.records import (
     HEADER_BYTES,
     LOG_OVERHEAD_BYTES,
@@ -26,7 +32,6 @@ from duolog_protocol.batches.records import (
     BatchHeader,
     check_batch,
     read_header,
-    stamp,
     stamp_log_append_time,
 )
 from duolog_protocol.broker.broker_messages import (
@@ -54,6 +59,8 @@ NO_OFFSET: Final = -1
 ACKS_ALL: Final = -1
 READ_COMMITTED: Final = 1
 _NONE_ABORTED: Final[tuple[AbortedTransaction, ...]] = ()
+_stamp: Final = Struct(">qii").pack_into
+"""Writes base offset, length and leader epoch of a batch."""
 _batch_length: Final = Struct(">8xi").unpack_from
 _new: Final = tuple.__new__
 """Creates a named tuple directly, which takes half the time of a call of its class."""
@@ -114,10 +121,6 @@ class Read(NamedTuple):
         return self.error_code != 0 or self.diverging is not None or self.preferred_replica >= 0
 
 
-Checked = tuple[bytearray, BatchHeader]
-"""A batch that `Replica.check` has accepted."""
-
-
 def refused(code: int, message: str, leader: LeaderAndEpoch = NO_LEADER) -> Appended:
     """Return the result of a refused append."""
     return Appended(int(code), message, NO_OFFSET, NO_OFFSET, -1, -1, leader)
@@ -130,6 +133,23 @@ def _refused_producer(code: KafkaErrorCode, header: BatchHeader) -> Appended:
         KafkaErrorCode.TRANSACTION_COORDINATOR_FENCED: "the partition knows a newer coordinator",
     }.get(code, f"sequence {header.base_sequence} does not follow the last batch")
     return refused(code, f"producer {header.producer_id} epoch {header.producer_epoch}: {reason}")
+
+
+def _time_limits(config: TopicConfig) -> tuple[int, int]:
+    """Return how far the timestamps of a producer may be before and after the broker's time."""
+    if config.message_timestamp_type is not _CREATE_TIME:
+        return NO_LIMIT, NO_LIMIT
+    return config.message_timestamp_before_max_ms, config.message_timestamp_after_max_ms
+
+
+def _usual_check_of(key: TopicPartition, config: TopicConfig) -> UsualCheck:
+    before_max_ms, after_max_ms = _time_limits(config)
+    return usual_check(
+        0 if key.topic in INTERNAL_TOPICS else min(config.max_message_bytes, config.segment_bytes),
+        needs_keys=config.is_compacted,
+        before_max_ms=before_max_ms,
+        after_max_ms=after_max_ms,
+    )
 
 
 def unread(code: int, leader: LeaderAndEpoch) -> Read:
@@ -147,6 +167,7 @@ class Replica:
         "_sync_soon",
         "_syncs_transactions",
         "appends_count",
+        "check_usual",
         "config",
         "key",
         "log",
@@ -185,6 +206,8 @@ class Replica:
         self.log = log
         self.producers = producers
         self.config = config
+        self.check_usual = _usual_check_of(key, config)
+        """The short check of a client's batch, with the settings of the topic."""
         known = max(log.log_start_offset, min(high_watermark, log.log_end_offset))
         self.state = Partition(known, config.min_insync_replicas)
         self.appends_count = 0
@@ -226,21 +249,23 @@ class Replica:
     def configure(self, config: TopicConfig) -> None:
         """Apply changed settings of the topic."""
         self.config = config
+        self.check_usual = _usual_check_of(self.key, config)
         if self.state.on_min_isr(config.min_insync_replicas):
             self._on_changed()
 
     # ---- the leader and its clients ------------------------------------------------------------
 
-    def check(
+    def append(
         self,
-        records: bytes | bytearray | memoryview,
+        records: Buffer,
         acks: int,
         wall_ms: int,
         origin: Origin | None = None,
-    ) -> Checked | Appended:
-        """Return a copy of a batch for `append`, or its refusal.
+        fields: HeaderFields | None = None,
+    ) -> Appended:
+        """Check and append one batch. `fields` is the result of `check_usual`, if that has run.
 
-        Raises CorruptBatchError, BrokerError.
+        Raises CorruptBatchError, BrokerError and StorageError, and then appends nothing.
         """
         state, log, config = self.state, self.log, self.config
         if not state.is_leader:
@@ -251,10 +276,48 @@ class Replica:
                 f"the number of replicas in sync is {len(state.isr)}, min.insync.replicas is "
                 f"{config.min_insync_replicas}",
             )
-        batch = bytearray(records)
-        size = len(batch)
-        if origin is _COORDINATOR:
-            return self._check_as_coordinator(batch)
+        batch, is_client = bytearray(records), origin is not _COORDINATOR
+        if fields is None:
+            if not is_client:
+                fields = self._check_as_coordinator(batch)
+            else:
+                fields = self.check_usual(records, wall_ms, None)
+                fields = fields or self._check(batch, records, wall_ms, origin)
+            if type(fields) is Appended:
+                return fields
+        offset, start, length = log.log_end_offset, log.log_start_offset, fields[1]
+        header = _new(BatchHeader, (offset, length, state.leader_epoch) + fields[3:])  # noqa: RUF005
+        sets_time = is_client and config.message_timestamp_type is not _CREATE_TIME
+        if is_client and header.producer_id >= 0:
+            seen = self.producers.check(header)
+            if seen is not None:
+                return self._not_appended(seen, header, sets_time)
+        _stamp(batch, 0, offset, length, state.leader_epoch)
+        if sets_time:
+            stamp_log_append_time(batch, wall_ms)
+            header = header._replace(max_timestamp=wall_ms)
+        needs_sync = config.durability is _FSYNC or log.is_unsynced
+        has_rolled = log.append_one(batch, header, wall_ms)
+        end, time_ms = log.log_end_offset, wall_ms if sets_time else -1
+        appended = _new(Appended, (0, None, offset, end, time_ms, start, state.leader, ()))
+        if origin is not None:
+            self._note_transactions([header])
+        self.appends_count += 1
+        self.received_count += end - offset
+        self.received_bytes += len(batch)
+        if state.followers:
+            self._on_appended(self.key)
+        self._on_stored()
+        if needs_sync or has_rolled or self._sync_end_offset > log.durable_end_offset:
+            self._sync_soon(log, self._on_synced)
+        return appended
+
+    def _check(
+        self, batch: bytearray, records: Buffer, wall_ms: int, origin: Origin | None
+    ) -> BatchHeader | Appended:
+        """Check any batch of a client. `batch` is a copy of `records`, and may be corrected."""
+        config = self.config
+        size, log = len(batch), self.log
         if self.key.topic in INTERNAL_TOPICS:
             return refused(
                 KafkaErrorCode.INVALID_TOPIC_EXCEPTION, f"only brokers write to {self.key.topic}"
@@ -265,13 +328,13 @@ class Replica:
                 f"batch of {size} bytes exceeds max.message.bytes={config.max_message_bytes}",
             )
         compacted = None if log.config.compaction is None else f"{self.key[0]}-{self.key[1]}"
-        is_create_time = config.message_timestamp_type is _CREATE_TIME
+        before_max_ms, after_max_ms = _time_limits(config)
         header = check_client_records(
             batch,
             wall_ms=wall_ms,
             compacted_partition=compacted,
-            before_max_ms=config.message_timestamp_before_max_ms if is_create_time else NO_LIMIT,
-            after_max_ms=config.message_timestamp_after_max_ms if is_create_time else NO_LIMIT,
+            before_max_ms=before_max_ms,
+            after_max_ms=after_max_ms,
             received=records,
         )
         if size > config.segment_bytes:
@@ -284,9 +347,9 @@ class Replica:
                 KafkaErrorCode.INVALID_RECORD,
                 "a batch of a transaction needs a request with its transactional id",
             )
-        return batch, header
+        return header
 
-    def _check_as_coordinator(self, batch: bytearray) -> Checked | Appended:
+    def _check_as_coordinator(self, batch: bytearray) -> BatchHeader | Appended:
         header, config = read_header(batch), self.config
         limit = min(config.max_message_bytes, config.segment_bytes)
         if len(batch) > limit and not header.is_control:
@@ -297,42 +360,7 @@ class Replica:
         if problem is not None:
             return _refused_producer(problem, header)
         self.producers.on_high_watermark(self.state.high_watermark)
-        return batch, header
-
-    def append(
-        self, checked: Sequence[Checked], wall_ms: int, origin: Origin | None = None
-    ) -> list[Appended]:
-        """Append checked batches in one write. Raises StorageError, and then appends none.
-
-        A producer id may occur only once, because its sequence advances with the write.
-        """
-        log, leader = self.log, self.state.leader
-        epoch, start, offset = leader.leader_epoch, log.log_start_offset, log.log_end_offset
-        is_client = origin is not _COORDINATOR
-        sets_time = is_client and self.config.message_timestamp_type is not _CREATE_TIME
-        time_ms = wall_ms if sets_time else -1
-        results: list[Appended] = []
-        batches: list[bytearray] = []
-        headers: list[BatchHeader] = []
-        for batch, header in checked:
-            if is_client and header.producer_id >= 0:
-                seen = self.producers.check(header)
-                if seen is not None:
-                    results.append(self._not_appended(seen, header, sets_time))
-                    continue
-            stamp(batch, offset, epoch)
-            stamped = _new(BatchHeader, (offset, header.batch_length, epoch) + header[3:])  # noqa: RUF005
-            if sets_time:
-                stamp_log_append_time(batch, wall_ms)
-                stamped = stamped._replace(max_timestamp=wall_ms)
-            batches.append(batch)
-            headers.append(stamped)
-            end = offset + header.last_offset_delta + 1
-            results.append(_new(Appended, (0, None, offset, end, time_ms, start, leader, ())))
-            offset = end
-        if batches:
-            self._store(batches, headers, wall_ms, origin)
-        return results
+        return header
 
     def _not_appended(
         self, seen: Duplicate | KafkaErrorCode, header: BatchHeader, sets_time: bool
@@ -343,27 +371,6 @@ class Replica:
         assert seen.base_offset <= seen.last_offset < log.log_end_offset, seen
         offsets = seen.base_offset, seen.last_offset + 1
         return Appended(0, None, *offsets, time_ms, log.log_start_offset, self.state.leader)
-
-    def _store(
-        self,
-        batches: list[bytearray],
-        headers: list[BatchHeader],
-        wall_ms: int,
-        origin: Origin | None,
-    ) -> None:
-        state, log = self.state, self.log
-        needs_sync = self.config.durability is _FSYNC or log.is_unsynced
-        base_offset, end_offset, size_bytes, rolled = log.append(batches, headers, wall_ms=wall_ms)
-        if origin is not None:
-            self._note_transactions(headers)
-        self.appends_count += len(batches)
-        self.received_count += end_offset - base_offset
-        self.received_bytes += size_bytes
-        if state.followers:
-            self._on_appended(self.key)
-        self._on_stored()
-        if needs_sync or rolled or self._sync_end_offset > log.durable_end_offset:
-            self._sync_soon(log, self._on_synced)
 
     def _note_transactions(self, headers: list[BatchHeader]) -> None:
         """Require a sync of the last append if it has batches of transactions that need one."""

@@ -8,9 +8,9 @@ Source: Kafka `ReplicaManager`.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Container, Sequence
-from typing import Final
+from collections.abc import Callable, Container
 
+from duolog_protocol.batches.record_validation import Expand, HeaderFields
 from duolog_protocol.batches.records import CorruptBatchError
 from duolog_protocol.broker.broker_messages import (
     FetchPartition,
@@ -44,15 +44,18 @@ from ...storage.log import LogSlice
 from ..logs.log_manager import LogManager
 from .follower_news import FollowerNews
 from .isrs import Isrs
-from .replica import ACKS_ALL, NO_OFFSET, Appended, Checked, Origin, Read, Replica, refused, unread
+from .replica import (
+    ACKS_ALL,
+    NO_OFFSET,
+    Appended,
+    Origin,
+    Read,
+    Replica,
+    refused,
+    unread,
+)
 from .replica_roles import ReplicaRoles, Replication
 from .replica_table import ReplicaTable
-
-JOINED_BYTES: Final = 16 * 1024
-"""A larger batch begins a new write: its copy would cost more than the write saves."""
-_PENDING: Final = refused(KafkaErrorCode.UNKNOWN_SERVER_ERROR, "the batch is not written yet")
-_Write = tuple[Replica, list[Checked], list[int], set[int]]
-"""Batches that share a write, with the indexes of their results and their producer ids."""
 
 
 class ReplicaManager:
@@ -148,66 +151,43 @@ class ReplicaManager:
         self, request: ProducePartition, acks: int = ACKS_ALL, origin: Origin | None = None
     ) -> Appended:
         """Append a batch as the leader. Errors are reported in the result."""
-        return self.append_all([(request, acks)], origin)[0]
+        topic, partition, records = request
+        replica = self._replicas.get((topic, partition))
+        if replica is None:
+            code, leader = self._elsewhere(topic, partition)
+            return refused(code, f"{topic}-{partition} has no replica on this broker", leader)
+        return self._append(replica, records, acks, self._clock.wall_ms(), origin)
 
-    def append_all(
-        self, requests: Sequence[tuple[ProducePartition, int]], origin: Origin | None = None
-    ) -> list[Appended]:
-        """Append batches, each with its `acks`. Small batches of one partition share a write."""
-        wall_ms, fenced = self._clock.wall_ms(), self.table.fenced
-        is_detached = self.table.is_detached
-        no_space = None if origin is Origin.COORDINATOR else self._logs.space.refusal
-        results: list[Appended] = [_PENDING] * len(requests)
-        writes: list[_Write] = []
-        joinable: dict[Replica, _Write] = {}
-        for index, ((topic, partition, records), acks) in enumerate(requests):
-            replica = self._replicas.get((topic, partition))
-            if replica is None:
-                code, leader = self._elsewhere(topic, partition)
-                results[index] = refused(
-                    code, f"{topic}-{partition} has no replica on this broker", leader
-                )
-                continue
-            if fenced is not None and replica.state.is_leader:
-                results[index] = refused(KafkaErrorCode.BROKER_NOT_AVAILABLE, fenced)
-                continue
-            if no_space is not None and replica.state.is_leader:
-                results[index] = refused(KafkaErrorCode.KAFKA_STORAGE_ERROR, no_space)
-                continue
-            try:
-                checked = replica.check(records, ACKS_ALL if is_detached else acks, wall_ms, origin)
-            except Exception as error:
-                checked = self._refusal(replica, error, records)
-            if isinstance(checked, Appended):
-                results[index] = checked
-                continue
-            write, producer_id = joinable.get(replica), checked[1].producer_id
-            if (
-                write is None
-                or len(records) > JOINED_BYTES
-                or (producer_id >= 0 and producer_id in write[3])
-            ):
-                joinable[replica] = write = (replica, [checked], [index], {producer_id})
-                writes.append(write)
-            else:
-                write[1].append(checked)
-                write[2].append(index)
-                write[3].add(producer_id)
-        for replica, batches, indexes, _ in writes:
-            try:
-                appended = replica.append(batches, wall_ms, origin)
-            except Exception as error:
-                appended = [self._refusal(replica, error)] * len(batches)
-            for at, index in enumerate(indexes):
-                results[index] = appended[at]
-        return results
+    def append_usual(
+        self, key: tuple[str, int], batch: bytes, acks: int, expand: Expand
+    ) -> Appended | None:
+        """Append a client's batch if `Replica.check_usual` accepts it, else return None."""
+        replica, wall_ms = self._replicas.get(key), self._clock.wall_ms()
+        if replica is None or (fields := replica.check_usual(batch, wall_ms, expand)) is None:
+            return None
+        return self._append(replica, batch, acks, wall_ms, None, fields)
 
-    def _refusal(
+    def _append(
         self,
         replica: Replica,
-        error: Exception,
-        records: Piece = b"",
+        records: Piece,
+        acks: int,
+        wall_ms: int,
+        origin: Origin | None,
+        fields: HeaderFields | None = None,
     ) -> Appended:
+        table, no_space = self.table, self._logs.space.refusal
+        if table.fenced is not None and replica.state.is_leader:
+            return refused(KafkaErrorCode.BROKER_NOT_AVAILABLE, table.fenced)
+        if no_space is not None and origin is not Origin.COORDINATOR and replica.state.is_leader:
+            return refused(KafkaErrorCode.KAFKA_STORAGE_ERROR, no_space)
+        try:
+            acks = ACKS_ALL if table.is_detached else acks
+            return replica.append(records, acks, wall_ms, origin, fields)
+        except Exception as error:
+            return self._refusal(replica, error, records)
+
+    def _refusal(self, replica: Replica, error: Exception, records: Piece) -> Appended:
         """Return the result for an error, which must not affect the other batches."""
         if isinstance(error, CorruptBatchError):
             return refused(KafkaErrorCode.CORRUPT_MESSAGE, str(error))
@@ -234,15 +214,15 @@ class ReplicaManager:
     ) -> int | None:
         """Return 0 if an append is acknowledged, None if it is not yet, else the error code."""
         replica = self._replicas.get(key)
-        if replica is None or not replica.state.is_leader:
+        if replica is None or not (state := replica.state).is_leader:
             return KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
-        if replica.state.leader_epoch != appended.leader.leader_epoch:
+        if state.leader_epoch != appended.leader.leader_epoch:
             return KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
         if self.table.is_detached:
             acks = ACKS_ALL  # only the followers can tell that this broker is still their leader
-        if replica.state.is_acknowledged(appended.end_offset, acks):
+        if state.is_acknowledged(appended.end_offset, acks):
             return 0
-        if acks == ACKS_LEADER or replica.state.has_min_isr:
+        if acks == ACKS_LEADER or state.has_min_isr:
             return None
         return KafkaErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND
 
