@@ -136,7 +136,7 @@ class GroupApis:
         partitions = [host.partition_of(each) for each in request.keys]
         closed = asyncio.Event()
         context.on_gone(closed.set)
-        if self._failovers is not None and self._failovers.is_recent and context.speaks_kafka:
+        if self._failovers is not None and context.speaks_kafka:
             await self._failovers.wait_for_leaders([host.topic.name])
         try:
             async with asyncio.timeout(COORDINATOR_WAIT_SECONDS):

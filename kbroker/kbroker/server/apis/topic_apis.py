@@ -92,7 +92,7 @@ class TopicApis:
             if missing:
                 errors = await self._creation.create_on_first_use(missing)
         departed: list[BrokerInfo] = []
-        if self._failovers is not None and self._failovers.is_recent and context.speaks_kafka:
+        if self._failovers is not None and context.speaks_kafka:
             await self._failovers.wait_for_leaders(names)
             departed = self._failovers.departed(names or ())
         context.answer(self._describe(context, self._control.image, names, errors, departed))
