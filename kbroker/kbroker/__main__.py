@@ -18,7 +18,7 @@ from duolog_runtime.clocks import RealClock
 from duolog_runtime.config import exit_on_config_error
 from duolog_runtime.disk import DiskExecutor, DiskThreads, QuickDisk
 from duolog_runtime.files import RealFiles
-from duolog_runtime.heap import reuse_large_buffers, set_survivors_aside
+from duolog_runtime.heap import reuse_large_buffers, set_survivors_aside, without_collections
 from duolog_runtime.logs import DaemonLogs
 from duolog_runtime.tasks import announce, refuse_optimized_python, run_daemon
 from duolog_runtime.version import VERSION
@@ -63,9 +63,10 @@ async def serve(
     on_listening: Callable[..., Any] = announce,
 ) -> None:
     """Run a broker until `stop` is set. `on_listening` gets its addresses as keywords."""
-    from .server.broker import Broker
-    from .server.logs.workers import JOURNAL
-    from .storage.checkpoints import CLEAN_SHUTDOWN_FILE, META_PROPERTIES_FILE
+    with without_collections():
+        from .server.broker import Broker
+        from .server.logs.workers import JOURNAL
+        from .storage.checkpoints import CLEAN_SHUTDOWN_FILE, META_PROPERTIES_FILE
 
     reuse_large_buffers()
     has_run = os.path.exists(f"{config.data}/{META_PROPERTIES_FILE}")
@@ -90,7 +91,7 @@ async def serve(
             version=VERSION,
             compaction=threads.new("compaction"),
             new_worker=new_worker,
-            polls=True,
+            is_daemon=True,
         )
         _remove_copied_passwords(config)
         await broker.serve(

@@ -12,7 +12,7 @@ kbroker the time in ms for which it throttled the client.
 
 from __future__ import annotations
 
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from .codec import (
     INT16,
@@ -34,6 +34,7 @@ from .codec import (
 )
 from .errors import DecodeError
 from .frames import Frame
+from .tuples import NamedTuple
 
 Q = TypeVar("Q", bound=NamedTuple)
 R = TypeVar("R", bound=NamedTuple)

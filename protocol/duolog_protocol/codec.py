@@ -16,13 +16,14 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 import msgpack
 
 from .errors import DecodeError, LocalProtocolError
 from .frames import MAX_HEADER_BYTES, PREFIX, Frame
 from .stream_decoder import LENGTH_BYTES
+from .tuples import NamedTuple
 
 MAX_ARRAY_COUNT: Final = 1024
 MAX_ARRAY_COUNT_UNKNOWN_PEER: Final = 64

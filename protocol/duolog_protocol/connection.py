@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import Enum
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
 from .apis import (
     CORRELATION_ID_LAST,
@@ -38,6 +38,7 @@ from .errors import LocalProtocolError, RemoteProtocolError
 from .frames import Frame, FrameDecoder
 from .preamble import PREAMBLE, PREAMBLE_BYTES, Caller, classify, preamble_problem
 from .stream_decoder import READ_BYTES
+from .tuples import NamedTuple
 
 MAX_FRAME_BYTES_UNKNOWN_PEER: Final = 16 * 1024
 """Maximum frame size before the peer has identified itself."""

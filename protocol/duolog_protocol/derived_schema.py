@@ -8,17 +8,7 @@ from __future__ import annotations
 
 from functools import cached_property
 from types import NoneType, UnionType
-from typing import (
-    Annotated,
-    Any,
-    Final,
-    NamedTuple,
-    TypeVar,
-    Union,
-    get_args,
-    get_origin,
-    get_type_hints,
-)
+from typing import Annotated, Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from .apis import Api, Q, R
 from .codec import (
@@ -34,6 +24,7 @@ from .codec import (
     string,
     structure,
 )
+from .tuples import NamedTuple
 
 M = TypeVar("M", bound=tuple[Any, ...])
 

@@ -8,7 +8,9 @@ and the functions that compute with them. Source: ZooKeeper `zookeeper.jute`, Ka
 from __future__ import annotations
 
 from enum import IntEnum, IntFlag
-from typing import Final, NamedTuple, NewType
+from typing import Final, NewType
+
+from .tuples import NamedTuple
 
 Zxid = NewType("Zxid", int)
 """A transaction id: epoch in the high 32 bits, counter in the low 32; always >= 0."""

@@ -19,13 +19,13 @@ import dataclasses
 import io
 import ipaddress
 import re
+import sys
 import types
 from collections.abc import Callable, Mapping, Sequence
 from typing import (
     Any,
     Final,
     Literal,
-    NamedTuple,
     TypeVar,
     Union,
     get_args,
@@ -35,6 +35,7 @@ from typing import (
 )
 
 from duolog_protocol.errors import ConfigError
+from duolog_protocol.tuples import NamedTuple
 
 from .problems import Problems
 from .text_files import encoding_of
@@ -371,7 +372,6 @@ def _settings(classes: tuple[type[Any], ...]) -> dict[str, _Setting]:
     settings: dict[str, _Setting] = {}
     fields: set[str] = set()
     for each in classes:
-        hints = get_type_hints(each)
         for field in dataclasses.fields(each):
             if not field.init or "internal" in field.metadata:
                 continue
@@ -382,11 +382,23 @@ def _settings(classes: tuple[type[Any], ...]) -> dict[str, _Setting]:
             default = field.default
             if default is dataclasses.MISSING and field.default_factory is not dataclasses.MISSING:
                 default = field.default_factory()
-            settings[name] = _setting(name, field.name, hints[field.name], default)
+            settings[name] = _setting(name, field.name, _hint(each, field), default)
     return settings
 
 
+def _hint(owner: type[Any], field: dataclasses.Field[Any]) -> Any:
+    """Return the type of a field. Evaluating the annotations of all fields would delay a start."""
+    plain: dict[Any, type] = {"int": int, "float": float, "bool": bool, "str": str}
+    if field.type in plain:
+        return plain[field.type]
+    module = next(each for each in owner.__mro__ if field.name in each.__annotations__).__module__
+    alone = types.SimpleNamespace(__annotations__={field.name: field.type})
+    return get_type_hints(alone, vars(sys.modules[module]))[field.name]
+
+
 def _setting(name: str, field: str, hint: Any, default: Any) -> _Setting:
+    if hint in (int, float, bool, str):
+        return _Setting(name, field, hint, (), False, False, default)
     optional = many = False
     choices: tuple[str, ...] = ()
     if get_origin(hint) in (Union, types.UnionType):

@@ -14,6 +14,8 @@ import gc
 import os
 import resource
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Final
 
 _YOUNG_OBJECTS: Final = 10_000
@@ -32,6 +34,20 @@ def set_survivors_aside() -> None:
     gc.set_threshold(_YOUNG_OBJECTS, _YOUNG_ROUNDS, 1_000_000)
     if _on_collection not in gc.callbacks:
         gc.callbacks.append(_on_collection)
+
+
+@contextmanager
+def without_collections() -> Iterator[None]:
+    """Pause the collector during large imports, all of whose objects survive."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if _on_collection in gc.callbacks:
+            gc.freeze()
+        if was_enabled:
+            gc.enable()
 
 
 def reuse_large_buffers() -> None:

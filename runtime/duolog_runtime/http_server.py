@@ -18,8 +18,10 @@ import functools
 import ipaddress
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
-from typing import Final, NamedTuple, cast
+from typing import Final, cast
 from urllib.parse import parse_qsl
+
+from duolog_protocol.tuples import NamedTuple
 
 from .config import is_loopback
 from .listening import listen, port_of

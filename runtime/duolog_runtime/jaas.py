@@ -11,22 +11,21 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.errors import ConfigError
+from duolog_protocol.tuples import NamedTuple
 
 from .properties import HIDDEN
 from .text_files import read_small_text
 
 FILE_SETTING: Final = "java.security.auth.login.config"
-_TOKEN: Final = re.compile(
-    r"""(?P<skipped>[\0- ]+|//[^\r\n]*|/\*.*?\*/)
+_TOKEN: Final = r"""(?sx)(?P<skipped>[\0- ]+|//[^\r\n]*|/\*.*?\*/)
     |(?P<word>[A-Za-z_$*\xa0-\U0010ffff][A-Za-z0-9_$*.\xa0-\U0010ffff-]*)
     |(?P<quoted>"(?:\\.|[^"\\\r\n])*")
     |(?P<single>'(?:\\.|[^'\\\r\n])*')
-    |(?P<mark>[{};=])""",
-    re.VERBOSE | re.DOTALL,
-)
+    |(?P<mark>[{};=])"""
+"""Compiled on first use: its ranges of characters take several milliseconds."""
 _ESCAPES: Final = dict(zip("abfnrtv", "\a\b\f\n\r\t\v", strict=True))
 _FLAGS: Final = ("required", "requisite", "sufficient", "optional")
 
@@ -92,7 +91,7 @@ class _Parser:
         self.kind, self.text = next(self._tokens)
 
     def _scan(self) -> Iterator[tuple[str, str]]:
-        while found := _TOKEN.match(self._source, self._position):
+        while found := re.compile(_TOKEN).match(self._source, self._position):
             kind, text = str(found.lastgroup), found[0]
             if kind == "mark":
                 yield text, text

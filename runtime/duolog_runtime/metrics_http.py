@@ -9,7 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from http import HTTPStatus
 from math import isnan
-from typing import Final, NamedTuple
+from typing import Final
+
+from duolog_protocol.tuples import NamedTuple
 
 from .http_server import HttpRequest, HttpResponse, Respond, Route, text_response
 

@@ -16,10 +16,11 @@ import os
 import ssl
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
-from typing import Final, Generic, Literal, NamedTuple, TypeVar
+from typing import Final, Generic, Literal, TypeVar
 
 from duolog_protocol.errors import ConfigError
 from duolog_protocol.stream_decoder import READ_BYTES
+from duolog_protocol.tuples import NamedTuple
 
 from .clocks import Clock
 from .logs import Logger

@@ -7,8 +7,9 @@ type "untyped".
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import EventType
 from duolog_runtime.heap import resident_bytes
 from duolog_runtime.metrics_http import MetricRow, SummaryValue

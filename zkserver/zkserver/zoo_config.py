@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Final
 
 from duolog_runtime.config import is_injected, is_loopback, require
@@ -126,7 +125,7 @@ class ZooSettings:
             is_plain = not re.search(r"""^["']|\s#""", data)
             require(is_plain or os.path.isdir(data), "dataDir", data, rule)
             rule = "contains Apache ZooKeeper's data: convert it with `zkserver import`"
-            require(not any(Path(data).glob("version-2/*")), "dataDir", data, rule)
+            require(not _has_files(os.path.join(data, "version-2")), "dataDir", data, rule)
         if members:
             self._convert_members(members)
         if self._tls:
@@ -243,3 +242,9 @@ def _check_harmless(name: str, bare: str, value: str) -> None:
 def _number(name: str, text: str) -> int:
     require(re.fullmatch(r"\d{1,10}", text) is not None, name, text, "must be a whole number")
     return int(text)
+
+
+def _has_files(directory: str) -> bool:
+    return (
+        os.path.isdir(directory) and os.access(directory, os.R_OK) and bool(os.listdir(directory))
+    )

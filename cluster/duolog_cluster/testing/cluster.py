@@ -29,6 +29,7 @@ from duolog_runtime.files import Files
 from duolog_runtime.logs import Logger, RecordingLogger
 from duolog_runtime.version import VERSION
 from kbroker.config import BrokerConfig
+from kbroker.server import later_apis  # noqa: F401 - mocks could hinder a later import
 from kbroker.server.broker import Broker
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig

@@ -256,7 +256,10 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 def pytest_runtest_setup(item: pytest.Item) -> Generator[None, None, None]:
     """Let each test meet the faults of the seed, also on a cluster that it shares."""
     if "duolog_cluster" in getattr(item, "fixturenames", ()):
-        from . import blocking  # noqa: F401 - before the fixtures of the test patch anything
+        from duolog_runtime.heap import without_collections
+
+        with without_collections():
+            from . import blocking  # noqa: F401 - before the fixtures of the test patch anything
     if (seed := _seed_of(item)) is not None:
         marks = [x.kwargs["chaos"] for x in item.iter_markers("duolog") if "chaos" in x.kwargs]
         for _, cluster, follows_option in item.config.stash[_CLUSTERS]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from duolog_protocol.broker.acl_types import CLUSTER_NAME, AclOperation, AclResourceType, Needs
 from duolog_protocol.broker.broker_messages import DESCRIBE_CONFIGS, DescribeConfigsResult
@@ -21,6 +21,7 @@ from duolog_protocol.broker.group_messages import (
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
 from duolog_protocol.kafka.codec import Amend, refusal
+from duolog_protocol.tuples import NamedTuple
 
 from .rules import Rights
 

@@ -16,7 +16,9 @@ import re
 from base64 import b64decode, b64encode
 from collections.abc import Callable, Generator, Mapping
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+from duolog_protocol.tuples import NamedTuple
 
 from .users import HASHES, MIN_ITERATIONS, Credential, Users, credential_of
 

@@ -6,12 +6,13 @@ Source: Kafka `KafkaApis`.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from duolog_protocol.broker import share_messages as share
 from duolog_protocol.broker.acl_types import AclOperation as Op
 from duolog_protocol.broker.acl_types import AclResourceType
 from duolog_protocol.errors import InvalidRequestError
+from duolog_protocol.tuples import NamedTuple
 
 from .check import DENIED, Check
 

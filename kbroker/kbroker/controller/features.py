@@ -9,7 +9,9 @@ Source: KIP-584, KIP-1022.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import Final
+
+from duolog_protocol.tuples import NamedTuple
 
 NAMES: Final = ("group.version", "transaction.version", "share.version")
 """Kafka's names of the fields of `Features`."""

@@ -13,7 +13,8 @@ Source: Kafka `PartitionLeaderElectionAlgorithms`; KIP-903, KIP-966.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple
+
+from duolog_protocol.tuples import NamedTuple
 
 from .metadata_image import NO_LEADER, BrokerInfo, LogEnd, PartitionImage
 

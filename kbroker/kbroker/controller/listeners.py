@@ -6,9 +6,10 @@ Source: KIP-103.
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.errors import ConfigError
+from duolog_protocol.tuples import NamedTuple
 
 PLAINTEXT: Final = "PLAINTEXT"
 ALL_INTERFACES: Final = ("0.0.0.0", "::")

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import Final, NamedTuple
+from typing import Final
+
+from duolog_protocol.tuples import NamedTuple
 
 from .features import NO_FEATURES, Features
 from .listeners import Listener

@@ -13,11 +13,12 @@ from __future__ import annotations
 import base64
 import random
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, TypeVar
 
 from duolog_protocol.broker.broker_messages import NewTopicRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError
+from duolog_protocol.tuples import NamedTuple
 
 from ..partitions.topic_config import TopicConfig
 from . import znodes

@@ -12,10 +12,11 @@ import hashlib
 import json
 import re
 from collections.abc import Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 from urllib.parse import quote
 
 from duolog_protocol.errors import CorruptRecordError
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import Stat
 
 from .features import NO_FEATURES, Features

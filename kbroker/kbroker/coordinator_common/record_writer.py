@@ -10,10 +10,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from duolog_protocol.batches.markers import Marker, encode_marker
 from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.tuples import NamedTuple
 
 from .record_batches import MAX_START_BYTES, encode_batch, record_ends
 

@@ -10,13 +10,14 @@ from collections.abc import Sequence
 from functools import lru_cache
 from itertools import repeat
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.broker.group_messages import (
     OffsetCommitPartition,
     OffsetCommitResponse,
     PartitionResult,
 )
+from duolog_protocol.tuples import NamedTuple
 
 from ..coordinator_common.record_batches import record_ends
 from .committed_offsets import PartitionName, TopicIds

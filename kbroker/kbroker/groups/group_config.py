@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.broker.admin_messages import ConfigType
 from duolog_protocol.errors import ConfigError
+from duolog_protocol.tuples import NamedTuple
 
 from ..controller.metadata_image import MetadataImage
 from ..partitions.setting_types import (

@@ -7,7 +7,9 @@ records too, so a kind must not depend on their order; it derives its indexes in
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sized
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
+
+from duolog_protocol.tuples import NamedTuple
 
 from .consumers.group import ConsumerGroup
 from .consumers.records import Key as ConsumerKey

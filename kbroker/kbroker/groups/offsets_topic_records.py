@@ -28,9 +28,10 @@ from base64 import urlsafe_b64decode
 from functools import lru_cache
 from struct import Struct
 from sys import intern
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.kafka.wire import LENGTHS
+from duolog_protocol.tuples import NamedTuple
 
 from ..coordinator_common.record_fields import FieldReader, encode_string
 

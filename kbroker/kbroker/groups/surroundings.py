@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+
+from duolog_protocol.tuples import NamedTuple
 
 from ..controller.metadata_image import MetadataImage
 from ..coordinator_common.event_log import EventLog

@@ -16,11 +16,11 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from duolog_protocol.batches.markers import MAX_PRODUCER_EPOCH, Marker
 from duolog_protocol.batches.records import CONTROL_BIT, TRANSACTIONAL_BIT, BatchHeader
 from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.tuples import NamedTuple
 
 REMEMBERED_BATCHES = 5
 SEQUENCE_MODULUS = 2**31

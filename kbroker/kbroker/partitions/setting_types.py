@@ -10,10 +10,11 @@ import re
 from collections.abc import Callable
 from dataclasses import Field, field, fields
 from functools import cache
-from typing import Any, Final, Literal, NamedTuple, TypeVar
+from typing import Any, Final, Literal, TypeVar
 
 from duolog_protocol.broker.admin_messages import ConfigType
 from duolog_protocol.errors import ConfigError
+from duolog_protocol.tuples import NamedTuple
 
 INT32_MAX: Final = (1 << 31) - 1
 INT64_MAX: Final = (1 << 63) - 1

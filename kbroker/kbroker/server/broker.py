@@ -16,9 +16,10 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from duolog.zk import SessionState, ZkClient
 from duolog_protocol.broker.broker_messages import MAX_RESPONSE_BYTES
@@ -32,7 +33,6 @@ from duolog_runtime.boot import machine_boot_id
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskExecutor, run_on_disk
 from duolog_runtime.files import Files
-from duolog_runtime.http_server import HttpServer
 from duolog_runtime.listening import listen, listen_on_ipv6_loopback, port_of
 from duolog_runtime.logs import Logger
 from duolog_runtime.tasks import first_of
@@ -40,22 +40,14 @@ from duolog_runtime.tasks import first_of
 from ..access.check import Topics
 from ..config import BrokerConfig, listener_security
 from ..controller.listeners import Listener
-from ..controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from ..partitions.purgatory import Purgatory
 from ..settings.security_config import address_limits
 from ..storage.checkpoints import MetaProperties
 from ..storage.continuity import Continuity
 from ..storage.log_types import NO_ROOM
-from .apis.admin_apis import AdminApis
 from .apis.config_apis import ConfigApis
-from .apis.consumer_group_apis import ConsumerGroupApis
 from .apis.data_apis import MAX_WAIT_MS, DataApis
-from .apis.group_apis import GroupApis
-from .apis.partition_logs import PartitionLogs
-from .apis.security_apis import SecurityApis
-from .apis.share_apis import ShareApis
 from .apis.topic_apis import TopicApis
-from .apis.transaction_apis import TransactionApis
 from .control.access_store import AccessStore
 from .control.broker_settings import BrokerSettings
 from .control.cluster_control import ClusterControl
@@ -69,14 +61,12 @@ from .control.session_file import SESSION_FILE as SESSION_FILE  # noqa: PLC0414 
 from .control.session_file import ClientId, SessionFile, close_session
 from .control.topic_creation import TopicCreation
 from .control.zk_access import ZkAccess
-from .coordinators.group_coordinator import GroupCoordinator
-from .coordinators.internal_topic import InternalTopic
+from .loading import Loading
 from .logs.failures import LOCK_FILE
 from .logs.log_cleaner import LogCleaner
 from .logs.log_manager import LogManager
 from .logs.space import CHECK_MS
 from .metrics.problems import SAMPLE_MS, Problems
-from .metrics.values import metrics_endpoint
 from .network.addresses import Addresses
 from .network.api_table import Apis
 from .network.connections import Connections, Limits
@@ -89,6 +79,17 @@ from .replication.replica_manager import ReplicaManager
 from .replication.replica_table import ReplicaTable
 from .timers import DeadlineTimer, Periodic, run_periodically
 
+if TYPE_CHECKING:
+    from duolog_runtime.http_server import HttpServer
+
+    from .apis.share_apis import ShareApis
+    from .apis.transaction_apis import TransactionApis
+    from .coordinators.group_coordinator import GroupCoordinator
+    from .later_apis import LaterApis
+
+START_SECONDS: Final = 0.5
+"""Time in which Metadata waits for the first registration of a daemon. A client that gets metadata
+without a controller waits for its back-off, which is longer than a registration."""
 STOP_SECONDS: Final = 5.0
 SYNC_RETRY_SECONDS: Final = 0.1
 HAND_OVER_SECONDS: Final = 5.0
@@ -112,7 +113,7 @@ class Broker:
         compaction: DiskExecutor | None = None,
         boot_id: str | None = None,
         new_worker: Callable[[str], DiskExecutor] | None = None,
-        polls: bool = False,
+        is_daemon: bool = False,
     ) -> None:
         """`compaction` runs the compaction of logs; by default, `disk` does.
 
@@ -122,7 +123,8 @@ class Broker:
         `new_worker` returns a further executor with the given name, which the caller closes. With
         it, syncs and slow work do not wait for each other.
 
-        `polls` allows `Polling`, which would hinder other threads that run Python code.
+        `is_daemon` means that no other program runs in the process. The broker then uses `Polling`
+        and `Loading`, which would hinder other threads and suffer from mocks.
         """
         self.config = config
         self.host = next(iter(config.opened_listeners().values())).host
@@ -134,7 +136,8 @@ class Broker:
         self._marks: DirectoryMarks
         self._settings: BrokerSettings
         self._disk = disk
-        self._polls = polls
+        self._is_daemon = is_daemon
+        self._loading: Loading | None = None
         self._clock = clock
         self._rng = rng
         self._log = log
@@ -283,9 +286,8 @@ class Broker:
                 await self._metrics.close()
 
     def _stop_coordinators(self) -> None:
-        for each in (self._groups, self.transactions):
-            if each is not None:
-                each.stop()
+        if self._loading is not None and self._loading.parts is not None:
+            self._loading.parts.stop()
 
     def _translated(self, error: BaseException) -> BaseException:
         """Convert an OSError of the data directory to a StorageError. Keeps other errors."""
@@ -298,6 +300,8 @@ class Broker:
         config = self.config
         if config.metrics_port < 0:
             return
+        from .metrics.values import metrics_endpoint
+
         self._metrics = metrics_endpoint(self.problems, self._log)
         port = await self._metrics.start(
             config.metrics_host or config.host, config.metrics_port, "metrics_port"
@@ -306,7 +310,7 @@ class Broker:
 
     @property
     def groups(self) -> GroupCoordinator | None:
-        """The coordinator of consumer groups; None before `serve`."""
+        """The coordinator of consumer groups; None until it is loaded."""
         return self._groups
 
     @property
@@ -316,16 +320,16 @@ class Broker:
 
     async def _run(self, tasks: asyncio.TaskGroup, zk: ZkClient, stop: asyncio.Event) -> None:
         """Connect to zkserver and serve until `stop` is set or the log directory fails."""
-        assert self.control is not None and self._groups is not None
-        assert self.transactions is not None and self.shares is not None
-        assert self._access is not None
+        assert self.control is not None and self._access is not None
         await self._start_metrics()
+        loading = tasks.create_task(self._run_later_parts(), name="coordinators")
         stopping = tasks.create_task(stop.wait(), name="stop")
         connecting = tasks.create_task(self._connect(zk), name="connect")
         await asyncio.wait({stopping, connecting}, return_when=asyncio.FIRST_COMPLETED)
         if not connecting.done():
             connecting.cancel()
-            await asyncio.wait({connecting})
+            loading.cancel()
+            await asyncio.wait({connecting, loading})
             return
         connecting.result()
         jobs = self._upkeep(self.control)
@@ -336,9 +340,7 @@ class Broker:
             tasks.create_task(self.control.link.write_marks(), name="marks"),
             tasks.create_task(self._admit_kafka_clients(), name="admission"),
             tasks.create_task(run_periodically(jobs, self._clock), name="upkeep"),
-            tasks.create_task(self._groups.run(), name="groups"),
-            tasks.create_task(self.transactions.coordinator.run(), name="transactions"),
-            tasks.create_task(self.shares.run(), name="shares"),
+            loading,
             tasks.create_task(
                 self._replication.run(self.replicas.isrs, self.control.alter_isr),
                 name="replication",
@@ -354,6 +356,14 @@ class Broker:
         for child in children:
             child.cancel()
         await asyncio.wait(children)
+
+    async def _run_later_parts(self) -> None:
+        assert self._loading is not None
+        parts = await self._loading.run()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(parts.groups.run(), name="groups")
+            tasks.create_task(parts.transactions.coordinator.run(), name="transactions")
+            tasks.create_task(parts.shares.run(), name="shares")
 
     async def _run_control(self) -> None:
         """Register after reading the access rules: until then, other brokers get no answer."""
@@ -440,7 +450,7 @@ class Broker:
         gate.brokers = lambda: () if self.control is None else self.control.image.brokers.values()
         connections = Connections(self._loop, tasks, limits, self._log, gate)
         connections.hold_kafka_clients()
-        connections.polling = Polling(self._loop) if self._polls else None
+        connections.polling = Polling(self._loop) if self._is_daemon else None
         replicas = self.replicas
         connections.is_outdated = lambda: bool(replicas.fenced) and len(replicas.image.brokers) > 1
         return connections
@@ -536,6 +546,14 @@ class Broker:
         self._replication.on_link = failovers.on_link
         topic_creation = TopicCreation(control, config, self._dialer)
         config_apis = ConfigApis(control, control, settings, self._addresses)
+        start_end_s = self._loop.time() + START_SECONDS
+
+        async def until_started() -> None:
+            if self._loop.time() < start_end_s:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(start_end_s):
+                        await control.registered.wait()
+
         topic_apis = TopicApis(
             self.control,
             self._addresses,
@@ -543,102 +561,67 @@ class Broker:
             topic_defaults=lambda: settings.topic_defaults,
             describe_settings=config_apis.describe_topic_settings,
             failovers=failovers,
-        )
-        partition_logs = PartitionLogs(self.logs, self.replicas, settings, lambda: control.image)
-        admin_apis = AdminApis(control, control, partition_logs, self._addresses)
-        groups = self._groups = self._new_group_coordinator(control, topic_creation)
-        states = self._internal_topic(
-            control, topic_creation, TRANSACTION_STATE, config.transaction_state_log_num_partitions
-        )
-        transactions = self.transactions = TransactionApis(
-            self.replicas,
-            states,
-            groups,
-            config,
-            allocate_producer_ids=control.allocate_producer_ids,
-            clock=self._clock,
-            log=self._log,
-            dialer=self._dialer,
+            until_started=until_started if self._is_daemon else None,
         )
         data_apis = DataApis(
             self.replicas,
             self.control,
             self._purgatory,
             self._disk,
-            transactions,
+            lambda: loading.now().transactions,
             arm_timer=self._timer.arm,
             clock=self._clock,
             max_fetch_bytes=config.fetch_max_bytes,
             response_memory=connections.response_memory,
         )
-        group_apis = GroupApis(
-            groups, control, self._addresses, transactions.coordinator, failovers
-        )
-        shares = self.shares = ShareApis(
-            self.replicas,
-            groups,
-            control,
-            self._purgatory,
-            config,
-            addresses=self._addresses,
-            cold_reads=data_apis.cold_reads,
-            arm_timer=self._timer.arm,
-            clock=self._clock,
-            log=self._log,
-            dialer=self._dialer,
-        )
         assert connections.gate is not None
-        rules = connections.gate.rules
-        self._access = AccessStore(zk, rules, self._log, connections.apply_rules)
-        security_apis = SecurityApis(self._access, rules, self._log)
-        families = (data_apis, topic_apis, config_apis, admin_apis, group_apis, transactions)
-        further = (ConsumerGroupApis(groups), shares, security_apis, self.problems)
+        access = self._access = AccessStore(
+            zk, connections.gate.rules, self._log, connections.apply_rules
+        )
+
+        def create() -> LaterApis:
+            from .later_apis import LaterApis
+
+            parts = LaterApis(
+                self,
+                access=access,
+                addresses=self._addresses,
+                cold_reads=data_apis.cold_reads,
+                creation=topic_creation,
+                failovers=failovers,
+                purgatory=self._purgatory,
+                settings=settings,
+                arm_timer=self._timer.arm,
+                clock=self._clock,
+                dialer=self._dialer,
+                disk=self._disk,
+                log=self._log,
+                rng=self._rng,
+            )
+            self._groups, self.transactions = parts.groups, parts.transactions
+            self.shares = parts.shares
+            for each in parts.handlers:
+                connections.handlers |= each
+            return parts
+
+        loading = self._loading = Loading(create)
+        self.replicas.roles.prepare = loading.prepare
+        families = [each.handlers for each in (data_apis, topic_apis, config_apis, self.problems)]
         connections.serve(
             Apis(
-                [each.handlers for each in (*families, *further)],
+                families,
                 version=self._version,
                 max_frame_bytes=min(config.socket_request_max_bytes, MAX_RESPONSE_BYTES),
                 image=lambda: control.image,
                 broker_id=lambda: control.broker_id,
+                other=loading.handle,
             ),
             self.control.topic_name,
             self.replicas.fetch_problem,
             data_apis.routed,
         )
-
-    def _internal_topic(
-        self, control: ClusterControl, creation: TopicCreation, name: str, partitions: int
-    ) -> InternalTopic:
-        return InternalTopic(
-            self.replicas,
-            control,
-            creation,
-            self._purgatory,
-            self._disk,
-            arm_timer=self._timer.arm,
-            clock=self._clock,
-            new_partitions=partitions,
-            commit_timeout_ms=self.config.offsets_commit_timeout_ms,
-            name=name,
-        )
-
-    def _new_group_coordinator(
-        self, control: ClusterControl, creation: TopicCreation
-    ) -> GroupCoordinator:
-        config = self.config
-        topic = self._internal_topic(
-            control, creation, CONSUMER_OFFSETS, config.offsets_topic_num_partitions
-        )
-        groups = GroupCoordinator(
-            topic,
-            config.group_settings(),
-            clock=self._clock,
-            rng=self._rng,
-            log=self._log,
-            check_interval_ms=config.offsets_retention_check_interval_ms,
-        )
-        self.replicas.listen(CONSUMER_OFFSETS, groups)
-        return groups
+        if not self._is_daemon or config.metrics_port >= 0:
+            loading.now()
 
     async def _on_identity(self, broker_id: int, cluster_id: str) -> None:
         self.logs.claim_directory(broker_id, cluster_id)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
 
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.clocks import Clock
 
 

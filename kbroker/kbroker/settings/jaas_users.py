@@ -6,9 +6,10 @@ Errors never show a password. Source: Kafka's `JaasContext`.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.errors import ConfigError
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.jaas import FILE_SETTING, LoginModule, users_of
 from duolog_runtime.problems import Problems
 from duolog_runtime.properties import HIDDEN

@@ -388,7 +388,7 @@ def unread_variables(environ: Mapping[str, str]) -> dict[str, str]:
     return {
         name: Written("", name, rule)
         for name, value in environ.items()
-        if re.fullmatch(_IMAGE_SECURITY, f"{name}={value}", re.DOTALL)
+        if name.startswith("KAFKA_") and re.fullmatch(_IMAGE_SECURITY, f"{name}={value}", re.DOTALL)
     }
 
 

@@ -8,7 +8,9 @@ docs/use/existing-settings.md.
 from __future__ import annotations
 
 from fnmatch import fnmatchcase
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal
+
+from duolog_protocol.tuples import NamedTuple
 
 
 class Row(NamedTuple):

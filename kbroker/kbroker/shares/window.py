@@ -19,7 +19,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.broker.share_messages import (
     ACCEPT,
@@ -34,6 +34,7 @@ from duolog_protocol.broker.share_messages import (
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, InvalidRequestError
+from duolog_protocol.tuples import NamedTuple
 
 MAX_EXCESS: Final = 10_000
 """Maximum number of offsets by which a large batch extends the window beyond its limit. It limits

@@ -17,12 +17,13 @@ from __future__ import annotations
 import threading
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import closing
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, TypeVar
 
 from duolog_protocol.batches.batch_walks import WalkSteps
 from duolog_protocol.batches.record_decoding import control_type
 from duolog_protocol.batches.records import BatchHeader, CorruptBatchError, read_header
 from duolog_protocol.errors import CorruptRecordError
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import Files
 from kbroker.storage.batch_filter import BatchFilter
 from kbroker.storage.compaction_plan import CompactionPlan, group_segments

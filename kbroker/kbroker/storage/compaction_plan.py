@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
+from duolog_protocol.tuples import NamedTuple
 from kbroker.storage.index import MAX_RELATIVE_OFFSET, TIME_ENTRY_BYTES
 from kbroker.storage.retention import SegmentInfo
 

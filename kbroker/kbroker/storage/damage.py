@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.batches.records import CRC_START, HEADER_BYTES, LOG_OVERHEAD_BYTES
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import CorruptRecordError
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import Buffer
 
 MAX_PLACES: Final = 1_000

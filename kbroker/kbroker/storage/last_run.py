@@ -12,9 +12,10 @@ from __future__ import annotations
 
 from contextlib import closing
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.checksums import crc32c
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import Files
 
 from .checkpoints import CheckpointFormatError, write_atomically

@@ -5,11 +5,12 @@ from __future__ import annotations
 import errno
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from duolog_protocol.batches.batch_rewriting import without_empty_markers
 from duolog_protocol.batches.records import BatchHeader
 from duolog_protocol.errors import StorageError
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import Buffer, File
 from kbroker.storage.compaction_plan import CompactionConfig
 from kbroker.storage.damage import DamagedReadError, Expected, sound_prefix

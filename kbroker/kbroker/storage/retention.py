@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum
-from typing import NamedTuple
+
+from duolog_protocol.tuples import NamedTuple
 
 UNLIMITED = -1
 

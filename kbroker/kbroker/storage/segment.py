@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import NamedTuple
 
 from duolog_protocol.batches.records import (
     HEADER_BYTES,
@@ -22,6 +21,7 @@ from duolog_protocol.batches.records import (
 )
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import CorruptRecordError
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import Buffer, File, Files
 from duolog_runtime.steps import Steps, blocking
 from kbroker.storage.index import (

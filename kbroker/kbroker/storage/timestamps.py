@@ -9,13 +9,14 @@ can then be before the record, but never after it.
 from __future__ import annotations
 
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.batches.batch_walks import find_time
 from duolog_protocol.batches.records import CRC_START, BatchHeader, CorruptBatchError, read_header
 from duolog_protocol.broker.broker_messages import MAX_TIMESTAMP
 from duolog_protocol.checksums import Buffer, crc32c
 from duolog_protocol.errors import CorruptRecordError
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import File
 from duolog_runtime.steps import Steps, blocking
 from kbroker.storage.scan import WALK_CHUNK_BYTES, scan_headers

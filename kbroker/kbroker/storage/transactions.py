@@ -9,9 +9,10 @@ Source: Kafka `CleanedTransactionMetadata`, KIP-98.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.batches.records import BatchHeader
+from duolog_protocol.tuples import NamedTuple
 
 ABORT: Final = 0
 COMMIT: Final = 1

@@ -19,10 +19,11 @@ from __future__ import annotations
 
 from enum import IntEnum
 from struct import Struct, pack
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.broker.group_messages import TopicPartitionName
 from duolog_protocol.kafka.wire import LENGTHS, pack_integers, tagged
+from duolog_protocol.tuples import NamedTuple
 
 from ..coordinator_common.record_fields import FieldReader, UnreadableRecordError, encode_string
 

@@ -15,9 +15,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final
 
 from ..checksums import Buffer
+from ..tuples import NamedTuple
 from .batch_walks import Chunks, WalkSteps, finish
 from .compression import Codec, Compressor, decompress
 from .record_decoding import decode_columns

@@ -9,9 +9,10 @@ Source: Kafka `EndTransactionMarker`, `ControlRecordType`, KIP-98.
 from __future__ import annotations
 
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final
 
 from ..checksums import Buffer
+from ..tuples import NamedTuple
 from .record_decoding import decode_columns
 from .records import CONTROL_BIT, TRANSACTIONAL_BIT, BatchBuilder, BatchHeader
 

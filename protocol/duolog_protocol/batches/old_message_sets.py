@@ -19,11 +19,12 @@ from __future__ import annotations
 import struct
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 from zlib import crc32
 
 from ..checksums import Buffer
 from ..errors import InvalidRecordError, UnsupportedCompressionTypeError
+from ..tuples import NamedTuple
 from .batch_walks import WalkSteps, chunks_of, finish, new_walk
 from .compression import (
     CHUNK_BYTES,

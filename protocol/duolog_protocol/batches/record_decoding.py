@@ -15,9 +15,10 @@ from bisect import bisect_left
 from collections.abc import Iterable
 from functools import partial
 from itertools import repeat
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, TypeVar
 
 from ..checksums import Buffer
+from ..tuples import NamedTuple
 from .compression import MAX_DECOMPRESSED_BYTES, Codec, decompress
 from .record_runs import MIN_RUN, read_run
 from .records import (

@@ -14,8 +14,9 @@ from __future__ import annotations
 
 import struct
 from itertools import chain
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+from ..tuples import NamedTuple
 from .varints import decode_varint
 
 MIN_RUN: Final = 8

@@ -19,10 +19,11 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from ..checksums import Buffer, crc32c
 from ..errors import InvalidRecordError, UnsupportedCompressionTypeError
+from ..tuples import NamedTuple
 from .compression import Codec, compress
 from .varints import TABLE_END, VARINT, encode_varint
 

@@ -46,9 +46,10 @@ def decode_varint(data: bytes, position: int, bits: int = 32) -> tuple[int, int]
             raise ValueError(f"a number has more than {bits} bits")
 
 
+_BYTES: Final = [bytes([each]) for each in range(256)]
 TABLE_END: Final = 1 << 13
-VARINT: Final = tuple(
-    [bytes([n << 1]) for n in range(64)]
-    + [bytes([n << 1 & 0x7F | 0x80, n >> 6]) for n in range(64, TABLE_END)]
+VARINT: Final = (
+    *_BYTES[:0x80:2],
+    *[low + high for high in _BYTES[1:0x80] for low in _BYTES[0x80::2]],
 )
 """Encoded forms of 0 to 8191, which take one or two bytes."""

@@ -1,7 +1,9 @@
 """The terms of Kafka's ACLs with their codes, and the permissions that an API can require."""
 
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final
+
+from ..tuples import NamedTuple
 
 CLUSTER_NAME: Final = "kafka-cluster"
 """Name of the only resource of type CLUSTER."""

@@ -7,9 +7,10 @@ It has a separate key, because the native API with key 32 supports only topics.
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Final
 
 from ..apis import AnyApi
+from ..tuples import NamedTuple
 from .acl_types import (
     AclOperation,
     AclResourceType,

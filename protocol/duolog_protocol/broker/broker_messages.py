@@ -7,7 +7,7 @@ envelope concerns the whole request.
 """
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final
 
 from ..apis import API_VERSIONS, AnyApi
 from ..codec import (
@@ -24,6 +24,7 @@ from ..codec import (
 )
 from ..derived_schema import ListLimit, Since
 from ..error_codes import KafkaErrorCode
+from ..tuples import NamedTuple
 from ..types import TopicPartition
 from .acl_types import (
     DESCRIBE_TOPICS,

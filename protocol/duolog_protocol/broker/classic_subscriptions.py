@@ -17,10 +17,12 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.errors import DecodeError
 from duolog_protocol.types import TopicPartition
+
+from ..tuples import NamedTuple
 
 PROTOCOL_TYPE: Final = "consumer"
 SUBSCRIPTION_VERSION: Final = 3

@@ -6,9 +6,10 @@ Source: KIP-966 (DescribeTopicPartitions), KIP-1142 (ListConfigResources), KIP-5
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from collections.abc import Callable
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final
 
 from ..apis import AnyApi
+from ..tuples import NamedTuple
 from .acl_types import (
     AclOperation,
     Needs,

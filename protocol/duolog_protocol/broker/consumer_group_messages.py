@@ -5,8 +5,9 @@ Source: KIP-848, KIP-1082 (member ids of clients), KIP-1099 (member types).
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from collections.abc import Callable
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final
 
+from ..tuples import NamedTuple
 from .acl_types import AclOperation, AclResourceType, Needs
 from .declaration import DeclaredApi, Int8, Int16, Int32, Uuid
 

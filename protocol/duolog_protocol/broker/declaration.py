@@ -10,10 +10,11 @@ Source: Kafka `clients/src/main/resources/common/message/*.json`,
 """
 
 from collections.abc import Callable
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final
 
 from ..apis import Q, R
 from ..derived_schema import DerivedApi
+from ..tuples import NamedTuple
 from .acl_types import Needs
 
 Int8 = Annotated[int, "b"]

@@ -7,9 +7,10 @@ these messages. `error_code` fields are `KafkaErrorCode`s.
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from collections.abc import Iterable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from ..apis import AnyApi
+from ..tuples import NamedTuple
 from .acl_types import (
     READ_GROUP,
     READ_TOPICS,

@@ -4,9 +4,10 @@ API keys and fields are those of Kafka 4.4, newest version. SaslHandshake select
 SaslAuthenticate message contains one token of that mechanism.
 """
 
-from typing import Final, NamedTuple
+from typing import Final
 
 from ..apis import AnyApi
+from ..tuples import NamedTuple
 from .declaration import NEVER, DeclaredApi
 
 

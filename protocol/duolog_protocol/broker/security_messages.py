@@ -4,8 +4,9 @@ Source: KIP-140, KIP-290 (ACLs), KIP-546 (quotas), KIP-554 (credentials).
 """
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final
 
+from ..tuples import NamedTuple
 from .acl_types import AclOperation, Needs
 from .declaration import DeclaredApi, Int8, Int16, Int32
 

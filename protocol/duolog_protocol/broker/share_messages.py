@@ -4,8 +4,9 @@ Source: KIP-932, KIP-1206 (acquire mode), KIP-1222 (renew), KIP-1226 (lag).
 """
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
-from typing import Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final
 
+from ..tuples import NamedTuple
 from .acl_types import AclOperation, AclResourceType, Needs
 from .declaration import DeclaredApi, Int8, Int16, Int32, Records, Uuid
 

@@ -6,9 +6,10 @@ here each partition names its topic. `error_code` fields are `KafkaErrorCode`s. 
 """
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
-from typing import Final, NamedTuple
+from typing import Final
 
 from ..apis import AnyApi
+from ..tuples import NamedTuple
 from .acl_types import (
     READ_GROUP,
     READ_TOPICS,

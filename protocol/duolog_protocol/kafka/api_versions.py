@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple
+from typing import Final
 
 from ..apis import ApiVersionRange, ApiVersionsRequest, ApiVersionsResponse, Feature
 from ..error_codes import KafkaErrorCode
+from ..tuples import NamedTuple
 from .versions import RefusedError
 from .wire import RequestTopics
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Collection
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NoReturn
 
 from ..apis import API_VERSIONS, ApiVersionRange
 from ..broker.broker_messages import FETCH, INIT_PRODUCER_ID, PRODUCE
@@ -25,6 +25,7 @@ from ..broker.sasl_messages import (
 from ..codec import Piece
 from ..error_codes import KafkaErrorCode
 from ..errors import DecodeError, LocalProtocolError
+from ..tuples import NamedTuple
 from . import api_versions
 from .conversions import (
     CONVERSIONS,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from itertools import islice
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final, Self
 
 from ..batches.compression import Codec
 from ..batches.old_message_sets import MAGIC_AT, OldMessages, convert_some, to_batch
@@ -19,6 +19,7 @@ from ..broker import group_messages as group
 from ..codec import Piece
 from ..error_codes import KafkaErrorCode
 from ..errors import BrokerError, DecodeError
+from ..tuples import NamedTuple
 from . import api_versions, versions
 from .api_versions import KafkaApiVersionsResponse as KafkaApiVersionsResponse  # noqa: PLC0414
 from .error_responses import retriable_code

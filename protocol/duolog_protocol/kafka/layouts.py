@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from ..apis import API_VERSIONS
 from ..broker.catalog import DECLARED_APIS
+from ..tuples import NamedTuple
 from .notation import layout_of
 
 

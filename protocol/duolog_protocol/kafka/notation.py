@@ -28,7 +28,9 @@ from __future__ import annotations
 
 import re
 from types import UnionType
-from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin
+from typing import Annotated, Any, Final, Union, get_args, get_origin
+
+from ..tuples import NamedTuple
 
 LAST_VERSION: Final = 1 << 15
 LIST: Final = "[]"

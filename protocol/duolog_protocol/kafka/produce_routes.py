@@ -14,10 +14,11 @@ import re
 from collections.abc import Callable
 from functools import lru_cache
 from struct import Struct
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from ..batches.records import HEADER_BYTES
 from ..broker.broker_messages import ProducePartitionResponse, ProduceRequest, ProduceResponse
+from ..tuples import NamedTuple
 from .codec import KafkaCall, KafkaCodec
 from .conversions import FIRST_PRODUCE_WITH_ZSTD
 from .stream import KafkaFrame

@@ -11,8 +11,9 @@ from collections.abc import Callable, Sequence
 from itertools import repeat
 from struct import Struct, unpack_from
 from types import NoneType
-from typing import Any, Final, NamedTuple, get_args, get_type_hints
+from typing import Any, Final, get_args, get_type_hints
 
+from ..tuples import NamedTuple
 from .notation import ABSENT, EMPTY_LIST, INLINE, LIST, NESTED, STRUCTURE, TRUE, Field, in_version
 from .repeats import MAX_NAME_LENGTH, RepeatedPositions
 from .wire import (

@@ -8,7 +8,7 @@ Source: Kafka `KafkaApis`, `AbstractResponse` and its subclasses.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from ..broker import admin_messages as admin
 from ..broker import broker_messages as broker
@@ -18,6 +18,7 @@ from ..broker.consumer_group_messages import (
     ConsumerGroupHeartbeatRequest,
 )
 from ..error_codes import KafkaErrorCode
+from ..tuples import NamedTuple
 from .wire import UNKNOWN_ID_MARK, RequestTopics
 
 _FIRST_WITH_TIMESTAMP: Final = {-1: 0, -2: 0, -3: 7, -4: 8, -5: 9, -6: 11}

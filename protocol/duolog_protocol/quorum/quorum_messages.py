@@ -23,7 +23,7 @@ fits the state of the protocol.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, TypeVar
 
 from ..codec import (
     BOOL,
@@ -41,6 +41,7 @@ from ..codec import (
     string,
     structure,
 )
+from ..tuples import NamedTuple
 from ..types import MAX_CHUNK_BYTES, MAX_HOST_BYTES, PORT_LAST, SERVER_ID_LAST, ZXID_EPOCH_LAST
 from ..zk.txns import MAX_TXN_BYTES
 from ..zk.zk_messages import MAX_FRAME_BYTES

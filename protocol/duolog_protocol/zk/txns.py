@@ -42,9 +42,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from ..errors import DecodeError
+from ..tuples import NamedTuple
 from ..types import OPEN_ACL_UNSAFE, Acl
 
 Body = tuple[Any, ...]

@@ -12,12 +12,13 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ..apis import AnyApi, encode_event
 from ..codec import pack
 from ..frames import PREFIX
 from ..stream_decoder import LENGTH_BYTES
+from ..tuples import NamedTuple
 from ..types import KeeperState, Stat
 from .zk_messages import WATCH_EVENT, WATCH_EVENT_KEY, ZK_APIS, WatchEvent
 

@@ -9,7 +9,7 @@ the message.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from ..apis import API_VERSIONS, AnyApi, Api
 from ..codec import (
@@ -28,6 +28,7 @@ from ..codec import (
     structure,
     text,
 )
+from ..tuples import NamedTuple
 from ..types import Acl, Stat
 
 MAX_DATA_BYTES: Final = (1 << 31) - 1

@@ -36,9 +36,10 @@ from enum import Enum
 from functools import lru_cache
 from ipaddress import AddressValueError, IPv6Address
 from random import Random
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.distinguished_name import is_name
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import Acl
 
 from .sasl_digest import DigestExchange, SaslUsers

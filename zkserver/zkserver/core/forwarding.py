@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from duolog_protocol.quorum.long_requests import encode_fields, is_long_for_level_1, is_short
 from duolog_protocol.quorum.quorum_messages import (
@@ -32,6 +32,7 @@ from duolog_protocol.quorum.quorum_messages import (
     RequestFailure,
     Requests,
 )
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.zk import zk_messages as zk
 from duolog_protocol.zk.txns import TxnKind, decode_txn
 from duolog_protocol.zk.zk_codec import Refusal

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Any
 
 from duolog_protocol.error_codes import ZkErrorCode
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.zk import zk_messages as zk
 from duolog_protocol.zk.txns import Body
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from duolog_protocol.tuples import NamedTuple
 
 
 class MemberStatus(NamedTuple):

@@ -8,13 +8,14 @@ core has attached a session to it.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple, Protocol
+from typing import Final, Protocol
 
 from duolog_protocol.codec import Piece
 from duolog_protocol.connection import MAX_FRAME_BYTES_UNKNOWN_PEER
 from duolog_protocol.distinguished_name import subject_name
 from duolog_protocol.errors import DecodeError, RemoteProtocolError
 from duolog_protocol.preamble import Caller
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.zk.jute_codec import JuteCodec
 from duolog_protocol.zk.jute_decoder import MAX_FRAME_BYTES_WITHOUT_SESSION, JuteDecoder
 from duolog_protocol.zk.recent_reads import RecentReads

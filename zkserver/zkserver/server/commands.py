@@ -11,8 +11,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.connection import ServerLink
 from zkserver.core.connection import Connection
 from zkserver.core.inspection import Listing

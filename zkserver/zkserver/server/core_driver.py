@@ -11,10 +11,11 @@ import errno
 from collections import deque
 from collections.abc import Callable, Iterator
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from duolog_protocol.codec import Piece
 from duolog_protocol.errors import StorageError
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskExecutor
 from duolog_runtime.logs import Logger

@@ -21,9 +21,10 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.errors import DiskFullError
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import epoch_of
 from duolog_protocol.zk.txns import zxid_of
 from duolog_runtime.clocks import Clock

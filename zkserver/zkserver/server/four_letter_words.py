@@ -10,8 +10,9 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final
 
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.connection import ServerLink
 from zkserver.core.connection import Connection
 from zkserver.core.inspection import Listing

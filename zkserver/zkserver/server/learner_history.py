@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import StorageError
@@ -24,6 +24,7 @@ from duolog_protocol.quorum.quorum_messages import (
     SnapshotChunk,
     SnapshotEnd,
 )
+from duolog_protocol.tuples import NamedTuple
 from zkserver.storage.log_cursor import LogCursor
 from zkserver.storage.recovery import DataDirectory
 from zkserver.zab.peer_events import SendHistory, SendSnapshot

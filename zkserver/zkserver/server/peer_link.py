@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from duolog_protocol.connection import ServerState
 from duolog_protocol.errors import ConnectionLostError, Error, RemoteProtocolError
@@ -30,6 +30,7 @@ from duolog_protocol.quorum.quorum_messages import (
     PeerRefusal,
     PeerWelcome,
 )
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.connection import Link, ServerLink
 from duolog_runtime.name_lookup import connect_to
 from duolog_runtime.tls import TlsLayer

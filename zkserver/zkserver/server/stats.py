@@ -13,8 +13,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Mapping, Sequence
 from operator import add
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
+from duolog_protocol.tuples import NamedTuple
 from zkserver.core.connection import Connection
 from zkserver.core.tally import Tally
 

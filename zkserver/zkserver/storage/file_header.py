@@ -9,10 +9,11 @@ FORMAT.md has the layout and example bytes.
 from __future__ import annotations
 
 import struct
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import File, Files
 
 FORMAT_VERSION: Final = 1

@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import CorruptRecordError, StorageError
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import MAX_CHUNK_BYTES
 from duolog_runtime.files import Files
 

@@ -17,9 +17,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from random import Random
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.errors import CorruptRecordError, DiskFullError, LogOfflineError
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.zk.txns import zxid_of
 from duolog_runtime.files import File, Files
 

@@ -11,9 +11,10 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError, StorageError
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import epoch_of
 from duolog_runtime.files import Files
 from zkserver.storage.epoch_files import (

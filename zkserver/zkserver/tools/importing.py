@@ -12,9 +12,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from random import Random
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError, StorageError
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import counter_of, epoch_of
 from duolog_protocol.zk.txns import CloseReason, TxnKind
 from duolog_runtime.files import Files

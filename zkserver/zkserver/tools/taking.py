@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.errors import DataDirectoryError
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import Files
 from zkserver.storage.recovery import DataDirectory
 from zkserver.storage.snapshot import SnapshotWriter

@@ -15,10 +15,11 @@ import re
 import struct
 import zlib
 from collections.abc import Callable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.batches.compression import Codec, DecompressionError, decompress
 from duolog_protocol.errors import CorruptRecordError, DataDirectoryError
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import File, Files
 
 from .zookeeper_format import (

@@ -14,9 +14,10 @@ from __future__ import annotations
 import struct
 import zlib
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.errors import CorruptRecordError
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl
 
 SNAPSHOT_MAGIC: Final = b"ZKSN"

@@ -14,8 +14,9 @@ the server enforces quotas.
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple
+from typing import Final
 
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.zk.paths import parent_of
 
 from .datatree import DataTree, Node

@@ -9,9 +9,10 @@ StorageError, a live server stops. Source: ZooKeeper `DataTree.processTxn`, `ZKD
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 from duolog_protocol.errors import StorageError
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, EventType, Stat, counter_of, epoch_of
 from duolog_protocol.zk.paths import parent_of, path_problem
 from duolog_protocol.zk.txns import Body, Txn, TxnKind, close_session_path_bytes

@@ -34,9 +34,10 @@ Source: ZooKeeper `FastLeaderElection`, which accepts only known voters.
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.quorum.quorum_messages import Notification, PeerState, Vote
+from duolog_protocol.tuples import NamedTuple
 
 from .membership import Membership
 from .peer_config import PeerConfig

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import Final, NamedTuple
+from typing import Final
 
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import MAX_HOST_BYTES, PORT_LAST, SERVER_ID_LAST
 
 MAX_MEMBERS: Final = 32

@@ -11,7 +11,7 @@ learner is enough to decide, because equal zxids mean equal histories (see `epoc
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from duolog_protocol.tuples import NamedTuple
 
 from .epoch_ends import EpochEnds
 

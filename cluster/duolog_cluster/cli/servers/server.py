@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from duolog_protocol.errors import Error
 from duolog_runtime.config import exit_on_config_error, load_config, require
-from duolog_runtime.heap import set_survivors_aside
+from duolog_runtime.heap import set_survivors_aside, without_collections
 from duolog_runtime.logs import DaemonLogs
 from duolog_runtime.tasks import announce, refuse_optimized_python, run_daemon
 
@@ -77,13 +77,19 @@ def run(words: Sequence[str]) -> int:
 
 
 def _run_node(words: Sequence[str], environ: Mapping[str, str], *, is_image: bool) -> int:
-    from kbroker.__main__ import serve
-    from kbroker.config import listener_security
-    from kbroker.settings.kafka_config import KafkaSettings, separate, take_option, unread_variables
+    with without_collections():
+        from kbroker.__main__ import serve
+        from kbroker.config import listener_security
+        from kbroker.settings.kafka_config import (
+            KafkaSettings,
+            separate,
+            take_option,
+            unread_variables,
+        )
 
-    from ...launch.node import Node, local_host
-    from ...testing.arguments import kafka_name, topic_of
-    from .start_options import create_topic_at
+        from ...launch.node import Node, local_host
+        from ...testing.arguments import kafka_name, topic_of
+        from .start_options import create_topic_at
 
     texts, words = take_option("--topic", words)
     zk_ports, words = take_option("--zk-port", words)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import NamedTuple
 
 from duolog_protocol.broker.group_messages import (
     JoinGroupMember,
@@ -16,6 +15,7 @@ from duolog_protocol.broker.group_messages import (
     JoinGroupResponse,
     SyncGroupResponse,
 )
+from duolog_protocol.tuples import NamedTuple
 
 from ...coordinator_common.timers import Timer
 

@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
 from enum import IntEnum
-from typing import NamedTuple
 
 from duolog_protocol.broker.group_messages import JoinGroupProtocol
+from duolog_protocol.tuples import NamedTuple
 
 from ...coordinator_common.timers import Timer
 

@@ -5,12 +5,11 @@ Source: KIP-848 (online migration).
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from duolog_protocol.broker import classic_subscriptions as formats
 from duolog_protocol.broker.group_messages import LeaveGroupRequest, LeavingMember
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import BrokerError, DecodeError
+from duolog_protocol.tuples import NamedTuple
 
 from ..classic.members import Member
 from ..classic.membership import Membership

@@ -8,9 +8,10 @@ from __future__ import annotations
 from itertools import starmap
 from struct import Struct
 from struct import error as StructError
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.broker.share_messages import ShareProgress, StoredRange
+from duolog_protocol.tuples import NamedTuple
 
 from ...coordinator_common.record_fields import FieldReader, UnreadableRecordError, encode_string
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.broker.broker_messages import (
     FETCH,
@@ -42,7 +42,9 @@ from ..replication.replica import READ_COMMITTED, Appended
 from ..replication.replica_manager import ReplicaManager
 from .produce_gate import ProduceGate
 from .routed_produce import DelayedResponses, RoutedProduce
-from .transaction_apis import TransactionApis
+
+if TYPE_CHECKING:
+    from .transaction_apis import TransactionApis
 
 ACKS: Final = (0, 1, -1)
 _REPEATED: Final = int(KafkaErrorCode.INVALID_REQUEST)
@@ -61,7 +63,7 @@ class DataApis:
         control: ControlPlane,
         purgatory: Purgatory,
         disk: DiskExecutor,
-        transactions: TransactionApis,
+        transactions: Callable[[], TransactionApis],
         *,
         arm_timer: Callable[[], None],
         clock: Clock,
@@ -105,7 +107,7 @@ class DataApis:
                 raise InvalidRequiredAcksError("acks is 0, must be -1 (all) in a transaction")
             if acks == 1:  # a commit must not include records that a new leader can lack
                 request = request._replace(acks=-1)
-            return self._transactions.verifier.produce(
+            return self._transactions().verifier.produce(
                 request, partial(self._acknowledge, context, request)
             )
         append = self._replicas.append
@@ -219,4 +221,4 @@ class DataApis:
         if request.transactional_id is None:
             context.answer(InitProducerIdResponse(producer_id, 0))
         else:
-            context.answer(await self._transactions.init_producer(request, producer_id))
+            context.answer(await self._transactions().init_producer(request, producer_id))

@@ -5,7 +5,7 @@ Source: Kafka `KafkaApis`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from functools import cache
 
 from duolog_protocol.broker.admin_messages import DescribedConfig
@@ -59,13 +59,16 @@ class TopicApis:
         topic_defaults: Callable[[], TopicConfig],
         describe_settings: Callable[[Mapping[str, str]], tuple[DescribedConfig, ...]] | None = None,
         failovers: Failovers | None = None,
+        until_started: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
         """`creation` creates missing topics on first use; None disables that.
 
         `describe_settings` returns all settings of a topic that overrides the given ones.
+        Metadata waits for `until_started`, and for the elections that `failovers` expects.
         """
         self._describe_settings = describe_settings
         self._failovers = failovers
+        self._until_started = until_started
         self._control = control
         self._addresses = addresses
         self._creation = creation
@@ -80,6 +83,8 @@ class TopicApis:
 
     async def on_metadata(self, context: RequestContext, request: MetadataRequest) -> None:
         """Describe the cluster. Creates missing topics if client and broker allow it."""
+        if self._until_started is not None:
+            await self._until_started()
         names = request.topics
         errors: dict[str, int] = {}
         if names and request.allow_auto_topic_creation and self._creation is not None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple
+
+from duolog_protocol.tuples import NamedTuple
 
 from ...controller import znodes
 from ...controller.features import SUPPORTED

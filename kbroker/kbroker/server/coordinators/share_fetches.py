@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.batches.records import CorruptBatchError
 from duolog_protocol.broker.broker_messages import AbortedTransaction
@@ -19,6 +19,7 @@ from duolog_protocol.broker.share_messages import RECORD_LIMIT, ShareFetchReques
 from duolog_protocol.codec import Piece
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, StorageError
+from duolog_protocol.tuples import NamedTuple
 
 from ...shares.delivery import Delivery
 from ...shares.sessions import PartitionId, Session

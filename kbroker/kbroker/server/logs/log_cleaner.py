@@ -14,10 +14,11 @@ Source: Kafka `LogCleaner`, `LogCleanerManager.grabFilthiestCompactedLog`.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final, NamedTuple
+from typing import Final
 from weakref import WeakSet
 
 from duolog_protocol.errors import CorruptRecordError, LogOfflineError, StorageError
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskClosedError, DiskExecutor

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.disk import DiskExecutor
 
 SYNC_THREADS: Final = 4

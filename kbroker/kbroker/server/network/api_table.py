@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import Any
 
 from duolog_protocol.apis import (
     API_VERSIONS,
@@ -35,7 +37,9 @@ class Apis:
         max_frame_bytes: int,
         image: Callable[[], MetadataImage] = lambda: EMPTY_IMAGE,
         broker_id: Callable[[], int] = lambda: -1,
+        other: Callable[[int, RequestContext, Any], Awaitable[None]] | None = None,
     ) -> None:
+        """`other` handles all declared APIs that `handlers` lacks; it also gets the API key."""
         self._version, self._max_frame_bytes = version, max_frame_bytes
         self.image, self._broker_id = image, broker_id
         self.handlers: dict[int, Handler] = {API_VERSIONS.key: self.on_api_versions}
@@ -43,6 +47,8 @@ class Apis:
         for family in handlers:
             assert not self.handlers.keys() & family.keys(), family
             self.handlers |= family
+        if other is not None:
+            self.handlers |= {key: partial(other, key) for key in ALL_APIS.keys() - self.handlers}
         self.served: dict[int, AnyApi] = {key: ALL_APIS[key] for key in sorted(self.handlers)}
         unchecked = [key for key in self.served.keys() - LOGIN_APIS if not PERMISSIONS.get(key)]
         assert not unchecked, f"APIs {unchecked} declare no permission"

@@ -7,13 +7,14 @@ duolog's native protocol; `duolog_protocol.kafka.codec` has the one of Kafka's p
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from duolog_protocol.apis import API_VERSIONS, AnyApi, encode_error, read_message, read_request
 from duolog_protocol.codec import Piece
 from duolog_protocol.connection import request_problem
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DecodeError
+from duolog_protocol.tuples import NamedTuple
 
 
 class Call(Protocol):

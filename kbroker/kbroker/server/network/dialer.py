@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import lru_cache, partial
 from ssl import SSLContext
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest
 from duolog_protocol.broker.broker_messages import BROKER_APIS, MAX_FRAME_BYTES, MAX_RESPONSE_BYTES
@@ -16,6 +16,7 @@ from duolog_protocol.errors import (
     RemoteProtocolError,
     broker_error,
 )
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.broker_login import log_in, tls_failure
 from duolog_runtime.clocks import Clock
 from duolog_runtime.connection import ClientLink, connect

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
+
+from duolog_protocol.tuples import NamedTuple
 
 
 class Address(NamedTuple):

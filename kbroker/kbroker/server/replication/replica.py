@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container
 from enum import Enum
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.batches.batch_rewriting import without_empty_markers
 from duolog_protocol.batches.markers import decode_marker
@@ -45,6 +45,7 @@ from duolog_protocol.broker.broker_messages import (
 from duolog_protocol.checksums import Buffer
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.kafka.conversions import RecordError
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import LeaderAndEpoch, TopicPartition
 from duolog_runtime.steps import Steps
 

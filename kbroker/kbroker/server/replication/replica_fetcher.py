@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.batches.records import HEADER_BYTES, CorruptBatchError, read_header
 from duolog_protocol.broker.broker_messages import (
@@ -26,6 +26,7 @@ from duolog_protocol.broker.broker_messages import (
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DiskFullError, StorageError
+from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger

@@ -11,7 +11,7 @@ Source: Kafka `ReplicaManager`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import cache, partial
 from typing import Final, Protocol
@@ -121,6 +121,8 @@ class ReplicaRoles:
         self._topic_defaults = topic_defaults
         self._clock = clock
         self._log = log
+        self.prepare: Callable[[MetadataImage], Awaitable[None]] | None = None
+        """Called before an image is applied; it can still add listeners."""
         self._listeners: dict[str, LeadershipListener] = {}
         self._incomplete: set[str] = set()
         """Topics with partitions that could not be opened."""
@@ -169,11 +171,13 @@ class ReplicaRoles:
         return is_unusable or topic in self._refused_configs or topic in self._incomplete
 
     def listen(self, topic: str, listener: LeadershipListener) -> None:
-        """Register the listener of a topic, before the first image."""
+        """Register the listener of a topic, before the first image with that topic."""
         self._listeners[topic] = listener
 
     async def apply_image(self, image: MetadataImage) -> bool:
         """See DataPlane. Calls must not overlap. Raises StorageError."""
+        if self.prepare is not None:
+            await self.prepare(image)
         known, self._table.image = self._table.image, image
         self._unpaced_count = 0
         if not self._strays_checked:

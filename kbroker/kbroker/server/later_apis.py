@@ -1,0 +1,124 @@
+"""Creates the parts that a first record does not need: coordinators and administration.
+
+A daemon imports this module after its start; see `loading`.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from duolog_runtime.clocks import Clock
+from duolog_runtime.disk import DiskExecutor
+from duolog_runtime.logs import Logger
+
+from ..controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
+from ..partitions.purgatory import Purgatory
+from .apis.admin_apis import AdminApis
+from .apis.consumer_group_apis import ConsumerGroupApis
+from .apis.group_apis import GroupApis
+from .apis.partition_logs import PartitionLogs
+from .apis.security_apis import SecurityApis
+from .apis.share_apis import ShareApis
+from .apis.transaction_apis import TransactionApis
+from .control.access_store import AccessStore
+from .control.broker_settings import BrokerSettings
+from .control.failovers import Failovers
+from .control.topic_creation import TopicCreation
+from .coordinators.group_coordinator import GroupCoordinator
+from .coordinators.internal_topic import InternalTopic
+from .network.addresses import Addresses
+from .network.dialer import Dialer
+from .network.requests import Handler
+from .replication.delayed import ColdReads
+
+if TYPE_CHECKING:
+    from .metrics.view import BrokerView
+
+
+class LaterApis:
+    """The coordinators of groups, transactions and share groups, and the remaining handlers."""
+
+    def __init__(
+        self,
+        broker: BrokerView,
+        *,
+        access: AccessStore,
+        addresses: Addresses,
+        cold_reads: ColdReads,
+        creation: TopicCreation,
+        failovers: Failovers,
+        purgatory: Purgatory,
+        settings: BrokerSettings,
+        arm_timer: Callable[[], None],
+        clock: Clock,
+        dialer: Dialer,
+        disk: DiskExecutor,
+        log: Logger,
+        rng: random.Random,
+    ) -> None:
+        config, replicas, control = broker.config, broker.replicas, broker.control
+        assert control is not None and broker.connections and broker.connections.gate
+
+        def internal_topic(name: str, partitions: int) -> InternalTopic:
+            return InternalTopic(
+                replicas,
+                control,
+                creation,
+                purgatory,
+                disk,
+                arm_timer=arm_timer,
+                clock=clock,
+                new_partitions=partitions,
+                commit_timeout_ms=config.offsets_commit_timeout_ms,
+                name=name,
+            )
+
+        self.groups = groups = GroupCoordinator(
+            internal_topic(CONSUMER_OFFSETS, config.offsets_topic_num_partitions),
+            config.group_settings(),
+            clock=clock,
+            rng=rng,
+            log=log,
+            check_interval_ms=config.offsets_retention_check_interval_ms,
+        )
+        replicas.listen(CONSUMER_OFFSETS, groups)
+        self.transactions = TransactionApis(
+            replicas,
+            internal_topic(TRANSACTION_STATE, config.transaction_state_log_num_partitions),
+            groups,
+            config,
+            allocate_producer_ids=control.allocate_producer_ids,
+            clock=clock,
+            log=log,
+            dialer=dialer,
+        )
+        self.shares = ShareApis(
+            replicas,
+            groups,
+            control,
+            purgatory,
+            config,
+            addresses=addresses,
+            cold_reads=cold_reads,
+            arm_timer=arm_timer,
+            clock=clock,
+            log=log,
+            dialer=dialer,
+        )
+        logs = PartitionLogs(broker.logs, replicas, settings, lambda: control.image)
+        families: list[Any] = [
+            AdminApis(control, control, logs, addresses),
+            GroupApis(groups, control, addresses, self.transactions.coordinator, failovers),
+            ConsumerGroupApis(groups),
+            SecurityApis(access, broker.connections.gate.rules, log),
+            self.transactions,
+            self.shares,
+        ]
+        self.handlers: list[dict[int, Handler]] = [each.handlers for each in families]
+
+    def stop(self) -> None:
+        """Refuse all waiting and further requests of the coordinators."""
+        self.groups.stop()
+        self.transactions.stop()

@@ -1,0 +1,76 @@
+"""Loads `later_apis` after the start of a daemon, so that its first record need not wait for them.
+
+The first request for one of these APIs, the first internal topic, or a timer begins the loading.
+Each turn of the event loop imports a few modules.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final
+
+from ..controller.metadata_image import MetadataImage
+from ..controller.topic_names import INTERNAL_TOPICS
+from .network.requests import RequestContext
+
+if TYPE_CHECKING:
+    from .later_apis import LaterApis
+
+IDLE_SECONDS: Final = 1.0
+"""Time after which a daemon loads the parts unasked, before an update can replace their files."""
+STEPS: Final = (
+    *("groups.classic.membership", "groups.consumers.group", "groups.coordinator"),
+    *("server.coordinators.group_coordinator", "server.apis.group_apis"),
+    *("server.apis.transaction_apis", "server.apis.share_apis", "server.later_apis"),
+)
+"""Modules of kbroker in the order of their import."""
+
+
+class Loading:
+    """Creates the later parts of a broker once."""
+
+    def __init__(self, create: Callable[[], LaterApis]) -> None:
+        self._create = create
+        self.parts: LaterApis | None = None
+        self._wanted = asyncio.Event()
+        self._loaded = asyncio.Event()
+
+    def now(self) -> LaterApis:
+        """Return the parts; the event loop waits if they are not loaded yet."""
+        if self.parts is None:
+            self.parts = self._create()
+            self._wanted.set()
+            self._loaded.set()
+        return self.parts
+
+    async def run(self) -> LaterApis:
+        """Load the parts when they are wanted, and return them."""
+        if self.parts is None:
+            timer = asyncio.get_running_loop().call_later(IDLE_SECONDS, self._wanted.set)
+            try:
+                await self._wanted.wait()
+            finally:
+                timer.cancel()
+            for each in STEPS:
+                import_module(f"kbroker.{each}")
+                await asyncio.sleep(0)
+        return self.now()
+
+    async def _load(self) -> LaterApis:
+        self._wanted.set()
+        await self._loaded.wait()
+        return self.now()
+
+    async def prepare(self, image: MetadataImage) -> None:
+        """Return when the broker may apply an image: an internal topic needs its coordinator."""
+        if self.parts is None and not image.topics.keys().isdisjoint(INTERNAL_TOPICS):
+            await self._load()
+
+    async def handle(self, key: int, context: RequestContext, request: Any) -> None:
+        """Be the handler of an API of the parts until they are loaded."""
+        parts = await self._load()
+        waiting = next(each[key] for each in parts.handlers if key in each)(context, request)
+        if waiting is not None:
+            await waiting
