@@ -1,7 +1,7 @@
 # One image with the commands zkserver, kbroker and duolog.
 # BASE is any image with bash and Python 3.11 or newer, including its module venv and its C headers.
 # It needs a C compiler and nc, or apt-get.
-ARG BASE=python:3.13-slim
+ARG BASE=python:3.14-slim
 
 FROM ${BASE} AS build
 RUN command -v cc || (apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev)

@@ -78,7 +78,7 @@ services:
     build:  # the image of all services
       context: .
       args:
-        BASE: ${DUOLOG_BASE:-python:3.13-slim}
+        BASE: ${DUOLOG_BASE:-python:3.14-slim}
     command: zkserver --server-id 1
     ports: ["127.0.0.1:2181:2181"]
     volumes: ["zkserver-1:/data"]

@@ -25,11 +25,11 @@ from tests.harness.processes import NoFigureError
 from .common.session import Figures, Session, Wanted, claim, parser
 
 COUNT: Final = 30
-TESTS: Final = f"""
+TESTS: Final = """
 import pytest
 
-@pytest.mark.duolog(topics=TOPICS)
-@pytest.mark.parametrize("number", range({COUNT}))
+@pytest.mark.duolog(topics={topics})
+@pytest.mark.parametrize("number", range({count}))
 def test_nothing(duolog_cluster, number):
     assert duolog_cluster.bootstrap_servers
 """
@@ -39,29 +39,45 @@ def pytest_runtest_logreport(report):
 """
 
 
-def measure(directory: Path, is_isolated: bool) -> Figures:
-    """Run pytest once."""
-    command = [sys.executable, "-m", "pytest", "-qs", "-o", f"duolog_isolated={is_isolated}"]
+def costs_ms(
+    directory: Path, topics: list[str], count: int, is_isolated: bool, python: str = sys.executable
+) -> list[float]:
+    """Run pytest once, and return the cost of each test."""
+    directory.mkdir(exist_ok=True)
+    (directory / "conftest.py").write_text(REPORTER)
+    (directory / "pytest.ini").write_text(f"[pytest]\n{'duolog_isolated=true' * is_isolated}")
+    (directory / "test_cost.py").write_text(TESTS.format(topics=topics, count=count))
+    command = [python, "-m", "pytest", "-qs"]
     done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
     if done.returncode:
         raise NoFigureError(f"pytest has failed: {done.stdout[-500:]}")
     costs_us: Counter[str] = Counter()
     for name, seconds in re.findall(r"COST (\S+) (\S+)", done.stdout):
         costs_us[name] += round(float(seconds) * 1e6)
-    _, *others = costs_us.values()
-    return {"later": statistics.median(others) / 1e3}
+    return [each / 1e3 for each in costs_us.values()]
+
+
+def first_fixture_s(directory: Path, python: str) -> float:
+    """Return the cost of the first test of a run, which imports the servers."""
+    return costs_ms(directory, [], 1, False, python)[0] / 1e3
+
+
+def measure(directory: Path, topics: list[str], is_isolated: bool) -> Figures:
+    """Return the costs of the first and of the later tests."""
+    first, *others = costs_ms(directory, topics, COUNT, is_isolated)
+    return {"first": first, "later": statistics.median(others)}
 
 
 def run(session: Session, _arguments: object) -> None:
     """Measure and fill the table."""
-    (session.directory / "conftest.py").write_text(REPORTER)
-    (session.directory / "pytest.ini").touch()
     for name, bound in ("in the process", 50), ("isolated", 100):
         for topics in ([], ["orders:1"]):
-            (session.directory / "test_cost.py").write_text(TESTS.replace("TOPICS", str(topics)))
-            runs = session.alternate(name, partial(measure, session.directory, bound > 50), None)
-            what = f"a test {name}{', with a topic' if topics else ''}"
-            session.add(runs.row(what, "ms", "later", Wanted(bound, at_most=True, absolute=True)))
+            once = partial(measure, session.directory, topics, bound > 50)
+            runs = session.alternate(name, once, None)
+            what = f"test {name}{', with a topic' if topics else ''}"
+            wanted = Wanted(bound, at_most=True, absolute=True)
+            session.add(runs.row(f"first {what}", "ms", "first"))
+            session.add(runs.row(f"later {what}", "ms", "later", wanted))
 
 
 def main(arguments_given: list[str] | None = None) -> int:

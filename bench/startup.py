@@ -9,6 +9,8 @@
   imported its modules.
 - `duolog server`, one process, needs at most 1/10 of that time, and at most 50 MB while idle.
 - An idle daemon uses < 50 MB of resident memory and < 1 % of a core.
+- With `--checkout` of release 0.3.0: both commands and the first fixture of a test run need at most
+  0.6 of its time.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -30,6 +33,7 @@ from tests.harness.processes import Process, StartError, kbroker, zkserver
 
 from .common.machine import BARE_IMPORTS
 from .common.session import Figures, Session, Wanted, claim, parser
+from .fixture import first_fixture_s
 
 NAMES: Final = ["kafka_libs", "aiokafka_python", "zookeeper_classpath"]
 DRIVER: Final = str(Path(__file__).parent / "kafka/driver.py")
@@ -115,10 +119,10 @@ def waiting_client(python: str, library: str) -> Iterator[Callable[[str], float]
         from_client.close()
 
 
-def up_to_first_record(runs: Runs) -> Figures:
+def up_to_first_record(runs: Runs, python: str = sys.executable) -> Figures:
     """Measure `duolog up` with an empty directory until a record is acknowledged."""
     data = runs.next("up")
-    command = [sys.executable, "-m", "duolog_cluster", "up", "--json", "--port", "0"]
+    command = [python, "-m", "duolog_cluster", "up", "--json", "--port", "0"]
     with (
         waiting_client(sys.executable, "duolog") as ask,
         Process([*command, "--data", str(data)], runs.next("log"), speaks=True) as pair,
@@ -132,15 +136,15 @@ def up_to_first_record(runs: Runs) -> Figures:
         }
 
 
-def one_process(runs: Runs) -> Figures:
+def one_process(runs: Runs, python: str = sys.executable, settle_s: float = SETTLE_S) -> Figures:
     """Measure `duolog server` until a record is acknowledged, and its memory after that."""
-    command = [sys.executable, "-m", "duolog_cluster", "server", "--port", "0", "--data"]
+    command = [python, "-m", "duolog_cluster", "server", "--port", "0", "--data"]
     with (
         waiting_client(sys.executable, "duolog") as ask,
         Process([*command, str(runs.next("server"))], runs.next("log"), speaks=True) as server,
     ):
         acknowledged = ask(f"127.0.0.1:{json.loads(server.first_line())['port']}")
-        time.sleep(SETTLE_S)
+        time.sleep(settle_s)
         return {"first_record_s": acknowledged - server.started_at, "rss_mb": server.rss_mb()}
 
 
@@ -186,9 +190,24 @@ def idle_originals(runs: Runs, arguments: argparse.Namespace) -> Figures:
         return idle({"zookeeper": zookeeper, "kafka": kafka}, arguments.idle_seconds)
 
 
+def compare_checkouts(session: Session, runs: Runs, python: str) -> None:
+    """Compare the starts with those of the duolog that `python` has."""
+    starts: dict[str, Callable[[str], Figures]] = {
+        "duolog up": partial(up_to_first_record, runs),
+        "duolog server": partial(one_process, runs, settle_s=0),
+        "first fixture": lambda each: {"first_record_s": first_fixture_s(runs.next("run"), each)},
+    }
+    for what, start in starts.items():
+        pairs = session.alternate(what, partial(start, sys.executable), partial(start, python))
+        session.add(pairs.row(what, "s", "first_record_s", Wanted(0.6, at_most=True)))
+
+
 def run(session: Session, arguments: argparse.Namespace) -> None:
     """Measure and fill the table."""
     runs = Runs(session.directory)
+    if arguments.checkout:
+        compare_checkouts(session, runs, f"{arguments.checkout}/.venv/bin/python")
+        return
     answers = session.alternate("first answer", lambda: first_answers(runs), None, arguments.starts)
     soon = Wanted(150, at_most=True, absolute=True)
     session.add(answers.row("bare interpreter, imports", "ms", "bare_ms"))
@@ -242,6 +261,7 @@ def main(arguments_given: list[str] | None = None) -> int:
         default=20,
         help="duration of the idle measurement (default %(default)s)",
     )
+    options.add_argument("--checkout", metavar="DIR", help="compare with the duolog in DIR/.venv")
     arguments = options.parse_args(arguments_given)
     return claim("Starting and being idle", arguments, NAMES, run)
 

@@ -74,7 +74,7 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
 FOLDER_ORDER = {
     "kbroker.server": (
         *("network", "logs", "control", "replication", "coordinators", "apis", "metrics"),
-        "broker",
+        *("later_apis", "loading", "broker"),
     ),
     "duolog_protocol": ("zk", "quorum", "batches", "broker", "kafka"),
 }

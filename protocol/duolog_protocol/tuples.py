@@ -7,12 +7,16 @@ of fields share the parts of one `collections.namedtuple`. Generic classes are n
 
 from __future__ import annotations
 
+import sys
 from collections import namedtuple
 from functools import cache
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 __all__ = ["NamedTuple"]
+
+
+_UnknownField = TypeError if sys.version_info >= (3, 13) else ValueError
 
 
 @cache
@@ -23,7 +27,7 @@ def _template(count: int) -> Any:
 def _replace(self: Any, /, **changes: Any) -> Any:
     result = self._make(map(changes.pop, self._fields, self))
     if changes:
-        raise ValueError(f"Got unexpected field names: {list(changes)!r}")
+        raise _UnknownField(f"Got unexpected field names: {list(changes)!r}")
     return result
 
 

@@ -197,7 +197,8 @@ class QuickDisk:
     """
 
     def __init__(self, thread: DiskExecutor, now_s: Callable[[], float] = time.monotonic) -> None:
-        self._thread = thread
+        self.thread = thread
+        """For the jobs of which the owner knows that they are long."""
         self._now_s = now_s
         self._mean_s = 2 * QUICK_SECONDS
         self._slow_until_s = 0.0
@@ -207,9 +208,9 @@ class QuickDisk:
     def submit(
         self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], None]
     ) -> None:
-        is_busy = self._is_running or self._closed or self._thread.pending
+        is_busy = self._is_running or self._closed or self.thread.pending
         if is_busy or self._mean_s > QUICK_SECONDS or self._now_s() < self._slow_until_s:
-            self._thread.submit(lambda: self._timed(work), done)
+            self.thread.submit(lambda: self._timed(work), done)
             return
         self._is_running = True  # a chain of jobs must not keep the event loop here
         try:
@@ -235,11 +236,11 @@ class QuickDisk:
 
     @property
     def pending(self) -> int:
-        return self._thread.pending
+        return self.thread.pending
 
     def close(self) -> None:
         self._closed = True
-        self._thread.close()
+        self.thread.close()
 
 
 class DiskThreads:

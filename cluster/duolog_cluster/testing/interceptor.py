@@ -144,7 +144,7 @@ class Interceptor:
         connections.handlers = {
             key: partial(self._handle, handler) for key, handler in connections.handlers.items()
         }
-        connections.routes = None
+        connections.learns_routes = False
         self._add_guard = connections._add_guard
         connections._add_guard = self._add_guard_with_faults
 

@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
+
+from duolog_protocol.errors import BrokerNotAvailableError
 
 from ..controller.metadata_image import MetadataImage
 from ..controller.topic_names import INTERNAL_TOPICS
@@ -47,21 +50,24 @@ class Loading:
 
     async def run(self) -> LaterApis:
         """Load the parts when they are wanted, and return them."""
-        if self.parts is None:
-            timer = asyncio.get_running_loop().call_later(IDLE_SECONDS, self._wanted.set)
-            try:
-                await self._wanted.wait()
-            finally:
-                timer.cancel()
-            for each in STEPS:
-                import_module(f"kbroker.{each}")
-                await asyncio.sleep(0)
-        return self.now()
+        try:
+            if self.parts is None:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(IDLE_SECONDS):
+                        await self._wanted.wait()
+                for each in STEPS:
+                    import_module(f"kbroker.{each}")
+                    await asyncio.sleep(0)
+            return self.now()
+        finally:
+            self._loaded.set()
 
     async def _load(self) -> LaterApis:
         self._wanted.set()
         await self._loaded.wait()
-        return self.now()
+        if self.parts is None:
+            raise BrokerNotAvailableError("the broker is stopping: use another one")
+        return self.parts
 
     async def prepare(self, image: MetadataImage) -> None:
         """Return when the broker may apply an image: an internal topic needs its coordinator."""

@@ -29,6 +29,7 @@ _FRAME: Final = Struct(">II")
 """Size and CRC-32C of the entries that follow."""
 _TICKET_NAME: Final = re.compile(r"(\d{20})\.([0-9a-f]{16})\.journal\.tmp")
 _GROWTH_STEPS: Final = 64
+_SHORT_BYTES: Final = 256 * 1024
 
 
 class Ticket:
@@ -58,6 +59,11 @@ class JournalFile:
     @property
     def is_full(self) -> bool:
         return self._position >= self._capacity_bytes
+
+    def is_short(self, entries: Sequence[Buffer]) -> bool:
+        """Return whether a write of these entries is small and does not extend the file."""
+        size_bytes = _FRAME.size + sum(map(len, entries))
+        return size_bytes <= min(_SHORT_BYTES, self._size_bytes - self._position)
 
     def rewind(self) -> None:
         """Write from the start again. The segments of all entries must be synced."""

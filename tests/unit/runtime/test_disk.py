@@ -14,6 +14,7 @@ from duolog_runtime.disk import (
     DiskQueueFullError,
     DiskThread,
     InlineDisk,
+    QuickDisk,
     run_on_disk,
 )
 from tests.harness.waits import until
@@ -292,3 +293,32 @@ async def test_the_event_loop_runs_between_the_jobs_of_a_chain() -> None:
     await until(lambda: len(order) == 2)
     disk.close()
     assert order == ["other work", "second job"]
+
+
+def test_a_quick_disk_uses_its_thread_until_it_knows_the_disk_and_after_a_slow_job() -> None:
+    thread, now_s, log = InlineDisk(immediate=False), [0.0], Log()
+    disk = QuickDisk(thread, lambda: now_s[0])
+
+    def runs_in_loop(seconds: float) -> bool:
+        disk.submit(lambda: now_s.__setitem__(0, now_s[0] + seconds), log("job"))
+        is_done = not disk.pending
+        thread.run_pending()
+        return is_done
+
+    assert [runs_in_loop(0.0002) for _ in range(9)] == [False] * 7 + [True] * 2
+    assert runs_in_loop(0.05)
+    assert not any(runs_in_loop(0.0002) for _ in range(100))
+    now_s[0] += 5
+    assert runs_in_loop(0.0002)
+
+    disk.submit(lambda: 1 / 0, lambda *_: disk.submit(int, log("nested")))
+    disk.submit(int, log("later"))
+    assert disk.pending == 2
+    thread.run_pending()
+    disk.submit(lambda: 1 / 0, log("failed"))
+    assert log.done[-3:] == [
+        ("nested", 0, None),
+        ("later", 0, None),
+        ("failed", None, ZeroDivisionError),
+    ]
+    assert not [runs_in_loop(0.003) for _ in range(10)][-1]

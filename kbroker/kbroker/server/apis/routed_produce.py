@@ -7,6 +7,7 @@ acknowledges them like all others, so the responses are those of `DataApis.on_pr
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import Any
 
 from duolog_protocol.broker.broker_messages import ProducePartitionResponse
 from duolog_protocol.codec import Piece
@@ -26,7 +27,7 @@ _Append = tuple[Route, bytes, Appended]
 class DelayedResponses:
     """Appends of one connection that are not acknowledged yet, each with a response of its own."""
 
-    __slots__ = ("_appends", "_replicas", "_requests", "_table")
+    __slots__ = ("_appends", "_replicas", "_requests", "_responses", "_sent_count", "_table")
 
     def __init__(
         self,
@@ -39,32 +40,38 @@ class DelayedResponses:
         self._table = table
         self._appends = appends
         self._replicas = replicas
+        self._responses: list[Any] = [None] * len(appends)
+        """None until the result is known. No later change affects a known result."""
+        self._sent_count = 0
 
     def keys(self) -> list[tuple[str, int]]:
         """Return the partitions whose changes can complete the requests."""
         return [each[0][0] for each in self._appends]
 
     def try_complete(self, missing_code: int | None = None) -> bool:
-        """Answer the requests up to the first that must wait, or give that one `missing_code`."""
-        appends, replicas, table = self._appends, self._replicas, self._table
-        responses: list[Piece] = []
-        for route, correlation_id, appended in appends:
-            code = appended[0] or replicas.acknowledgement(route[0], appended, table.acks)
-            if code == 0:
-                responses.append(route.accepted(correlation_id, appended[2], *appended[4:6]))
-            elif (code := code or missing_code) is None:
-                break
-            else:
-                replicas.append_errors[code] += 1
-                _, message, _, _, time_ms, start, leader, _ = appended
-                result = ProducePartitionResponse(
-                    *route.key, int(code), message, -1, time_ms, start, *leader
-                )
-                responses.append(table.refused(route, correlation_id, result))
-        if responses:
-            del appends[: len(responses)]
-            self._requests.send(responses, not appends)
-        return not appends
+        """Answer the requests up to the first that must wait, or give those `missing_code`."""
+        replicas, table, responses = self._replicas, self._table, self._responses
+        start = end = self._sent_count
+        for at in range(start, len(responses)):
+            if responses[at] is None:
+                route, correlation_id, appended = self._appends[at]
+                code = appended[0] or replicas.acknowledgement(route[0], appended, table.acks)
+                if code == 0:
+                    responses[at] = route.accepted(correlation_id, appended[2], *appended[4:6])
+                elif (code := code or missing_code) is None:
+                    continue
+                else:
+                    replicas.append_errors[code] += 1
+                    _, message, _, _, time_ms, first, leader, _ = appended
+                    result = ProducePartitionResponse(
+                        *route.key, int(code), message, -1, time_ms, first, *leader
+                    )
+                    responses[at] = table.refused(route, correlation_id, result)
+            end += end == at
+        if end > start:
+            self._sent_count = end
+            self._requests.send(responses[start:end], end == len(responses))
+        return end == len(responses)
 
     def on_expired(self) -> None:
         """Answer with REQUEST_TIMED_OUT for the batches that are not acknowledged yet."""

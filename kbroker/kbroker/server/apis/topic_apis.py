@@ -85,15 +85,11 @@ class TopicApis:
         """Describe the cluster. Creates missing topics if client and broker allow it."""
         if self._until_started is not None:
             await self._until_started()
-        names = request.topics
+        names = request.topics and tuple(dict.fromkeys(request.topics))
         errors: dict[str, int] = {}
         if names and request.allow_auto_topic_creation and self._creation is not None:
             topics = self._control.image.topics
-            missing = [
-                name
-                for name in dict.fromkeys(names)
-                if name not in topics and name_problem(name) is None
-            ]
+            missing = [name for name in names if name not in topics and name_problem(name) is None]
             if missing:
                 errors = await self._creation.create_on_first_use(missing)
         departed: list[BrokerInfo] = []
@@ -113,7 +109,7 @@ class TopicApis:
         """Return the response. `errors` has the error codes of topics that were not created."""
         topics: list[TopicMetadata] = []
         partitions: list[PartitionMetadata] = []
-        for name in image.topics if names is None else dict.fromkeys(names):
+        for name in image.topics if names is None else names:
             topic = image.topics.get(name)
             if topic is None:
                 code = errors.get(name, KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)

@@ -17,7 +17,7 @@ from time import perf_counter_ns
 from typing import Final
 
 from duolog_protocol.errors import LogOfflineError, StorageError
-from duolog_runtime.disk import DiskClosedError, DiskExecutor
+from duolog_runtime.disk import DiskClosedError, DiskExecutor, QuickDisk
 from duolog_runtime.file_pool import NO_DESCRIPTOR
 from duolog_runtime.files import Buffer
 
@@ -143,8 +143,10 @@ class GroupCommit:
                 round_.append((log, on_durable, log.log_end_offset, unsynced.generation))
         if half is not None and round_:
             self._is_writing = True
-            write = partial(half.file.write, entries)
-            self._submit(self._workers.journal, write, partial(self._on_written, round_))
+            write, worker = partial(half.file.write, entries), self._workers.journal
+            if isinstance(worker, QuickDisk) and not half.file.is_short(entries):
+                worker = worker.thread
+            self._submit(worker, write, partial(self._on_written, round_))
 
     def _on_written(
         self, round_: list[tuple[Log, OnDurable, int, int]], error: BaseException | None

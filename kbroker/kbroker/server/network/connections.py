@@ -1,7 +1,8 @@
 """Client connections: accepts them, enforces limits, and dispatches requests to handlers.
 
 `client_codecs` decodes requests and encodes responses; `client_requests` sends the responses. With
-security settings or quotas, a `guard` stands between each connection and the handlers.
+security settings or quotas, a `guard` stands between each connection and the handlers. Repeated
+Produce requests take `routes`.
 
 Limits: number of connections, in total and per address; size of a frame, which is small before the
 login and before the first request in the native protocol; requests in flight on one connection,
@@ -179,7 +180,8 @@ class Connections:
         """None until `serve` is called."""
         self.polling: Polling | None = None
         self.routes: Routes | None = None
-        """None lets every request pass `handlers`."""
+        self.learns_routes = True
+        """False lets every request pass `handlers`."""
         self.limits = limits
         self._log = log
         self._limited_log = LimitedLog(loop, log) if gate is None else gate.log
@@ -590,6 +592,8 @@ class Connections:
         responses, appends = routes.handler.append(
             table, frames[start : start + limit - client.in_flight], not client.in_flight
         )
+        count = len(responses) + len(appends)
+        self.requests_count += count
         if responses:
             link.write_now(responses)
             self.counters[PRODUCE.key].durations.add_since(self.received_ns, len(responses))
@@ -598,12 +602,11 @@ class Connections:
             client.in_flight += len(appends)
             client.is_overlapping = True
             routes.handler.wait(RoutedRequests(self, link, client.replies), table, appends)
-        count = len(responses) + len(appends)
-        self.requests_count += count
         return count
 
     def _learn_route(self, link: ServerLink, client: Client, frame: Any, call: KafkaCall) -> None:
-        if self.routes is not None and (client.guard is None or client.guard.allows_routes):
+        is_free = client.guard is None or client.guard.allows_routes
+        if self.routes is not None and self.learns_routes and is_free:
             client.has_routes = self.routes.learn(link, frame, call)
 
     def _on_request(self, link: ServerLink, client: Client, codec: ClientCodec, frame: Any) -> None:

@@ -274,3 +274,32 @@ async def test_topic_changes_and_new_connections_have_quotas(tmp_path):
         await set_quotas(world, {"ip": "127.0.0.1"}, connection_creation_rate=1)
         await asyncio.gather(*[world.kafka() for _ in range(6)])
         await until(lambda: "creation_rate" in str(world.logged("connection_dropped", "reason")))
+
+
+async def test_routes_end_with_a_permission_a_login_or_a_quota(tmp_path):
+    batch = produce("a").partitions[0].records
+    body = {"TransactionalId": None, "Acks": -1, "TimeoutMs": 5000}
+    body["TopicData"] = [{"Name": "a", "PartitionData": [{"Index": 0, "Records": batch}]}]
+
+    async def codes(link):
+        found = [await link.ask(0, 9, **body) for _ in range(3)]
+        return {each["Responses"][0]["PartitionResponses"][0]["ErrorCode"] for each in found}
+
+    async with secured(tmp_path, connections_max_reauth_ms=600_000) as world:
+        connections = world.broker.server.connections
+        connections.learns_routes = True
+        await ask(world.admin, kb.CREATE_TOPICS, new_topics("a"))
+        await world.set_acls(acl("ALLOW ALL TOPIC a"))
+        alice, bob = await world.kafka("alice"), await world.kafka("bob")
+        assert (await codes(alice), await codes(bob)) == ({0}, {29})
+        assert sum(each.has_routes for each in connections._links.values()) == 1
+        await world.set_acls(acl("ALLOW ALL TOPIC a", "bob"))
+        assert (await codes(alice), await codes(bob)) == ({29}, {0})
+        (routed,) = [each for each in connections._links.values() if each.has_routes]
+        routed.guard._login.expiry_ms = 0
+        assert await bob.ask(0, 9, **body) is None
+
+        bob = await world.kafka("bob")
+        assert await codes(bob) == {0}
+        await set_quotas(world, {"user": "bob"}, producer_byte_rate=1)
+        assert (await bob.ask(0, 9, **body))["ThrottleTimeMs"] > 0

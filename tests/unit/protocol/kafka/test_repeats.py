@@ -51,3 +51,22 @@ def test_a_response_in_a_session_has_the_id_of_a_topic_that_the_request_omits():
     message = IncrementalFetchResponse(4, (fetched("orders", 0, b"x"),), {"orders": TOPIC_ID})
     body = reply(1, 13, CODEC.response(call, message))
     assert (body["SessionId"], body["Responses"][0]["TopicId"]) == (4, RAW_ID)
+
+
+@pytest.mark.parametrize("version", [2, 6, 8, 9])
+@pytest.mark.parametrize("texts", [[""] * 4, [None] * 4, ["", None, "", ""], ["", "", "\0\0", ""]])
+def test_a_commit_is_decoded_the_same_by_columns_and_by_elements(version, texts):
+    epoch = {"CommittedLeaderEpoch": 5} if version >= 6 else {}
+    partitions = [
+        {"PartitionIndex": at, "CommittedOffset": 10 + at, "CommittedMetadata": text} | epoch
+        for at, text in enumerate(texts)
+    ]
+    body = {"GroupId": "g", "GenerationIdOrMemberEpoch": 1, "MemberId": "m"}
+    body |= {"RetentionTimeMs": -1} if version <= 4 else {}
+    body |= {"GroupInstanceId": None} if version >= 7 else {}
+    body["Topics"] = [{"Name": name, "Partitions": partitions} for name in "ab"]
+    assert read(KafkaCodec({8}, {}.get), 8, version, body).message.partitions == tuple(
+        (name, at, 10 + at, 5 if epoch else -1, text)
+        for name in "ab"
+        for at, text in enumerate(texts)
+    )

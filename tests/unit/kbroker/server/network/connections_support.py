@@ -161,8 +161,14 @@ class World:
         self.connections = Connections(loop, tasks, limits, log)
         handlers = data_apis.handlers | self.topic_apis.handlers
         self.connections.serve(
-            Apis([handlers], version="0", max_frame_bytes=limits.max_frame_bytes),
+            Apis(
+                [handlers],
+                version="0",
+                max_frame_bytes=limits.max_frame_bytes,
+                image=lambda: self.control.image,
+            ),
             topic_name=lambda _topic_id: None,
+            routed=data_apis.routed,
         )
         self.clients: list[ClientLink] = []
 
@@ -217,8 +223,10 @@ async def broker_world(directory: Path, broker_id: int = 1) -> AsyncIterator[Wor
     async with asyncio.timeout(30), asyncio.TaskGroup() as tasks:
         found = World(directory, tasks, limits, broker_id)
         await found.listen()
-        yield found
-        await found.close()
+        try:
+            yield found
+        finally:
+            await found.close()
 
 
 def produce(value: bytes, acks: int = -1, topic: str = "t") -> kb.ProduceRequest:
