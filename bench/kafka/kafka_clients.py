@@ -127,7 +127,8 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
         session.alternate("warm-up", ours, theirs, 1)
         pairs = session.alternate("rates", ours, theirs)
     for size in SIZES:
-        for verb, wanted in ("produce", Wanted(1.15 if size == 100 else 1.2)), ("consume", Wanted(1)):
+        bounds = {"produce": Wanted(1.15 if size == 100 else 1.2), "consume": Wanted(1)}
+        for verb, wanted in bounds.items():
             what, name = f"{verb} {size} B", f"{verb}_{size}"
             is_limited = statistics.median(each[f"{name}_client"] for each in pairs.ours) > 1
             session.add(
