@@ -1,4 +1,4 @@
-"""Claim: a client goes on ≤ 0.5 s after its leader was killed, ≤ 4 s after SIGSTOP.
+"""Claim: a client continues ≤ 0.5 s after its leader was killed, ≤ 4 s after SIGSTOP.
 
     python -m bench.kafka.failover --kafka-libs DIR [CLIENT ...]
 

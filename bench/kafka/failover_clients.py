@@ -26,7 +26,7 @@ Step = Callable[[], object]
 
 
 class Setting(NamedTuple):
-    """What a client needs to know."""
+    """The cluster, the topic and the group of a client."""
 
     bootstrap: str
     topic: str
