@@ -161,7 +161,8 @@ async def _produce(
     failed: list[BaseException] = []
     acknowledged = 0
     half, step = len(lines) // 2, max(len(lines) // PROGRESS_STEPS, 1)
-    leader_id = (await admin.describe_topics(topic))[0].partitions[0].leader_id
+    (described,) = await admin.describe_topics(topic, from_controller=True)
+    leader_id = described.partitions[0].leader_id
 
     def on_done(future: asyncio.Future[Any]) -> None:
         nonlocal acknowledged, killing

@@ -184,6 +184,14 @@ class MetadataImage(NamedTuple):
     group_configs: Mapping[str, Mapping[str, str]] = MappingProxyType({})
     """Valid settings of each group that has any, by group id and Kafka's names."""
 
+    def has_leaders(self, name: str) -> bool:
+        """Return whether a topic exists and all its partitions have had an election.
+
+        A partition that is offline now counts too.
+        """
+        topic = self.topics.get(name)
+        return topic is not None and all([x.leader_epoch >= 0 for x in topic.partitions.values()])
+
     def partition(self, topic: str, partition: int) -> PartitionImage | None:
         """State of a partition, None if it does not exist."""
         found = self.topics.get(topic)

@@ -6,7 +6,7 @@ control plane (all modules that use zkserver) calls `DataPlane`. Neither imports
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 from duolog_protocol.broker.admin_messages import (
@@ -45,6 +45,14 @@ class ControlPlane(Protocol):
 
     async def refresh(self) -> None:
         """Return once the image has all changes that zkserver stored before this call."""
+        ...
+
+    async def catch_up(self, names: Iterable[str]) -> None:
+        """Refresh the image if it lacks one of these topics, or the first leaders of one.
+
+        A client that has just created a topic then finds it on every broker. Never raises, and
+        waits only for a limited time.
+        """
         ...
 
     async def create_topics(

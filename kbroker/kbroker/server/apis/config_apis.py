@@ -98,7 +98,7 @@ class ConfigApis:
         found = [ListedResource(name, int(kind)) for kind in kinds for name in names[kind]]
         context.answer(ListConfigResourcesResponse(0, tuple(found)))
 
-    def on_describe_resources(
+    async def on_describe_resources(
         self, context: RequestContext, request: DescribeResourcesRequest
     ) -> None:
         """Describe settings: values, sources, types and documentation.
@@ -106,6 +106,9 @@ class ConfigApis:
         Above `MAX_REPEATED_RESOURCES`, each resource is described once, so that a small request
         cannot fill the memory.
         """
+        await self._control.catch_up(
+            each.name for each in request.resources if each.resource_type == ResourceType.TOPIC
+        )
         found: list[DescribedResource] = []
         topics = self._control.image.topics
         described: dict[object, tuple[DescribedConfig, ...]] = {}

@@ -92,6 +92,7 @@ class TopicApis:
             missing = [name for name in names if name not in topics and name_problem(name) is None]
             if missing:
                 errors = await self._creation.create_on_first_use(missing)
+        await self._control.catch_up(names or ())
         departed: list[BrokerInfo] = []
         if self._failovers is not None and context.speaks_kafka:
             await self._failovers.wait_for_leaders(names)
@@ -149,10 +150,11 @@ class TopicApis:
             for number, partition in topic.partitions.items()
         ]
 
-    def on_describe_partitions(
+    async def on_describe_partitions(
         self, context: RequestContext, request: DescribeTopicPartitionsRequest
     ) -> None:
         """Describe one page of partitions."""
+        await self._control.catch_up(each.name for each in request.topics)
         context.answer(page_of(self._control.image, request))
 
     async def on_create_topics(self, context: RequestContext, request: CreateTopicsRequest) -> None:
@@ -177,8 +179,11 @@ class TopicApis:
         gone = await self._control.delete_topics(request.names, request.timeout_ms)
         context.answer(DeleteTopicsResponse(gone))
 
-    def on_describe_configs(self, context: RequestContext, request: DescribeConfigsRequest) -> None:
+    async def on_describe_configs(
+        self, context: RequestContext, request: DescribeConfigsRequest
+    ) -> None:
         """Return the effective settings of topics."""
+        await self._control.catch_up(request.topics)
         documents = documentation()
         results: list[DescribeConfigsResult] = []
         for name in request.topics:

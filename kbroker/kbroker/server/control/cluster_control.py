@@ -56,6 +56,7 @@ class ClusterControl:
         self.run = link.run
         self.registered = link.registered
         self.refresh = link.refresh
+        self.catch_up = link.catch_up
         self.wait_for = link.wait_for
         self.producer_ids = ProducerBlocks(link)
         topics = TopicControl(link, settings, rng, log)

@@ -56,6 +56,8 @@ from .topic_changes import TopicChanges
 from .znode_reader import ZnodeReader
 from .znode_writer import ControllerLost, ZnodeWriter
 
+CATCH_UP_SECONDS: Final = 1.0
+"""Maximum time for which a request about an unknown topic waits for zkserver."""
 _RETRY_MS_FIRST: Final = 50
 _RETRY_MS_LAST: Final = 2_000
 _INCOMPLETE_RETRY_SECONDS: Final = 1.0
@@ -111,6 +113,8 @@ class ControllerLink:
         self._duties: list[Callable[[MetadataImage], Awaitable[MetadataImage]]] = []
         self._reports: list[Callable[[], Awaitable[None]]] = []
         self._refreshes: list[asyncio.Event] = []
+        self._is_stalled = False
+        """Whether `catch_up` has timed out since the last round. It does not wait again then."""
         self.image = EMPTY_IMAGE
         """The newest cluster metadata that this broker knows."""
         self._published = asyncio.Event()
@@ -146,6 +150,18 @@ class ControllerLink:
         self._refreshes.append(refreshed)
         self.wake()
         await refreshed.wait()
+
+    async def catch_up(self, names: Iterable[str]) -> None:
+        """See ControlPlane."""
+        if self.election.is_controller or self._is_stalled or not self.registered.is_set():
+            return
+        if self.zk.state is not SessionState.CONNECTED or all(map(self.image.has_leaders, names)):
+            return
+        try:
+            async with asyncio.timeout(CATCH_UP_SECONDS):
+                await self.refresh()
+        except TimeoutError:
+            self._is_stalled = True
 
     # ---- the task ------------------------------------------------------------------------------
 
@@ -273,6 +289,7 @@ class ControllerLink:
         await self.publish(image)
         for _ in range(refreshes_count):
             self._refreshes.pop(0).set()
+        self._is_stalled = False
         self._monitor.follow(
             [
                 each

@@ -85,13 +85,13 @@ class TopicCreation:
         BrokerError.
         """
         assert name in INTERNAL_TOPICS, name
-        if _has_leaders(self._control.image, name):
+        if self._control.image.has_leaders(name):
             return
         try:
             async with asyncio.timeout(CREATION_SECONDS):
                 (made,) = await self._create([self._request(name)])
                 if made.error_code in _EXISTS:
-                    await self._control.wait_for(lambda image: _has_leaders(image, name))
+                    await self._control.wait_for(lambda image: image.has_leaders(name))
         except TimeoutError:
             text = f"topic {name} was not available within {CREATION_SECONDS:g} s"
             raise BrokerRequestTimedOutError(text) from None
@@ -151,14 +151,8 @@ class TopicCreation:
                 self._dialer, controller, CreateTopicsRequest(part, timeout_ms, False)
             )
         names = [each.name for each in made if each.error_code in _EXISTS]
-        await self._control.wait_for(lambda image: all(_has_leaders(image, each) for each in names))
+        await self._control.wait_for(lambda image: all(map(image.has_leaders, names)))
         return tuple(made)
-
-
-def _has_leaders(image: MetadataImage, name: str) -> bool:
-    """Return whether all partitions have had an election; one that is offline now counts too."""
-    topic = image.topics.get(name)
-    return topic is not None and all([each.leader_epoch >= 0 for each in topic.partitions.values()])
 
 
 async def _ask(

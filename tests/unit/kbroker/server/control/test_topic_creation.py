@@ -10,11 +10,21 @@ import pytest
 
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.broker import broker_messages as kb
+from duolog_protocol.broker.admin_messages import (
+    DESCRIBE_RESOURCES,
+    ConfigResource,
+    DescribeResourcesRequest,
+)
+from duolog_protocol.broker.cluster_messages import (
+    DESCRIBE_TOPIC_PARTITIONS,
+    DescribeTopicPartitionsRequest,
+    TopicName,
+)
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, BrokerRequestTimedOutError
 from kbroker.config import BrokerConfig
 from kbroker.controller.metadata_image import EMPTY_IMAGE
-from kbroker.server.control import topic_creation
+from kbroker.server.control import controller_link, topic_creation
 from kbroker.server.control.topic_creation import TopicCreation
 from tests.unit.kbroker.server.apis.admin_support import AdminClient, admin_client
 
@@ -130,3 +140,55 @@ async def test_an_internal_topic_that_cannot_be_created_is_an_error(cluster: Clu
     config = BrokerConfig(data="/")
     with pytest.raises(BrokerError, match="cannot be created: topic '__consumer_offsets' differs"):
         await TopicCreation(control, config).ensure_internal_topic("__consumer_offsets")
+
+
+async def leaders_in_metadata(client):
+    found = await client.ask(kb.METADATA, kb.MetadataRequest(("t",), False, False))
+    return found.topics[0].error_code, *[each.error_code for each in found.partitions]
+
+
+async def page_of_partitions(client):
+    request = DescribeTopicPartitionsRequest((TopicName("t"),), 10, None)
+    return ((await client.ask(DESCRIBE_TOPIC_PARTITIONS, request)).topics[0].error_code,)
+
+
+async def settings_of_topic(client):
+    found = await client.ask(kb.DESCRIBE_CONFIGS, kb.DescribeConfigsRequest(("t",)))
+    return (found.results[0].error_code,)
+
+
+async def settings_of_resource(client):
+    request = DescribeResourcesRequest((ConfigResource(2, "t", None),), False, False)
+    return ((await client.ask(DESCRIBE_RESOURCES, request))[0][0].error_code,)
+
+
+@pytest.mark.parametrize(
+    "error_codes",
+    [leaders_in_metadata, page_of_partitions, settings_of_topic, settings_of_resource],
+)
+async def test_a_broker_that_is_behind_finds_a_topic_that_was_just_created(
+    cluster, monkeypatch, error_codes
+):
+    link = cluster.brokers[1].server.control.link
+    await link.refresh()
+    monkeypatch.setattr(link.changes, "_on_changed", lambda: None)
+    async with (
+        admin_client(cluster.brokers[0].port) as controller,
+        admin_client(cluster.brokers[1].port) as other,
+    ):
+        assert set(await error_codes(other)) == {KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION}
+        await controller.create("t", 2)
+        assert set(await error_codes(other)) == {0}
+
+
+async def test_a_stalled_broker_waits_only_once_for_an_unknown_topic(cluster, monkeypatch):
+    link, released = cluster.brokers[1].server.control.link, asyncio.Event()
+    await link.refresh()
+    link.follow(released.wait)
+    unknown = (KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,)
+    async with admin_client(cluster.brokers[1].port) as client:
+        monkeypatch.setattr(controller_link, "CATCH_UP_SECONDS", 0.01)
+        assert await leaders_in_metadata(client) == unknown
+        monkeypatch.setattr(controller_link, "CATCH_UP_SECONDS", 3600)
+        assert await leaders_in_metadata(client) == unknown
+    released.set()

@@ -58,6 +58,9 @@ class FakeControl:
         self.held: asyncio.Event | None = None
         self.blocks = 0
 
+    async def catch_up(self, names: object) -> None:
+        pass
+
     async def create_topics(
         self, requests: tuple[kb.NewTopicRequest, ...], timeout_ms: int, validate_only: bool
     ) -> tuple[kb.CreateTopicResponse, ...]:
