@@ -205,11 +205,17 @@ class QuickDisk:
         self._is_running = False
         self._closed = False
 
+    @property
+    def is_quick(self) -> bool:
+        """Whether the next job would run in the event loop."""
+        if self._is_running or self._closed or self.thread.pending:
+            return False
+        return self._mean_s <= QUICK_SECONDS and self._now_s() >= self._slow_until_s
+
     def submit(
         self, work: Callable[[], T], done: Callable[[T | None, BaseException | None], None]
     ) -> None:
-        is_busy = self._is_running or self._closed or self.thread.pending
-        if is_busy or self._mean_s > QUICK_SECONDS or self._now_s() < self._slow_until_s:
+        if not self.is_quick:
             self.thread.submit(lambda: self._timed(work), done)
             return
         self._is_running = True  # a chain of jobs must not keep the event loop here

@@ -34,6 +34,8 @@ _ROUND_LOGS: Final = 16
 """Maximum number of logs whose files one round syncs."""
 _JOURNAL_LOGS: Final = 256
 """Maximum number of logs in one write of the journal."""
+GATHER_NS: Final = 1_000_000
+"""Maximum time for which a write of the journal in the event loop waits for further appends."""
 
 
 class _Half:
@@ -82,6 +84,8 @@ class GroupCommit:
         """The files that are not full; the first one is in use."""
         self._is_writing = False
         self._is_deferred = False
+        self._is_growing = False
+        """Whether a log has requested a sync since the last call of `_gather`."""
         self._is_stopped = False
 
     @property
@@ -93,12 +97,29 @@ class GroupCommit:
         """Schedule a sync of a log; `on_durable` then gets the new durable end offset.
 
         A round starts at the end of a turn of the event loop, or when the previous round is
-        complete. Only the last callback of a log before that is called.
+        complete; `_gather` can delay it. Only the last callback of a log before that is called.
         """
         self._dirty[log] = on_durable
+        self._is_growing = True
         if not self._is_writing and not self._is_deferred:
             self._is_deferred = True
-            self._defer(self._start_rounds)
+            journal = self._workers.journal
+            if isinstance(journal, QuickDisk) and journal.is_quick:
+                self._defer(partial(self._gather, perf_counter_ns() + GATHER_NS))
+            else:
+                self._defer(self._start_rounds)
+
+    def _gather(self, end_ns: int) -> None:
+        """Start the rounds after a turn of the event loop without appends, or at `end_ns`.
+
+        During a write in the event loop, no requests are read. A producer's next requests would
+        otherwise each need a write of their own.
+        """
+        is_growing, self._is_growing = self._is_growing, False
+        if is_growing and perf_counter_ns() < end_ns:
+            self._defer(partial(self._gather, end_ns))
+        else:
+            self._start_rounds()
 
     def stop(self) -> None:
         """Start no further round."""

@@ -5,20 +5,23 @@ import random
 from duolog_cluster.sim.disk import SimDisk
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import ManualClock
+from duolog_runtime.disk import QuickDisk
 from duolog_runtime.logs import RecordingLogger
 from kbroker.partitions.topic_config import TopicConfig
+from kbroker.server.logs.workers import JOURNAL
 from tests.harness.log_managers import log_manager
 from tests.sim.broker.disk_lanes import DiskLanes
 from tests.unit.kbroker.storage_support import append, batch
 
 
 class Directory:
-    def __init__(self, count=1, configs=None, *, seed=0, journal_bytes=100_000):
+    def __init__(self, count=1, configs=None, *, seed=0, journal_bytes=100_000, is_quick=False):
         self.rng = random.Random(seed)
         self.disk = SimDisk(self.rng)
         self.keys = [TopicPartition("t", number) for number in range(count)]
         self.config = TopicConfig().with_overrides(configs or {})
         self.journal_bytes = journal_bytes
+        self.is_quick = is_quick
         self.start()
 
     def start(self):
@@ -37,23 +40,31 @@ class Directory:
             memory_tails_bytes=0,
             max_producer_ids=10,
             halt=self.halted.append,
-            new_worker=self.work.new,
+            new_worker=self._new_worker,
             journal_bytes=self.journal_bytes,
             max_open_files=3,
         )
         self.manager.open_directory()
         self.logs = [self.open(key) for key in self.keys]
 
+    def _new_worker(self, name):
+        lane = self.work.new(name)
+        return QuickDisk(lane, lambda: 0.0) if self.is_quick and name == JOURNAL else lane
+
     def open(self, key):
         log, _ = self.manager.open_or_create(key, "A" * 22, self.config)
         self.manager.add(key, log)
         return log
 
+    def append(self, log, **fields):
+        """Append a record and request its sync."""
+        append(log, batch(log.log_end_offset, **fields))
+        self.manager.sync_soon(log, lambda end: self.acknowledged.update({log: end}))
+
     def produce(self, *logs, **fields):
         """Append a record to the logs, by default to all, and start their syncs."""
         for log in logs or self.logs:
-            append(log, batch(log.log_end_offset, **fields))
-            self.manager.sync_soon(log, lambda end, log=log: self.acknowledged.update({log: end}))
+            self.append(log, **fields)
         while self.deferred:
             self.deferred.pop()()
 

@@ -7,6 +7,7 @@ import pytest
 
 from duolog_cluster.sim.disk import PowerLoss
 from duolog_runtime.file_pool import PooledFile
+from kbroker.server.logs import group_commit
 from kbroker.storage import journal, truncation
 from kbroker.storage.flush import FlushTarget, Unsynced
 from kbroker.storage.log import Log
@@ -28,6 +29,24 @@ def test_small_appends_to_many_logs_share_one_sync():
     data.lose_power()
     assert "journal_replayed" in data.log.events
     assert data.ends() == [4] * 20
+
+
+@pytest.mark.parametrize(("turn_ns", "syncs_count"), [(1, 1), (group_commit.GATHER_NS, 3)])
+def test_a_quick_journal_waits_a_limited_time_for_appends_that_keep_arriving(turn_ns, syncs_count):
+    data = Directory(3, journal_bytes=1_000_000, is_quick=True)
+    data.store(10)
+    before = data.disk.sync_count
+    with mock.patch.object(group_commit, "perf_counter_ns", return_value=0) as now_ns:
+        for log in [*data.logs, None]:
+            if log is not None:
+                data.append(log)
+            now_ns.return_value += turn_ns
+            if data.deferred:
+                data.deferred.pop()()
+    assert (data.disk.sync_count - before, data.deferred) == (syncs_count, [])
+    assert list(data.acknowledged.values()) == [11] * 3
+    data.lose_power()
+    assert data.ends() == [11] * 3
 
 
 def test_a_clean_stop_leaves_complete_segments_and_no_journal():
