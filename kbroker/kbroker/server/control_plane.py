@@ -48,7 +48,7 @@ class ControlPlane(Protocol):
         ...
 
     async def catch_up(self, names: Iterable[str]) -> None:
-        """Refresh the image if it lacks one of these topics, or the first leaders of one.
+        """Refresh the image if one of these topics is so new that the image lacks its leaders.
 
         A client that has just created a topic then finds it on every broker. Never raises, and
         waits only for a limited time.

@@ -69,6 +69,11 @@ class Unsynced:
         else:
             self._entry = None
 
+    @property
+    def fits_journal(self) -> bool:
+        """Whether the journal can take the appends since the last sync began."""
+        return self._entry is not None
+
     def take_entry(self, active: Segment, entries: list[Buffer]) -> Ticket | None:
         """Add any new bytes to `entries`. Returns None if the log needs a `target` instead.
 

@@ -31,6 +31,7 @@ from duolog_protocol.broker.broker_messages import (
 from duolog_protocol.broker.cluster_messages import (
     DESCRIBE_TOPIC_PARTITIONS,
     DescribeTopicPartitionsRequest,
+    VisibleTopicsRequest,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError
@@ -154,7 +155,11 @@ class TopicApis:
         self, context: RequestContext, request: DescribeTopicPartitionsRequest
     ) -> None:
         """Describe one page of partitions."""
-        await self._control.catch_up(each.name for each in request.topics)
+        image = self._control.image
+        missing = [each.name for each in request.topics if not image.has_leaders(each.name)]
+        if isinstance(request, VisibleTopicsRequest):  # a delay must not reveal hidden topics
+            missing = list(filter(request.is_visible, missing))
+        await self._control.catch_up(missing)
         context.answer(page_of(self._control.image, request))
 
     async def on_create_topics(self, context: RequestContext, request: CreateTopicsRequest) -> None:

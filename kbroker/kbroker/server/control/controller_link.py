@@ -44,6 +44,7 @@ from ...controller.metadata_image import (
     MetadataImage,
     TopicImage,
 )
+from ...controller.topic_names import name_problem
 from ..control_plane import DataPlane
 from ..network.dialer import PLAIN_DIALER, Dialer
 from .admin_queue import AdminQueue, text_of
@@ -58,6 +59,8 @@ from .znode_writer import ControllerLost, ZnodeWriter
 
 CATCH_UP_SECONDS: Final = 1.0
 """Maximum time for which a request about an unknown topic waits for zkserver."""
+_CATCH_UP_TOPICS: Final = 10
+"""Maximum number of unknown topics of one request that are looked up."""
 _RETRY_MS_FIRST: Final = 50
 _RETRY_MS_LAST: Final = 2_000
 _INCOMPLETE_RETRY_SECONDS: Final = 1.0
@@ -113,8 +116,10 @@ class ControllerLink:
         self._duties: list[Callable[[MetadataImage], Awaitable[MetadataImage]]] = []
         self._reports: list[Callable[[], Awaitable[None]]] = []
         self._refreshes: list[asyncio.Event] = []
+        self._reopening: asyncio.TimerHandle | None = None
+        """Starts the next attempt to open partitions. Each image replaces this timer."""
         self._is_stalled = False
-        """Whether `catch_up` has timed out since the last round. It does not wait again then."""
+        """Whether `catch_up` has failed since the last round. It does not wait again then."""
         self.image = EMPTY_IMAGE
         """The newest cluster metadata that this broker knows."""
         self._published = asyncio.Event()
@@ -155,13 +160,24 @@ class ControllerLink:
         """See ControlPlane."""
         if self.election.is_controller or self._is_stalled or not self.registered.is_set():
             return
-        if self.zk.state is not SessionState.CONNECTED or all(map(self.image.has_leaders, names)):
+        image = self.image
+        missing = [
+            name
+            for name in names
+            if not (image.has_leaders(name) or name in image.unreadable or name_problem(name))
+        ]
+        if not missing or self.zk.state is not SessionState.CONNECTED:
             return
         try:
             async with asyncio.timeout(CATCH_UP_SECONDS):
-                await self.refresh()
-        except TimeoutError:
+                await self.zk.sync(znodes.TOPICS)
+                for name in missing[:_CATCH_UP_TOPICS]:
+                    if await self.zk.exists(znodes.topic_path(name)) is not None:
+                        await self.refresh()
+                        return
+        except (TimeoutError, Error):
             self._is_stalled = True
+            self.wake()
 
     # ---- the task ------------------------------------------------------------------------------
 
@@ -398,8 +414,11 @@ class ControllerLink:
                 marks.write_soon()
             marks.is_recovered |= is_complete
             self._marked = image.topics, epochs
+        if self._reopening is not None:
+            self._reopening.cancel()
         if not is_complete:
-            asyncio.get_running_loop().call_later(_INCOMPLETE_RETRY_SECONDS, self.wake)
+            loop = asyncio.get_running_loop()
+            self._reopening = loop.call_later(_INCOMPLETE_RETRY_SECONDS, self.wake)
         published, self._published = self._published, asyncio.Event()
         published.set()
         return is_complete

@@ -35,7 +35,7 @@ _ROUND_LOGS: Final = 16
 _JOURNAL_LOGS: Final = 256
 """Maximum number of logs in one write of the journal."""
 GATHER_NS: Final = 1_000_000
-"""Maximum time for which a write of the journal in the event loop waits for further appends."""
+"""Time after which a write of the journal in the event loop waits for no further turn."""
 
 
 class _Half:
@@ -85,7 +85,7 @@ class GroupCommit:
         self._is_writing = False
         self._is_deferred = False
         self._is_growing = False
-        """Whether a log has requested a sync since the last call of `_gather`."""
+        """Whether the journal has got further appends since the last call of `_gather`."""
         self._is_stopped = False
 
     @property
@@ -100,7 +100,7 @@ class GroupCommit:
         complete; `_gather` can delay it. Only the last callback of a log before that is called.
         """
         self._dirty[log] = on_durable
-        self._is_growing = True
+        self._is_growing |= log.unsynced.fits_journal
         if not self._is_writing and not self._is_deferred:
             self._is_deferred = True
             journal = self._workers.journal

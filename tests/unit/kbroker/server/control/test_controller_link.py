@@ -332,6 +332,16 @@ async def test_partitions_that_could_not_be_opened_are_tried_again(
     assert broker.leaders("t") == [1]
 
 
+async def test_further_rounds_do_not_multiply_the_retries(world, monkeypatch):
+    broker, timers = await world.broker(), []
+    broker.notes.incomplete = 1000
+    monkeypatch.setattr(controller_link, "_INCOMPLETE_RETRY_SECONDS", 3600)
+    for _ in range(3):
+        await broker.control.refresh()
+        timers.append(broker.control.link._reopening)
+    assert [each.cancelled() for each in timers] == [True, True, False]
+
+
 Call = Callable[..., Awaitable[Any]]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from typing import NoReturn
+from unittest import mock
 
 import pytest
 
@@ -181,14 +182,32 @@ async def test_a_broker_that_is_behind_finds_a_topic_that_was_just_created(
         assert set(await error_codes(other)) == {0}
 
 
-async def test_a_stalled_broker_waits_only_once_for_an_unknown_topic(cluster, monkeypatch):
+async def test_a_request_for_a_missing_topic_causes_no_round(cluster, monkeypatch):
+    link = cluster.brokers[1].server.control.link
+    await link.refresh()
+    monkeypatch.setattr(link, "refresh", refresh := mock.AsyncMock())
+    async with admin_client(cluster.brokers[1].port) as client:
+        assert await leaders_in_metadata(client) == (KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,)
+    refresh.assert_not_called()
+
+
+async def test_a_stalled_broker_waits_only_once_and_recovers(cluster, monkeypatch):
     link, released = cluster.brokers[1].server.control.link, asyncio.Event()
     await link.refresh()
     link.follow(released.wait)
+    monkeypatch.setattr(link.changes, "_on_changed", lambda: None)
     unknown = (KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,)
-    async with admin_client(cluster.brokers[1].port) as client:
+    async with (
+        admin_client(cluster.brokers[0].port) as controller,
+        admin_client(cluster.brokers[1].port) as other,
+    ):
+        await controller.create("t")
         monkeypatch.setattr(controller_link, "CATCH_UP_SECONDS", 0.01)
-        assert await leaders_in_metadata(client) == unknown
+        assert await leaders_in_metadata(other) == unknown
         monkeypatch.setattr(controller_link, "CATCH_UP_SECONDS", 3600)
-        assert await leaders_in_metadata(client) == unknown
-    released.set()
+        assert await leaders_in_metadata(other) == unknown
+        released.set()
+        await link.refresh()
+        await controller.create("u")
+        found = await other.ask(kb.METADATA, kb.MetadataRequest(("u",), False, False))
+        assert found.topics[0].error_code == 0
