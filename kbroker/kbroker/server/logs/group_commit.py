@@ -165,9 +165,15 @@ class GroupCommit:
         if half is not None and round_:
             self._is_writing = True
             write, worker = partial(half.file.write, entries), self._workers.journal
-            if isinstance(worker, QuickDisk) and not half.file.is_short(entries):
+            if isinstance(worker, QuickDisk) and (self._is_busy or not half.file.is_short(entries)):
                 worker = worker.thread
             self._submit(worker, write, partial(self._on_written, round_))
+
+    @property
+    def _is_busy(self) -> bool:
+        """Whether other threads delete or sync files, which can delay a small write for long."""
+        workers = self._workers
+        return bool(self._running or workers.upkeep.pending or workers.write_back.pending)
 
     def _on_written(
         self, round_: list[tuple[Log, OnDurable, int, int]], error: BaseException | None

@@ -49,6 +49,21 @@ def test_a_quick_journal_waits_a_limited_time_for_appends_that_keep_arriving(tur
     assert data.ends() == [11] * 3
 
 
+@pytest.mark.parametrize("other_work", ["none", "upkeep", "sync"])
+def test_a_quick_journal_leaves_the_event_loop_while_threads_use_the_disk(other_work):
+    data = Directory(2, journal_bytes=1_000_000, is_quick=True)
+    data.store(10)
+    large, small = data.logs
+    if other_work == "upkeep":
+        data.manager.checkpoint({})
+    elif other_work == "sync":
+        data.produce(large, size=100_000)
+    data.produce(small)
+    assert data.acknowledged[small] == (11 if other_work == "none" else 10)
+    data.work.lanes["journal"].run_pending()
+    assert data.acknowledged[small] == 11
+
+
 def test_a_clean_stop_leaves_complete_segments_and_no_journal():
     data = Directory(2)
     data.store(4)
