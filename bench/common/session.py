@@ -240,7 +240,7 @@ def parser(doc: str | None) -> argparse.ArgumentParser:
     made.add_argument(
         "--max-warm",
         type=float,
-        default=60,
+        default=150,
         help="maximum warm-up of each Apache Kafka node for one load, in s (default %(default)s)",
     )
     originals.add_options(made)
