@@ -247,7 +247,7 @@ class SharePartitions:
         found = self.by_group.get(group_id, {}).get((replica.topic_id, replica.key.partition))
         if found is not None and not found.is_of(replica):
             found.close(MOVED)
-            return None
+            return self.find(group_id, replica)  # a fetch that was waiting may have opened it again
         return found
 
     def open(self, group_id: str, replica: Replica) -> SharePartition:
