@@ -155,8 +155,8 @@ class TopicApis:
         self, context: RequestContext, request: DescribeTopicPartitionsRequest
     ) -> None:
         """Describe one page of partitions."""
-        image = self._control.image
-        missing = [each.name for each in request.topics if not image.has_leaders(each.name)]
+        image, names = self._control.image, dict.fromkeys(each.name for each in request.topics)
+        missing = [name for name in names if not image.has_leaders(name)]
         if isinstance(request, VisibleTopicsRequest):  # a delay must not reveal hidden topics
             missing = list(filter(request.is_visible, missing))
         await self._control.catch_up(missing)

@@ -163,7 +163,7 @@ class ControllerLink:
         image = self.image
         missing = [
             name
-            for name in names
+            for name in dict.fromkeys(names)
             if not (image.has_leaders(name) or name in image.unreadable or name_problem(name))
         ]
         if not missing or self.zk.state is not SessionState.CONNECTED:

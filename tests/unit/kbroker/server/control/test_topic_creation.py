@@ -24,7 +24,7 @@ from duolog_protocol.broker.cluster_messages import (
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, BrokerRequestTimedOutError
 from kbroker.config import BrokerConfig
-from kbroker.controller.metadata_image import EMPTY_IMAGE
+from kbroker.controller.metadata_image import EMPTY_IMAGE, MetadataImage
 from kbroker.server.control import controller_link, topic_creation
 from kbroker.server.control.topic_creation import TopicCreation
 from tests.unit.kbroker.server.apis.admin_support import AdminClient, admin_client
@@ -211,3 +211,12 @@ async def test_a_stalled_broker_waits_only_once_and_recovers(cluster, monkeypatc
         await controller.create("u")
         found = await other.ask(kb.METADATA, kb.MetadataRequest(("u",), False, False))
         assert found.topics[0].error_code == 0
+
+
+async def test_a_repeated_name_is_checked_once(cluster):
+    async with admin_client(cluster.brokers[1].port) as client:
+        with mock.patch.object(MetadataImage, "has_leaders", return_value=True) as has_leaders:
+            await client.ask(kb.DESCRIBE_CONFIGS, kb.DescribeConfigsRequest(("t",) * 50))
+            request = DescribeTopicPartitionsRequest((TopicName("t"),) * 50, 10, None)
+            await client.ask(DESCRIBE_TOPIC_PARTITIONS, request)
+    assert has_leaders.call_count == 2
