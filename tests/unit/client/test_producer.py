@@ -91,7 +91,8 @@ async def test_keyed_records_have_one_partition_and_others_are_spread(
                 await each.send("t", value, b"key-%d" % n)
         await each.flush()
         keyed = [log.records() for log in logs]
-        for _ in range(400):
+        # Each batch gets a random partition. 20 batches sometimes miss one; these are 100.
+        for _ in range(2_000):
             await each.send("t", b"x" * 20)
     for partition, records in enumerate(keyed):
         assert {partition_for_key(record.key, 4) for record in records} == {partition}
