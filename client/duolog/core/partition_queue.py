@@ -326,21 +326,21 @@ class PartitionQueue:
         """Fail a batch whose delivery deadline has passed."""
         assert not batch.done, (self.topic, self.partition)
         why = f" (last error: {batch.last_error})" if batch.last_error is not None else ""
-        where = f"{batch.record_count} records of {self.topic}-{self.partition}"
+        where = f"a batch of {self.topic}-{self.partition} (records: {batch.record_count})"
         if batch in self.numbered:
             error: Error
             if batch.unanswered_count or batch.in_flight:
                 error = RequestTimeoutError(
                     f"{where} got no final response within delivery_timeout_ms; "
-                    f"they may be stored{why}"
+                    f"it may be stored{why}"
                 )
             else:
                 error = RecordExpiredError(
-                    f"{where} were not stored within delivery_timeout_ms{why}"
+                    f"{where} was not stored within delivery_timeout_ms{why}"
                 )
             error.__cause__ = batch.last_error
             return self._fail(batch, error) + self.settle()
-        expired = RecordExpiredError(f"{where} were not sent within delivery_timeout_ms{why}")
+        expired = RecordExpiredError(f"{where} was not sent within delivery_timeout_ms{why}")
         expired.__cause__ = batch.last_error
         batch.done = True
         if batch is self.open:

@@ -182,6 +182,24 @@ async def test_an_idle_consumer_says_what_it_waits_for(
     assert capsys.readouterr().out == "late\n"
 
 
+@pytest.mark.one_loop
+async def test_a_stalled_producer_names_the_command_that_shows_the_cause(
+    duolog: Shell, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("duolog_cluster.cli.records.produce.NOTICE_S", 0.01)
+    await duolog("topic", "create", "t")
+    (lines := duolog.scratch / "lines").write_text("a\n")
+    errors = ""
+    with duolog.cluster.fail_requests("Produce", "NOT_ENOUGH_REPLICAS", count=None):
+        producing = asyncio.create_task(asyncio.to_thread(main, ["produce", "t", str(lines)]))
+        async with asyncio.timeout(20):
+            while "to acknowledge" not in errors:
+                await asyncio.sleep(0)
+                errors += capsys.readouterr().err
+    assert await producing == 0
+    assert "to acknowledge 1 record: `duolog cluster health` shows" in errors
+
+
 async def test_the_range_of_consumed_records(duolog: Shell) -> None:
     await duolog("topic", "create", "t")
     servers = duolog.cluster.bootstrap_servers

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from duolog.acls import make_digest_acl_credential
 from duolog_cluster.__main__ import main
 from duolog_cluster.cli.zk.quota import limits_text, parse
 from duolog_cluster.cli.zk.verbs import acl_text, parse_acl
@@ -99,6 +100,25 @@ async def test_identities_and_acls(capsys: pytest.CaptureFixture[str]) -> None:
         assert (await zk.json("getacl", "/mine"))[0]["text"] == "world:anyone:r"
         await zk("setacl", "/mine", "nonsense", status=2)
         await zk("whoami", "--auth", "nonsense:x", status=1)
+
+    await with_shell(capsys, story)
+
+
+@pytest.mark.one_loop
+async def test_a_password_in_place_of_a_hash_is_reported(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    async def story(zk: Shell, _cluster: Cluster) -> None:
+        await zk("create", "/a", "x", f"digest:{make_digest_acl_credential('ann', 'secret')}:cdrwa")
+        assert "no password" not in zk.error
+        await zk("create", "/b", "x", "digest:ann:secret:r,world:anyone:a")
+        assert "no password matches the entry of 'ann'" in zk.error and "secret" not in zk.error
+        await zk("setacl", "/b", "digest:bob:secret:r,world:anyone:a")
+        assert "no password matches the entry of 'bob'" in zk.error
+        me = ("--auth", "digest:bob:secret")
+        await zk("get", "/b", *me, status=1)
+        await zk("setacl", "/b", "auth::r", *me)
+        assert await zk("get", "/b", *me) == "x"
 
     await with_shell(capsys, story)
 

@@ -32,6 +32,9 @@ _INTERRUPTED_SECONDS: Final = 0.3
 """Time after Ctrl-C in which records can still be acknowledged."""
 _TOPIC_SECONDS: Final = 3.0
 """Maximum wait for the topic, in case another client is just creating it."""
+_USUAL_CAUSES: Final = (
+    "`duolog cluster health` shows if a partition lacks a leader or in-sync replicas"
+)
 
 
 def run(words: Sequence[str]) -> int:
@@ -322,11 +325,9 @@ async def _report_problems(results: _Results, servers: str) -> None:
         is_stalled = before == results.acknowledged + results.failed < results.sent
         if is_stalled and not is_reported:
             waiting = results.sent - before
-            problem = await problem_of(broker_addresses(servers))
-            say(
-                f"waiting for the brokers at {servers} to acknowledge {counted(waiting, 'record')}"
-                + (f": {problem}" if problem else "")
-            )
+            problem = await problem_of(broker_addresses(servers)) or _USUAL_CAUSES
+            records = counted(waiting, "record")
+            say(f"waiting for the brokers at {servers} to acknowledge {records}: {problem}")
         is_reported = is_stalled
 
 

@@ -8,6 +8,7 @@ import base64
 import contextlib
 import json
 import os
+import re
 import shlex
 import sys
 from datetime import UTC, datetime
@@ -40,6 +41,8 @@ _LETTERS: Final = {
     "w": Perms.WRITE,
     "a": Perms.ADMIN,
 }
+_DIGEST: Final = re.compile(r"[A-Za-z0-9+/]{27,}={0,2}")
+"""SHA-1 in Base64, or a longer hash, which Apache ZooKeeper can be set to use."""
 _HEX_FIELDS: Final = {"czxid", "mzxid", "pzxid", "ephemeral_owner"}
 _SHOWN_BYTES: Final = 60
 
@@ -298,6 +301,20 @@ def parse_acl(text: str) -> tuple[Acl, ...]:
     return tuple(found)
 
 
+def _given_acl(options: argparse.Namespace) -> tuple[Acl, ...]:
+    """Parse the ACL of a command, and report entries that the servers accept but never match."""
+    acl = parse_acl(options.acl)
+    for each in acl:
+        user, colon, secret = each.id.partition(":")
+        if each.scheme == "digest" and colon and not _DIGEST.fullmatch(secret):
+            say(
+                f"no password matches the entry of {user!r}: it needs a hash of USER:PASSWORD, "
+                "which auth::PERMS computes from --auth digest:USER:PASSWORD",
+                as_json=options.json,
+            )
+    return acl
+
+
 def acl_text(acl: Acl) -> str:
     """Format an ACL entry as `parse_acl` reads it."""
     letters = "".join(letter for letter, perm in _LETTERS.items() if acl.perms & perm)
@@ -313,7 +330,7 @@ async def getacl(zk: ZkClient, options: argparse.Namespace) -> None:
 
 async def setacl(zk: ZkClient, options: argparse.Namespace) -> None:
     """Replace the ACL."""
-    acl = parse_acl(options.acl)
+    acl = _given_acl(options)
     if options.recursive:
         await _check_aversion(zk, options)
         # List all paths before the new ACL can forbid it. Parents come last, so that a command that
@@ -342,7 +359,7 @@ async def set_data(zk: ZkClient, options: argparse.Namespace) -> None:
 
 async def create(zk: ZkClient, options: argparse.Namespace) -> None:
     """Create a znode."""
-    acl = parse_acl(options.acl) if options.acl else OPEN_ACL_UNSAFE
+    acl = _given_acl(options) if options.acl else OPEN_ACL_UNSAFE
     data = await _data(options)
     if options.parents:
         await zk.ensure_path(options.path[: options.path.rfind("/")] or "/")
