@@ -7,8 +7,9 @@ compacted topic with 5 million keys, and 5 million committed offsets. The two la
 written to its directory while it is down. Retention and checkpoints run every second.
 
 During each operation, another process sends a record to each broker every 5 ms and waits until it
-is synced. The table has its longest wait. A broker that starts refuses records until it has
-recovered its logs; there, the wait ends with the refusal.
+is synced. A second one asks for an offset, which needs the broker's event loop but not its disk.
+The table has the longest wait of each. A broker that starts refuses requests until it has recovered
+its logs; there, the wait ends with the refusal.
 """
 
 from __future__ import annotations
@@ -57,6 +58,7 @@ FLAGS: Final = (
 _BATCHES_PER_MS: Final = 16
 _RECORDS: Final = 1_000
 """Number of records in the batches with keys."""
+_PROBE_BATCH: Final = Batch(1, 100).bytes
 _SEGMENT: Final = f"{0:020d}.log"
 
 
@@ -67,12 +69,27 @@ def produce(client: NativeClient, topic: str, partitions: Iterable[int], batch: 
     return int(max(each.error_code for each in response.partitions))
 
 
-def probe(ports: dict[int, int], pipe: Connection) -> None:
-    """Send records to a partition at each port until `pipe` has a message.
+def synced_record(client: NativeClient, partition: int) -> int:
+    """Append a record to a partition of the probes. Returns the error code."""
+    return produce(client, "probe", [partition], _PROBE_BATCH)
+
+
+def end_offset(client: NativeClient, partition: int) -> int:
+    """Ask for the end of a partition of the probes. Returns the error code."""
+    parts = (kb.ListOffsetsPartition("probe", partition, -1, -1),)
+    (answer,) = client.call(kb.LIST_OFFSETS, kb.ListOffsetsRequest(-1, 0, parts)).partitions
+    return int(answer.error_code)
+
+
+PROBES: Final = {"an offset": end_offset, "a synced record": synced_record}
+
+
+def probe(name: str, ports: dict[int, int], pipe: Connection) -> None:
+    """Repeat a request of `PROBES` for a partition at each port until `pipe` has a message.
 
     Reports the longest wait in s, and the number of refusals.
     """
-    batch, longest_s, refused_count = Batch(1, 100).bytes, 0.0, 0
+    longest_s, refused_count = 0.0, 0
     clients: dict[int, NativeClient] = {}
     pipe.send("ready")
     while True:
@@ -81,7 +98,7 @@ def probe(ports: dict[int, int], pipe: Connection) -> None:
             try:
                 if port not in clients:
                     clients[port] = NativeClient(port)
-                refused_count += bool(produce(clients[port], "probe", [partition], batch))
+                refused_count += bool(PROBES[name](clients[port], partition))
             except ConnectionRefusedError:
                 refused_count += 1
             longest_s = max(longest_s, time.monotonic() - start)
@@ -139,7 +156,7 @@ def commits(groups_count: int, now_ms: int) -> Iterator[bytes]:
 
 
 def replace_log(broker: Kbroker, topic: str, content: Iterable[bytes | bytearray]) -> None:
-    """Replace the segment of partition 0 of a broker that was killed."""
+    """Replace the segment of partition 0 of a broker that is down."""
     with (broker.log_directory / f"{topic}-0" / _SEGMENT).open("wb") as file:
         file.writelines(content)
         file.flush()
@@ -238,23 +255,24 @@ class Operations:
         """Add the longest wait of another client during the block to the table."""
         brokers = self.cluster.brokers
         ports = {at: each.port for at, each in enumerate(brokers) if each.is_running or is_start}
-        pipe, theirs = multiprocessing.Pipe()
-        client = multiprocessing.Process(target=probe, args=(ports, theirs), daemon=True)
         self.deaths_count -= sum(events(each, "broker_dead") for each in brokers)
-        client.start()
-        theirs.close()
-        pipe.recv()
+        pipes: dict[str, Connection] = {}
+        for name in PROBES:
+            pipes[name], theirs = multiprocessing.Pipe()
+            multiprocessing.Process(target=probe, args=(name, ports, theirs), daemon=True).start()
+            theirs.close()
+            pipes[name].recv()
         start = time.monotonic()
         yield
         what += f" ({time.monotonic() - start:.1f} s)"
-        pipe.send("stop")
-        longest_s, refused_count = pipe.recv()
-        client.join()
+        for name, pipe in pipes.items():
+            pipe.send("stop")
+            longest_s, refused_count = pipe.recv()
+            expect(f"refused requests during {what}", 0 if is_start else refused_count, 0)
+            print(f"{what}, {name}: {longest_s * 1000:.0f} ms", flush=True)
+            wanted = Wanted(100, at_most=True, absolute=True)
+            self.session.add(Row(f"{what}: {name}", "ms", [longest_s * 1000], [], wanted))
         self.deaths_count += sum(events(each, "broker_dead") for each in brokers)
-        expect(f"refused records during {what}", 0 if is_start else refused_count, 0)
-        print(f"{what}: {longest_s * 1000:.0f} ms", flush=True)
-        wanted = Wanted(100, at_most=True, absolute=True)
-        self.session.add(Row(what, "ms", [longest_s * 1000], [], wanted))
 
     def fill_partitions(self) -> None:
         """Create the partitions, append a compressed batch to each, and search them."""
@@ -280,7 +298,7 @@ class Operations:
         with NativeClient(leader.port) as client:
             expect("error", produce(client, "big", [0], Batch(1, 10).bytes), 0)
         self.kill(subject)
-        self.kill(leader)
+        leader.stop()  # after a crash of both, the longer log would lead
         end = count - _BATCHES_PER_MS
         replace_log(subject, "big", small_batches(range(count), self.old_ms))
         replace_log(leader, "big", small_batches(range(end - _BATCHES_PER_MS, end), self.old_ms))
