@@ -50,8 +50,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker("long")
         elif item.get_closest_marker("sweep") is not None:
             sweeps.add(name)
-    # Simulations take longest, and would leave workers idle at the end.
-    items.sort(key=lambda item: not item.nodeid.startswith("tests/sim/"))
+    # These take longest, and would leave workers idle at the end.
+    longest = ("tests/sim/", "tests/integration/testing/")
+    items.sort(key=lambda item: not item.nodeid.startswith(longest))
 
 
 def pytest_collection_finish() -> None:
