@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition
-from duolog_cluster.cli.admin import balance
+from duolog_cluster.cli.admin import balance, balance_moves
 from duolog_cluster.cli.admin import cluster as cluster_command
-from duolog_cluster.cli.admin.layout import Disks, Layout, retried
+from duolog_cluster.cli.admin.layout import Disks, Layout, read_layout, retried
 from duolog_cluster.cli.admin.reassignment_plan import read_plan
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import Error, RequestTimeoutError
@@ -175,6 +175,23 @@ async def test_a_run_survives_the_controller_and_the_deletion_of_a_topic(capsys)
             assert (await task).endswith("done\n")
         assert (await duolog.counts())[0] == [2, 2, 2]
         assert len(await read(cluster, "t", 60)) == 60
+
+
+async def test_a_broker_that_describes_the_old_layout_only_delays_the_end(capsys, monkeypatch):
+    """Apache Kafka's brokers learn of a complete move later than its controller."""
+    async with Cluster(brokers=2) as cluster:
+        duolog = Operator(cluster, capsys)
+        await fill(cluster, "t", [[1001, 1002]] * 2)
+        async with Admin(**cluster.client_settings()) as admin:
+            old = await read_layout(admin)
+        is_stale = iter([True, True, False, True])
+
+        async def lagging(admin):
+            return old if next(is_stale, False) else await read_layout(admin)
+
+        monkeypatch.setattr(balance_moves, "read_layout", lagging)
+        assert (await duolog("balance", "--execute")).endswith("done\n")
+        assert await duolog.counts() == ([2, 2], [1, 1])
 
 
 @pytest.mark.long

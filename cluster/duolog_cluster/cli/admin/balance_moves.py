@@ -21,6 +21,8 @@ from .layout import POLL_SECONDS, Layout, read_disks, read_layout, retried
 from .reassignment_plan import Plan
 
 _REPORT_SECONDS: Final = 5.0
+_LAG_SECONDS: Final = 10.0
+"""Time for which a broker may describe a partition as it was before its move."""
 
 
 def copies(layout: Layout, plan: Plan) -> list[tuple[TopicPartition, int]]:
@@ -76,12 +78,23 @@ class Mover:
                 report_at = loop.time() + _REPORT_SECONDS
             await asyncio.sleep(POLL_SECONDS)
         layout = await retried(unthrottle, self._timeout)
-        for key, replicas in layout.replicas.items():
-            if key in layout.moving or replicas != self._plan.get(key, replicas):
+        end = loop.time() + _LAG_SECONDS
+        while (key := self._deviation(layout)) is not None:
+            if loop.time() > end:
                 raise Error(f"another program has reassigned {key.topic}-{key.partition}")
+            await asyncio.sleep(POLL_SECONDS)
+            layout = await retried(lambda: read_layout(self._admin), self._timeout)
+        for key, replicas in layout.replicas.items():
             if kept := drained.intersection(replicas):
                 raise Error(f"broker {min(kept)} got the new partition {key.topic}-{key.partition}")
         await retried(self._elect, self._timeout)
+
+    def _deviation(self, layout: Layout) -> TopicPartition | None:
+        """Return a partition that is moving, or is not where the plan has it."""
+        for key, replicas in layout.replicas.items():
+            if key in layout.moving or replicas != self._plan.get(key, replicas):
+                return key
+        return None
 
     async def _advance(self, parallel: int) -> bool:
         """Begin as many reassignments as allowed. Returns whether any partition is unfinished."""
@@ -118,6 +131,7 @@ class Mover:
 
     async def _elect(self) -> None:
         layout = await read_layout(self._admin)
-        keys = [key for key, leader in layout.leaders.items() if leader != layout.replicas[key][0]]
+        replicas = {**layout.replicas, **self._plan}
+        keys = [key for key, leader in layout.leaders.items() if leader != replicas[key][0]]
         if keys:
             await self._admin.elect_leaders(keys)
