@@ -1,12 +1,16 @@
-# Every target installs what it needs in .venv first.
+# Every target installs what it needs in .venv first. `make` alone prints the next paragraph.
 #
 # make run           run the demo: start three brokers, stream records, kill a leader, check that none is lost
 # make test          run the tests (JOBS=3 processes; ARGS="-k NAME" selects tests)
+# make check         run the linter, the formatter check and the type checker
+# make docs          build the site of the documents in build/site; a warning or a broken link fails
+# make reference     write the pages of docs/reference that are derived from the source
+# make install       install zkserver, kbroker and duolog into ~/.local/bin (PREFIX=~/.local)
+#
 # make test-long     run the sweeps over seeds and faults, and the tests on asyncio's event loop, all interpreted
-# make test-browser  test the console in Chromium, which must be on PATH
+# make test-browser  test the console and the site in Chromium, which must be on PATH
 # make console-scale measure the console with 2,000 partitions, 10 million records and 100,000 znodes
 # make registry-check try the registry with Go and Node clients, under kill -9, and from a wheel
-# make check         run the linter, the formatter check and the type checker
 # make sim           run simulations of the servers with random faults (SEEDS=5000)
 # make slips         try every slip of an operator with a file or a znode (ARGS='--sample 40' for a part)
 # make mutation      change the decisions to delete, one operator at a time: their tests must notice
@@ -34,9 +38,6 @@
 # make differential  run random programs on both servers and on the originals (parts: differential-zk, -kafka, -avro, -properties)
 # make history       record concurrent clients and check the history (ARGS='--server apache')
 # make bench         run the benchmarks (bench/README.md)
-# make reference     write the pages of docs/reference that are derived from the source
-# make docs          build the site of the documents in build/site; a warning or a broken link fails
-# make install       install zkserver, kbroker and duolog into ~/.local/bin (PREFIX=~/.local)
 # make lowest        install the lowest allowed version of each dependency, and run the demo
 # make wheels        check that the dependencies have wheels for macOS 13, glibc and musl
 # make lock          update requirements.lock
@@ -61,6 +62,12 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: install run test test-long check sim chaos kazoo compat kafka-clients differential history bench lock clean
 .PHONY: differential-zk differential-kafka differential-avro cluster-chaos pipeline upgrade compose-check chart-check first-use test-browser console-scale registry-check
+
+# The first target is the default.
+.PHONY: help
+help:
+	@sed -n '3,8s/^# //p' Makefile
+	@printf '\nThe top of the Makefile lists the other targets.\n'
 
 # The installation compiles the modules of these lists if there is a C compiler.
 LISTS := $(wildcard */*/compiled.txt)
@@ -94,7 +101,7 @@ $(VENV)/browser: $(VENV)/ready tests/browser/requirements.txt
 	$(PY) -m pip install --quiet --disable-pip-version-check -r tests/browser/requirements.txt
 	@touch $@
 
-test-browser: $(VENV)/browser
+test-browser: $(VENV)/browser docs
 	$(PY) -m pytest tests/browser/test_*.py $(ARGS)
 
 console-scale: $(VENV)/browser
@@ -159,7 +166,7 @@ recipes: $(VENV)/ready
 	$(PY) -m tests.compat.recipes $(ARGS)
 
 first-use: $(VENV)/ready
-	for check in speed leaks forms pages; do $(PY) -m tests.first_use $$check || exit; done
+	for check in speed leaks forms pages install; do $(PY) -m tests.first_use $$check || exit; done
 
 .PHONY: walkthrough screenshots
 walkthrough: $(VENV)/ready

@@ -1,9 +1,10 @@
-"""Check what a new user relies on: `python -m tests.first_use speed|leaks|pages|forms`.
+"""Check what a new user relies on: `python -m tests.first_use speed|leaks|pages|install|forms`.
 
 speed    pytest runs 100 tests, each with a fresh broker and zkserver, in under 10 s
 leaks    100 pairs in one process leave no thread, file or growing memory behind
 pages    the commands of the README and of the tutorial work and print what the pages show, in an
          empty environment; needs the package index. With DUOLOG_COMPILE=never it takes less time
+install  each command of docs/install.md installs duolog; needs the package index
 forms    `pip install .` works with and without a C compiler, and both installations pass the tests
          of record batches; needs the package index and a compiler
 """
@@ -27,7 +28,7 @@ from duolog_cluster.testing.blocking import BlockingCluster
 from tests.harness import ROOT
 from tests.integration.cli.installation_support import run
 
-from .follow import FORMS, follow
+from .follow import FORMS, follow, follow_installation
 
 USUAL_FORMS = ("pip-clone", "pip-wheel", "pip-sdist", "pip-git", "uv-wheel", "uv-git")
 COUNT = 100
@@ -98,6 +99,11 @@ def pages(directory: Path, *wanted: str) -> bool:
     return True
 
 
+def install(directory: Path) -> bool:
+    follow_installation(directory)
+    return True
+
+
 def forms(directory: Path) -> bool:
     run(sys.executable, "-m", "venv", "environment", directory=directory)
     commands = directory / "environment" / "bin"
@@ -117,7 +123,7 @@ def forms(directory: Path) -> bool:
 
 
 def main() -> int:
-    checks = {each.__name__: each for each in (speed, leaks, pages, forms)}
+    checks = {each.__name__: each for each in (speed, leaks, pages, install, forms)}
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

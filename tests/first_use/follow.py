@@ -54,6 +54,29 @@ def follow(directory, form):
         print(f"{form}, {page}: followed with {(home / 'version').read_text()}", end="", flush=True)
 
 
+def follow_installation(directory):
+    """Run each command of the page on installation in a new project and environment."""
+    url, commit = _source(directory, "git").removeprefix("git+").rsplit("@", 1)
+    variables = _variables(directory, "uv") | {"URL": url, "COMMIT": commit}
+    run(sys.executable, "-m", "venv", "pipx", directory=directory)
+    run(directory / "pipx/bin/pip", "install", "pipx", directory=directory)
+    (directory / "bin/pipx").symlink_to(directory / "pipx/bin/pipx")
+    page = (ROOT / "docs/install.md").read_text()
+    for block in re.findall(r"(?<=\n\n)(?: {4}.*\n)+", page):
+        lines = [line.strip() for line in block.splitlines()]
+        are_alternatives = all("git+" in line for line in lines)
+        for commands in [[line] for line in lines] if are_alternatives else [lines]:
+            home = Path(tempfile.mkdtemp(dir=directory))
+            with closing(Reader(home, {**variables, "HOME": str(home)}, [])) as reader:
+                reader.do(Command("uv init --bare --name shop && python3 -m venv .venv"))
+                reader.do(Command(". .venv/bin/activate && export PATH=$PATH:~/.local/bin"))
+                if "reinstall" in commands[0]:
+                    reader.do(Command('uv pip install "duolog @ git+$URL@$COMMIT"'))
+                for line in (*commands, "kbroker --version"):
+                    reader.do(Command(line))
+            print("passed:", " && ".join(commands), flush=True)
+
+
 def worded_for(line, installer, source):
     """Return a command for this installer, and for a URL in place of the clone."""
     if source:

@@ -99,7 +99,7 @@ def kbroker(directory: Path) -> None:
 
 def browser(directory: Path) -> None:
     with KafkaCluster(directory, KAFKA, 1) as cluster:
-        tests = map(str, sorted(ROOT.glob("tests/browser/test_*.py")))
+        tests = [f"tests/browser/{name}" for name in ("test_daily_work.py", "test_pages.py")]
         pytest(environment_of(cluster, "znodes"), *tests)
 
 

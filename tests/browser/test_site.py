@@ -1,0 +1,20 @@
+"""The site of the documents, which `make docs` has built."""
+
+import pytest
+
+from tests.harness import ROOT
+
+CUT_OFF = """blocks => blocks
+    .filter(x => x.scrollWidth > x.clientWidth || x.getBoundingClientRect().right > innerWidth)
+    .map(x => x.textContent)"""
+
+
+@pytest.mark.parametrize("width", [1100, 1300, 1350, 1920])
+@pytest.mark.parametrize("name", ["index", "docs/install", "docs/tutorial"])
+def test_no_code_block_is_cut_off(browser, name, width):
+    with browser.new_context(viewport={"width": width, "height": 900}) as context:
+        page = context.new_page()
+        page.goto((ROOT / f"build/site/{name}.html").as_uri())
+        blocks = page.locator("article pre")
+        assert blocks.count() >= 5
+        assert blocks.evaluate_all(CUT_OFF) == []
