@@ -11,8 +11,8 @@ from kbroker.config import TOPIC_DEFAULTS, BrokerConfig, field_of
 from kbroker.groups import group_config
 from kbroker.partitions.setting_types import INT32_MAX, INT64_MAX, Rule, rule_of_field, text_of
 from kbroker.partitions.topic_config import RULES, TopicConfig, documentation
-from kbroker.server.control.broker_settings import DYNAMIC
-from kbroker.server.control.config_control import MAX_CONFIGURED_GROUPS
+from kbroker.server.control.every_broker.broker_settings import DYNAMIC
+from kbroker.server.control.every_broker.config_control import MAX_CONFIGURED_GROUPS
 from kbroker.settings.kafka_settings import DURATIONS, SYNONYMS, markdown
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig

@@ -113,7 +113,7 @@ class Run:
         for number in range(RECORDS):
             await self._append(broker, b"%d" % number * 100)
         broker.logs.checkpoint(broker.replicas.high_watermarks())
-        broker.logs.apply_retention(broker.replicas.high_watermarks())
+        broker.logs.deletions.apply_retention(broker.replicas.high_watermarks())
 
     async def _append(self, broker: Broker, value: bytes) -> None:
         builder = BatchBuilder()

@@ -41,7 +41,9 @@ def first_leader(replicas: Sequence[int], live: Collection[int]) -> Election | N
     return Election(isr[0], isr) if isr else None
 
 
-def steady_members(partition: PartitionImage, brokers: Mapping[int, BrokerInfo]) -> tuple[int, ...]:
+def isr_with_current_epoch(
+    partition: PartitionImage, brokers: Mapping[int, BrokerInfo]
+) -> tuple[int, ...]:
     """Return the members of the ISR that have not registered again since they joined it."""
     joined = dict(zip(partition.isr, partition.isr_epochs, strict=False))
     return tuple(
@@ -60,8 +62,8 @@ def steady_members(partition: PartitionImage, brokers: Mapping[int, BrokerInfo])
 
 def awaits_answer(partition: PartitionImage, brokers: Mapping[int, BrokerInfo]) -> bool:
     """Return whether the state must stay, because all steady members may be dead."""
-    steady = steady_members(partition, brokers)
-    return bool(steady) and all(brokers[each].is_silent for each in steady)
+    current_isr = isr_with_current_epoch(partition, brokers)
+    return bool(current_isr) and all(brokers[each].is_silent for each in current_isr)
 
 
 def is_proven(partition: PartitionImage, broker: BrokerInfo) -> bool:
@@ -94,7 +96,7 @@ def next_election(
     complete log after a failure of its machine.
     """
     min_isr = min(min_isr, len(partition.replicas) - len(partition.adding_replicas))
-    isr = _available(steady_members(partition, brokers), brokers, min_isr)
+    isr = _available(isr_with_current_epoch(partition, brokers), brokers, min_isr)
     if isr:
         return _with_leader(partition.replicas, isr, brokers, staying=partition.leader_id)
     brokers = _answering(brokers)
@@ -201,7 +203,9 @@ def _by_comparison(
         and (
             each in ahead
             or (
-                each in joined and end.last_epoch == longest.last_epoch and not brokers[each].flawed
+                each in joined
+                and end.last_epoch == longest.last_epoch
+                and not brokers[each].defect_report
             )
         )
     }
@@ -215,18 +219,20 @@ def _is_awaited(broker: BrokerInfo) -> bool:
 
 
 def _has_all_newest(broker: BrokerInfo) -> bool:
-    return broker.flawed is not None and broker.flawed.has_all_newest
+    return broker.defect_report is not None and broker.defect_report.has_all_newest
 
 
 def _best_logs(ends: Mapping[int, LogEnd], brokers: Mapping[int, BrokerInfo]) -> list[int]:
-    """Return the replicas with the longest log; among equal ends, those with the fewest flaws."""
+    """Return the replicas with the longest log; among equal ends, those with the fewest defects."""
     # A log without an epoch has no records. A user has deleted them, unless the log is flawed.
-    emptied = [end for each, end in ends.items() if end.last_epoch < 0 and not brokers[each].flawed]
+    emptied = [
+        end for each, end in ends.items() if end.last_epoch < 0 and not brokers[each].defect_report
+    ]
     deleted_below = max([end.end_offset for end in emptied], default=NO_LOG.end_offset)
 
     def rank(each: int) -> tuple[LogEnd, int, bool]:
-        flawed = brokers[each].flawed
-        return ends[each], -flawed.later_start if flawed else 0, flawed is None
+        defect_report = brokers[each].defect_report
+        return ends[each], -defect_report.later_start if defect_report else 0, defect_report is None
 
     current = [each for each, end in ends.items() if end.end_offset >= deleted_below]
     best = max(map(rank, current), default=None)

@@ -33,7 +33,7 @@ NO_LOG: Final = LogEnd(-1, -1)
 """The end that a broker reports for a log which it cannot open."""
 
 
-class Flawed(NamedTuple):
+class DefectReport(NamedTuple):
     """A log that lacks records before its end."""
 
     later_start: int
@@ -42,7 +42,7 @@ class Flawed(NamedTuple):
     """It ends where it has ended before."""
 
 
-FlawedLogs = Mapping[tuple[str, int], Flawed]
+DefectReports = Mapping[tuple[str, int], DefectReport]
 """By topic id and partition."""
 
 LogEnds = Mapping[tuple[str, int], tuple[int, LogEnd]]
@@ -89,9 +89,9 @@ class BrokerInfo(NamedTuple):
     """The identity with which the broker connects to others that have no authorizer."""
     log_end: LogEnd | None = None
     """Set by `MetadataImage.brokers_for`: the current entry of `log_ends` for one partition."""
-    flawed_logs: FlawedLogs = MappingProxyType({})
-    flawed: Flawed | None = None
-    """Set by `MetadataImage.brokers_for`: the entry of `flawed_logs` that belongs to `log_end`."""
+    defect_reports: DefectReports = MappingProxyType({})
+    defect_report: DefectReport | None = None
+    """Set by `MetadataImage.brokers_for`: the entry of `defect_reports` for `log_end`."""
     is_ahead: bool = False
     """The broker has accepted a zkserver whose data is older than its directory."""
     is_opening: bool = False
@@ -301,7 +301,7 @@ class MetadataImage(NamedTuple):
                         **brokers,
                         key: brokers[key]._replace(
                             log_end=found[1],
-                            flawed=each.flawed_logs.get((known.topic_id, partition)),
+                            defect_report=each.defect_reports.get((known.topic_id, partition)),
                         ),
                     }
         return brokers

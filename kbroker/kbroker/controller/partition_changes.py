@@ -11,7 +11,7 @@ from enum import IntEnum
 from duolog_protocol.broker.admin_messages import NewPartitions
 from duolog_protocol.error_codes import KafkaErrorCode
 
-from .leader_election import Election, next_election, steady_members, unclean_election
+from .leader_election import Election, isr_with_current_epoch, next_election, unclean_election
 from .metadata_image import NO_LEADER, MetadataImage, PartitionImage, TopicImage
 from .planning import (
     DEFAULT_RULES,
@@ -117,12 +117,12 @@ def requested_election(
     if election_type == ElectionType.PREFERRED:
         preferred = partition.replicas[0]
         is_needed = partition.leader_id != preferred
-        steady = steady_members(partition, image.brokers)
-        broker = image.brokers[preferred] if preferred in steady else None
+        current_isr = isr_with_current_epoch(partition, image.brokers)
+        broker = image.brokers[preferred] if preferred in current_isr else None
         can_lead = broker is not None and not (
             broker.is_stopping or broker.is_full or broker.is_silent
         )
-        election = Election(preferred if can_lead else NO_LEADER, steady)
+        election = Election(preferred if can_lead else NO_LEADER, current_isr)
         code = KafkaErrorCode.PREFERRED_LEADER_NOT_AVAILABLE
         text = f"the preferred leader, broker {preferred}, is not available or not in sync"
     else:

@@ -18,7 +18,7 @@ from collections.abc import Iterable, Mapping
 from duolog_protocol.error_codes import KafkaErrorCode
 
 from . import znodes
-from .leader_election import Election, steady_members
+from .leader_election import Election, isr_with_current_epoch
 from .metadata_image import NO_LEADER, Assignment, MetadataImage
 from .planning import NO_STATE, ElectionRules, Refusal, StateChange, racks_of, state_change
 from .replica_placement import place_replicas
@@ -97,7 +97,7 @@ def completions(
         for number, partition in topic.partitions.items():
             if partition.adding_replicas or partition.removing_replicas:
                 final = Assignment(partition.assignment.target)
-                if {*final.replicas} <= {*steady_members(partition, image.brokers)}:
+                if {*final.replicas} <= {*isr_with_current_epoch(partition, image.brokers)}:
                     changes.append(_step(image, name, number, final, controller_epoch, defaults))
     return [each for each in changes if each is not None]
 
@@ -116,8 +116,8 @@ def _step(
     """
     before = image.topics[topic].partitions[number]
     partition = before.with_assignment(assignment)
-    steady = steady_members(partition, image.brokers)
-    isr = tuple([each for each in assignment.replicas if each in steady])
+    current_isr = isr_with_current_epoch(partition, image.brokers)
+    isr = tuple([each for each in assignment.replicas if each in current_isr])
     if isr:
         election = Election(partition.leader_id if partition.leader_id in isr else isr[0], isr)
     elif {*partition.isr, *dict(partition.eligible)} <= {*assignment.replicas}:

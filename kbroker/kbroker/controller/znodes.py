@@ -26,8 +26,8 @@ from .metadata_image import (
     THIS_EPOCH,
     Assignment,
     BrokerInfo,
-    Flawed,
-    FlawedLogs,
+    DefectReport,
+    DefectReports,
     LogEnd,
     LogEnds,
     PartitionImage,
@@ -158,7 +158,7 @@ def encode_broker(
     is_full: bool = False,
     log_ends: LogEnds | None = None,
     user: str | None = None,
-    flawed_logs: FlawedLogs | None = None,
+    defect_reports: DefectReports | None = None,
     is_ahead: bool = False,
     is_opening: bool = False,
     answers: bool = False,
@@ -202,9 +202,10 @@ def encode_broker(
     for (topic_id, number), (leader_epoch, end) in (log_ends or {}).items():
         rows = value.setdefault("log_ends", {}).setdefault(topic_id, [])
         rows.append((number, leader_epoch, *end))
-    if flawed_logs:
+    if defect_reports:
         value["flawed_logs"] = [
-            (*key, each.later_start, int(each.has_all_newest)) for key, each in flawed_logs.items()
+            (*key, each.later_start, int(each.has_all_newest))
+            for key, each in defect_reports.items()
         ]
     if is_ahead:
         value["ahead"] = True
@@ -252,8 +253,8 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
         value.get("disk_full") is True,
         _log_ends(path, _field(path, value, "log_ends", dict)) if "log_ends" in value else {},
         _field(path, value, "user", str) if "user" in value else None,
-        flawed_logs={
-            (topic_id, number): Flawed(start, bool(is_whole))
+        defect_reports={
+            (topic_id, number): DefectReport(start, bool(is_whole))
             for topic_id, number, start, is_whole in _partition_rows(path, value, "flawed_logs", 2)
         },
         is_ahead=value.get("ahead") is True,

@@ -52,7 +52,7 @@ from ..coordinator_common.timers import Clock, Timers
 from ..partitions.setting_types import INT32_MAX
 from .classic.arrivals import Arrivals
 from .classic.errors import join_error, sync_error
-from .classic.members import Client, JoinReply, SyncReply
+from .classic.members import ClientIdentity, JoinReply, SyncReply
 from .classic.membership import GroupState
 from .classic.subscriptions import CONSUMER_PROTOCOL_TYPE
 from .commits import Commit, prepare_commit
@@ -246,7 +246,7 @@ class PartitionCoordinator:
     def consumer_heartbeat(
         self,
         request: ConsumerGroupHeartbeatRequest,
-        client: Client,
+        client: ClientIdentity,
         reply: Callable[[ConsumerGroupHeartbeatResponse], None],
     ) -> None:
         """Serve a valid heartbeat of the consumer protocol. The first one creates the group."""
@@ -290,7 +290,7 @@ class PartitionCoordinator:
             )
         return group.kind
 
-    def join(self, request: JoinGroupRequest, client: Client, reply: JoinReply) -> None:
+    def join(self, request: JoinGroupRequest, client: ClientIdentity, reply: JoinReply) -> None:
         """Add a member to a group. The first member creates the group."""
         settings = self._around.settings
         group = self.groups.get(request.group_id)
@@ -312,7 +312,7 @@ class PartitionCoordinator:
             self._join(group or self._create(request.group_id), request, client, reply)
 
     def _join(
-        self, group: Group, request: JoinGroupRequest, client: Client, reply: JoinReply
+        self, group: Group, request: JoinGroupRequest, client: ClientIdentity, reply: JoinReply
     ) -> None:
         if group.kind is not None and group.is_empty:
             group.remove_kind()
@@ -591,7 +591,7 @@ class PartitionCoordinator:
             self.groups.pop(group.group_id).abandon()
 
 
-def _fits_into_records(request: JoinGroupRequest, client: Client) -> bool:
+def _fits_into_records(request: JoinGroupRequest, client: ClientIdentity) -> bool:
     if request.rebalance_timeout_ms > INT32_MAX:
         return False
     names = (

@@ -26,8 +26,8 @@ from duolog_protocol.broker.broker_messages import (
 from duolog_protocol.broker.cluster_messages import UpdateFeaturesRequest, UpdateFeaturesResponse
 from duolog_protocol.types import TopicPartition
 
-from ..controller.metadata_image import FlawedLogs, LogEnds, MetadataImage
-from ..controller.standing import Standing
+from ..controller.lifecycle import BrokerLifecycle
+from ..controller.metadata_image import DefectReports, LogEnds, MetadataImage
 
 OLDER_METADATA_ADVICE: Final = (
     "the data of zkserver is older than this directory. Start zkserver with its current data. If "
@@ -159,8 +159,8 @@ class DataPlane(Protocol):
         """
         ...
 
-    def on_standing(self, standing: Standing) -> None:
-        """Apply a new standing of the broker.
+    def on_lifecycle(self, lifecycle: BrokerLifecycle) -> None:
+        """Apply a new lifecycle of the broker.
 
         Detached, it keeps its roles: no ISR changes, and each record waits for all replicas in
         sync. Fenced, it refuses produce requests with a retriable error, and stops leading the
@@ -181,9 +181,9 @@ class FaultyReplicas(Protocol):
         ...
 
     def is_settled(self) -> bool:
-        """Return whether each replica is sound, and in sync in the present broker epoch."""
+        """Return whether each replica is healthy, and in sync in the present broker epoch."""
         ...
 
-    def log_reports(self) -> tuple[LogEnds, FlawedLogs]:
-        """Return the ends and the flaws of the logs that wait for an election."""
+    def log_reports(self) -> tuple[LogEnds, DefectReports]:
+        """Return the ends and the defects of the logs that wait for an election."""
         ...

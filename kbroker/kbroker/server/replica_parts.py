@@ -19,7 +19,7 @@ from duolog_runtime.logs import Logger
 from ..config import BrokerConfig
 from ..controller.metadata_image import MetadataImage
 from ..partitions.purgatory import Purgatory
-from .control.failovers import Failovers
+from .control.every_broker.failovers import Failovers
 from .control.wakeup import Wakeup
 from .logs.log_cleaner import LogCleaner
 from .logs.log_manager import LogManager

@@ -12,8 +12,8 @@ from duolog_cluster.launch import image_settings
 from duolog_protocol.errors import ConfigError
 from kbroker import __main__ as kbroker_command
 from kbroker.config import BrokerConfig, field_of, listener_security
-from kbroker.server.control.broker_settings import BrokerSettings
-from kbroker.server.control.zk_access import ZkAccess
+from kbroker.server.control.every_broker.broker_settings import BrokerSettings
+from kbroker.server.control.every_broker.zk_access import ZkAccess
 from kbroker.settings.jaas_users import PLAIN_MODULE
 from kbroker.settings.kafka_config import KafkaSettings, separate, unread_variables
 from kbroker.settings.kafka_settings import markdown, row_of

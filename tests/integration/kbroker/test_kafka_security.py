@@ -17,7 +17,7 @@ from duolog_protocol.broker.broker_messages import FETCH, FetchRequest
 from duolog_protocol.errors import ClusterAuthorizationFailedError, SaslAuthRequiredError
 from duolog_runtime.given import GivenSettings
 from kbroker.__main__ import serve
-from kbroker.server.network.gate import Gate
+from kbroker.server.network.security_state import SecurityState
 from kbroker.settings.jaas_users import PLAIN_MODULE
 from kbroker.settings.kafka_config import KafkaSettings
 from tests.harness.ports import free_ports
@@ -65,17 +65,21 @@ def events(method):
 )
 async def test_who_can_act_as_a_broker_and_the_warnings_of_the_start(given, brokers, warnings):
     log = Mock()
-    gate = Gate(KafkaSettings(given).load(["--data", "/unused"], {}), Mock(), Mock(), log)
-    gate.on_loaded()
-    (listener,) = gate.listeners.values()
-    assert "".join(user for user in "ak" if gate.lets_replicate(listener, user)) == brokers
+    security = SecurityState(
+        KafkaSettings(given).load(["--data", "/unused"], {}), Mock(), Mock(), log
+    )
+    security.on_loaded()
+    (listener,) = security.listeners.values()
+    assert "".join(user for user in "ak" if security.lets_replicate(listener, user)) == brokers
     assert events(log.warning) == warnings
     assert all(each.kwargs["advice"] for each in log.warning.call_args_list)
 
 
 async def test_a_login_for_another_mechanism_than_that_of_the_brokers_gets_its_remedy():
     log, given = Mock(), SASL | {JAAS: WITH_LOGIN[JAAS]}
-    Gate(KafkaSettings(given).load(["--data", "/unused"], {}), Mock(), Mock(), log).on_loaded()
+    SecurityState(
+        KafkaSettings(given).load(["--data", "/unused"], {}), Mock(), Mock(), log
+    ).on_loaded()
     assert "sasl.mechanism.inter.broker.protocol" in log.warning.call_args.kwargs["advice"]
 
 

@@ -34,7 +34,7 @@ from kbroker.partitions.topic_config import TopicConfig
 from kbroker.server.logs.log_cleaner import LogCleaner
 from kbroker.server.logs.log_manager import FAILED_SYNC_FILE
 from kbroker.server.replication.replica_manager import ReplicaManager
-from tests.harness import standings
+from tests.harness import lifecycles
 from tests.harness.log_managers import log_manager
 from tests.sim.violation import Violation
 
@@ -179,12 +179,12 @@ class BrokerLives(ABC):
             self.logs.open_directory()
             if "journal_replayed" in self.log.events:
                 self.mark("journal replayed")
-            self.replicas.identify(BROKER_ID)
+            self.replicas.roles.identify(BROKER_ID)
             for topic in self.topics.values():
                 topic.leader_epoch, topic.leader_id = self.epoch, BROKER_ID
             self.begin_change()
             await self.finish_change()
-            self.replicas.on_standing(standings.serving(self.epoch))
+            self.replicas.roles.on_lifecycle(lifecycles.serving(self.epoch))
         except (StorageError, OSError) as error:
             self.mark("start failed")  # the process ends because of a full disk or a failed sync
             self.on_halt(StorageError(str(error)))
@@ -284,7 +284,7 @@ class BrokerLives(ABC):
     def begin_change(self) -> None:
         """Pass the current metadata to the broker, which needs its disk to apply it."""
         assert self.change is None
-        self.change = asyncio.ensure_future(self.replicas.apply_image(self.image()))
+        self.change = asyncio.ensure_future(self.replicas.roles.apply_image(self.image()))
 
     async def finish_change(self) -> None:
         """Run the disk thread until the broker has applied the metadata.

@@ -53,7 +53,7 @@ from kbroker.server.apis.data_apis import DataApis
 from kbroker.server.replication.replica import Replica
 from kbroker.server.replication.replica_fetcher import FetchLimits, ReplicaFetcher
 from kbroker.server.replication.replica_manager import ReplicaManager
-from tests.harness import standings
+from tests.harness import lifecycles
 from tests.harness.log_managers import log_manager
 from tests.sim.violation import Violation
 
@@ -160,7 +160,7 @@ class Machine:
         )
         self.is_running = True
         self.logs.open_directory()
-        self.replicas.identify(self.broker_id)
+        self.replicas.roles.identify(self.broker_id)
 
     def _halt(self, error: Exception) -> None:
         raise Violation(f"broker {self.broker_id} stopped: {error}")
@@ -284,7 +284,7 @@ class ReplicasWorld:
         self.registered[machine.broker_id] = BrokerInfo(
             machine.broker_id, "", 0, None, self.zxid, crash_epoch=machine.crash_epoch
         )
-        machine.replicas.on_standing(standings.serving(self.zxid))
+        machine.replicas.roles.on_lifecycle(lifecycles.serving(self.zxid))
 
     def _write(self, change: StateChange) -> None:
         assert change.expected_epoch == self.state.partition_epoch, (change, self.state)
@@ -326,7 +326,7 @@ class ReplicasWorld:
 
     async def _publish(self, machine: Machine) -> None:
         """Let a broker apply the newest metadata."""
-        applying = asyncio.ensure_future(machine.replicas.apply_image(self.image))
+        applying = asyncio.ensure_future(machine.replicas.roles.apply_image(self.image))
         try:
             while not applying.done():
                 machine.work.run_pending()
@@ -511,7 +511,7 @@ class ReplicasWorld:
         machine.purgatory.expire(machine.clock.now_ms())
         machine.replicas.isrs.shrink_all()
         if machine.broker_id not in self.registered:
-            machine.replicas.on_standing(standings.fenced("the session expired"))
+            machine.replicas.roles.on_lifecycle(lifecycles.fenced("the session expired"))
             self._register(machine)
 
     def _produce(self, machine: Machine) -> None:

@@ -26,7 +26,7 @@ from duolog_runtime.steps import run_now
 from kbroker.config import BrokerConfig
 from kbroker.controller.metadata_image import Order
 from kbroker.server.apis.partition_logs import PartitionLogs
-from kbroker.server.control.broker_settings import BrokerSettings
+from kbroker.server.control.every_broker.broker_settings import BrokerSettings
 from kbroker.storage.log import Log
 from kbroker.storage.truncation import truncate
 from tests.sim.violation import Violation
@@ -171,9 +171,9 @@ class BrokerWorld(BrokerLives):
                     deleted = run_now(truncate(log, offset))
                 except StorageError as error:
                     ledger.power_was_cut = True  # the end of the log may be lost, or not
-                    self.logs.halt(error)  # as the fetcher does
+                    self.logs.failures.halt(error)  # as the fetcher does
                     return
-                self.logs.retire(log, deleted)
+                self.logs.deletions.retire(log, deleted)
                 ledger.acknowledged_end = acknowledged_end
                 ledger.cut(log.log_end_offset)
                 if log.log_start_offset == log.log_end_offset:
@@ -293,8 +293,8 @@ class BrokerWorld(BrokerLives):
         self.logs.checkpoint(self.replicas.high_watermarks())
 
     def _tidy(self) -> None:
-        self.logs.apply_retention(self.replicas.high_watermarks())
-        self.logs.unlink_deleted()
+        self.logs.deletions.apply_retention(self.replicas.high_watermarks())
+        self.logs.deletions.unlink_due()
 
     def _note_retention(self, ledger: Ledger, log: Log) -> None:
         if "retention.bytes" in self.settings and log.is_busy:
@@ -309,7 +309,7 @@ class BrokerWorld(BrokerLives):
                 except DiskFullError:
                     continue
                 except StorageError as error:
-                    self.logs.halt(error)  # as after a roll by an append or by retention
+                    self.logs.failures.halt(error)  # as after a roll by an append or by retention
                     return
         self.cleaner.start()
 

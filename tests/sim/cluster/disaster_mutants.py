@@ -45,7 +45,7 @@ MUTANTS: Final[dict[str, Mutant]] = by_name(
                 "if len(joined) == 1 and not ahead:",
                 "if len(unproven) == 1 and joined.keys() <= brokers.keys():",
             ),
-            Edit(ReplicaRoles, "_flaws_of", "if self._logs.is_ahead and", "if False and"),
+            Edit(ReplicaRoles, "_defects_of", "if self._logs.is_ahead and", "if False and"),
             Edit(
                 ReplicaFetcher, "_keep", "if replica.metadata.unproven_epoch > epoch:", "if False:"
             ),

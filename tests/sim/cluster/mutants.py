@@ -10,11 +10,11 @@ from kbroker.controller.metadata_image import BrokerInfo
 from kbroker.partitions.partition import Partition
 from kbroker.partitions.replica_health import Health
 from kbroker.server import running_broker
-from kbroker.server.control import znode_writer
-from kbroker.server.control.directory_marks import DirectoryMarks
-from kbroker.server.control.isr_writer import IsrWriter
+from kbroker.server.control.active_controller import znode_writer
+from kbroker.server.control.active_controller.znode_writer import ZnodeWriter
+from kbroker.server.control.every_broker.directory_generations import DirectoryMarks
+from kbroker.server.control.every_broker.isr_writer import IsrWriter
 from kbroker.server.control.topic_changes import TopicChanges
-from kbroker.server.control.znode_writer import ZnodeWriter
 from kbroker.server.logs.log_manager import LogManager
 from kbroker.server.replication import replica, replica_fetcher
 from kbroker.server.replication.follower_fetches import FollowerFetches
@@ -196,13 +196,13 @@ _mutant(
     "restarted_leader_continues",
     "A restarted broker obeys a state that was meant for its previous process (KAFKA-7235).",
     scenarios.leader_restarts_unnoticed,
-    Edit(ReplicaRoles, "_awaits_election", "not is_steady", "False"),
+    Edit(ReplicaRoles, "_awaits_election", "not has_current_epoch", "False"),
 )
 _mutant(
     "isr_without_broker_epochs",
     "A member of the ISR counts as in sync although it has restarted (KIP-903).",
     scenarios.joining_follower_loses_tail,
-    Edit(leader_election, "steady_members", "brokers[each].epoch == joined[each]", "True"),
+    Edit(leader_election, "isr_with_current_epoch", "brokers[each].epoch == joined[each]", "True"),
 )
 _mutant(
     "isr_write_without_version",
@@ -234,9 +234,9 @@ _mutant(
     scenarios.leader_loses_zkserver,
     Edit(
         ReplicaRoles,
-        "on_standing",
-        "known, self._table.standing =",
-        "if standing.refusal: return\n    known, self._table.standing =",
+        "on_lifecycle",
+        "known, self._table.lifecycle =",
+        "if lifecycle.refusal: return\n    known, self._table.lifecycle =",
     ),
 )
 _mutant(
@@ -294,8 +294,8 @@ _mutant(
     Edit(
         reassignment,
         "_step",
-        "for each in assignment.replicas if each in steady",
-        "for each in steady",
+        "for each in assignment.replicas if each in current_isr",
+        "for each in current_isr",
     ),
 )
 
@@ -346,6 +346,9 @@ _mutant(
     "Without zkserver, a leader acknowledges `acks=1` before its followers have the record.",
     disk_scenarios.zkservers_are_away,
     Edit(
-        ReplicaManager, "acknowledgement", "if self.table.standing.stage is _DETACHED:", "if False:"
+        ReplicaManager,
+        "acknowledgement",
+        "if self.table.lifecycle.stage is _SESSION_LOST:",
+        "if False:",
     ),
 )

@@ -189,7 +189,7 @@ class GroupWorld(BrokerLives):
         )
         addresses = Addresses()
         self.handlers = GroupApis(self.groups, control, addresses).handlers
-        self.replicas.listen(CONSUMER_OFFSETS, self.groups)
+        self.replicas.roles.listen(CONSUMER_OFFSETS, self.groups)
         self.running = asyncio.ensure_future(self.groups.run())
 
     def _image_for_clients(self) -> MetadataImage:
@@ -325,7 +325,7 @@ class GroupWorld(BrokerLives):
                 except DiskFullError:
                     self.mark("disk full")
                 except StorageError as error:
-                    self.logs.halt(error)  # as after a roll by an append or by retention
+                    self.logs.failures.halt(error)  # as after a roll by an append or by retention
                     return
         self.cleaner.start()
 

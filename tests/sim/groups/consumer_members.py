@@ -13,7 +13,7 @@ from duolog_protocol.broker import consumer_group_messages as cm
 from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.types import TopicPartition
-from kbroker.groups.classic.members import Client
+from kbroker.groups.classic.members import ClientIdentity
 from kbroker.groups.consumers.member import Partition, by_topic
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 GROUP: Final = "g"
 SESSION_MS: Final = 10_000
 REBALANCE_MS: Final = 15_000
-CLIENT: Final = Client("c", "/10.0.0.1")
+CLIENT: Final = ClientIdentity("c", "/10.0.0.1")
 
 
 class Process:

@@ -21,7 +21,7 @@ from duolog.core import group_membership as core
 from duolog.core.backoff import Backoff
 from duolog.core.group_membership import GroupMembership, GroupSettings, Phase
 from duolog_protocol.broker import group_messages as gm
-from kbroker.groups.classic.members import Client
+from kbroker.groups.classic.members import ClientIdentity
 from tests.unit.kbroker.groups_support import Groups
 
 SEEDS = 12
@@ -201,7 +201,7 @@ class Member:
         coordinator = world.groups.coordinator
         match request:
             case gm.JoinGroupRequest():
-                coordinator.join(request, Client("c", "/127.0.0.1"), answer)
+                coordinator.join(request, ClientIdentity("c", "/127.0.0.1"), answer)
                 # the client does not wait forever
                 world.later(25_000, lambda: answer(None))
             case gm.SyncGroupRequest():

@@ -25,7 +25,7 @@ from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
 from kbroker.controller.metadata_image import EMPTY_IMAGE, MetadataImage
 from kbroker.coordinator_common.timers import Timers
-from kbroker.groups.classic.members import Client
+from kbroker.groups.classic.members import ClientIdentity
 from kbroker.groups.coordinator import PartitionCoordinator
 from kbroker.groups.replay import Replay
 from kbroker.groups.settings import GroupSettings
@@ -153,7 +153,7 @@ class Groups:
             can_skip_assignment,
         )
         reply = Reply[JoinGroupResponse]()
-        self.coordinator.join(request, Client(client_id, "/127.0.0.1"), reply)
+        self.coordinator.join(request, ClientIdentity(client_id, "/127.0.0.1"), reply)
         self.settle()
         return reply
 

@@ -22,7 +22,7 @@ from duolog_protocol.broker.group_messages import (
     SyncGroupRequest,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
-from kbroker.groups.classic.members import Client
+from kbroker.groups.classic.members import ClientIdentity
 from kbroker.groups.coordinator import PartitionCoordinator
 
 from ..faults.group_faults import evict
@@ -30,7 +30,7 @@ from ..member import CHAOS_CLIENT_ID
 from ..observation.members import GroupMember, partitions_of
 from .stage import Stage
 
-_CLIENT: Final = Client(f"0-{CHAOS_CLIENT_ID}", "/127.0.0.1")
+_CLIENT: Final = ClientIdentity(f"0-{CHAOS_CLIENT_ID}", "/127.0.0.1")
 """Assignors sort members by their ids, so this one also gets a single partition."""
 _ASSIGNORS: Final = ("range", "roundrobin", "RoundRobinAssigner", "cooperative-sticky")
 """Those that need no data of their own in a subscription."""

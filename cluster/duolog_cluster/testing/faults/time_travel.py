@@ -139,7 +139,7 @@ class TimeTravel:
                 if key.topic in topics and (name := (topics[key.topic].topic_id, key[1])) in ends
             }
             with clock.ahead(self._total_ms - before_ms):
-                logs.apply_retention(limits)
+                logs.deletions.apply_retention(limits)
         for key in list(logs.logs):
             if not key.topic.startswith("__"):
                 await _until(is_idle)

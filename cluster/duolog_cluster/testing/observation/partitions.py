@@ -8,7 +8,7 @@ from functools import partial
 
 from duolog import Admin, TopicPartition
 from duolog_protocol.errors import Error
-from kbroker.controller.leader_election import steady_members
+from kbroker.controller.leader_election import isr_with_current_epoch
 from kbroker.controller.metadata_image import MetadataImage, PartitionImage
 
 from ..member import POLL_SECONDS, SERVE_SECONDS, Member, find_member, serving
@@ -110,7 +110,7 @@ class Partitions:
             for broker_id, each in serving(self._brokers).items()
             if (own := each.control.image.brokers.get(broker_id)) is not None
         }
-        return steady_members(state, registrations)
+        return isr_with_current_epoch(state, registrations)
 
     async def _until(
         self,

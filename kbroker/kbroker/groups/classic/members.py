@@ -24,7 +24,7 @@ SyncReply = Callable[[SyncGroupResponse], None]
 Protocols = tuple[JoinGroupProtocol, ...]
 
 
-class Client(NamedTuple):
+class ClientIdentity(NamedTuple):
     """The program behind a request."""
 
     client_id: str
@@ -53,7 +53,7 @@ class Member:
         self,
         member_id: str,
         group_instance_id: str | None,
-        client: Client,
+        client: ClientIdentity,
         protocols: Protocols,
         *,
         rebalance_timeout_ms: int,

@@ -42,7 +42,7 @@ from ..offsets_topic_records import GroupKey, GroupValue, StoredMember
 from ..surroundings import Surroundings
 from .errors import join_error, sync_error
 from .initial_delay import InitialDelay
-from .members import Client, JoinReply, Member, Members, SyncReply
+from .members import ClientIdentity, JoinReply, Member, Members, SyncReply
 from .subscriptions import CONSUMER_PROTOCOL_TYPE, subscribed_topics
 
 NEW_MEMBER_JOIN_TIMEOUT_MS: Final = 5 * 60_000
@@ -112,7 +112,7 @@ class Membership:
 
     # ---- join ----------------------------------------------------------------------------------
 
-    def join(self, request: JoinGroupRequest, client: Client, reply: JoinReply) -> None:
+    def join(self, request: JoinGroupRequest, client: ClientIdentity, reply: JoinReply) -> None:
         """Add a member to the next generation. The reply follows when that begins."""
         member_id = request.member_id
         if not self._has_room_for(member_id):
@@ -148,7 +148,9 @@ class Membership:
             return bool(protocol_type and protocols)
         return self.protocol_type == protocol_type and self.members.is_any_common(protocols)
 
-    def _join_as_new(self, request: JoinGroupRequest, client: Client, reply: JoinReply) -> None:
+    def _join_as_new(
+        self, request: JoinGroupRequest, client: ClientIdentity, reply: JoinReply
+    ) -> None:
         instance_id = request.group_instance_id
         new_id = f"{client.client_id if instance_id is None else instance_id}-"
         new_id += self._around.new_uuid()
@@ -166,7 +168,7 @@ class Membership:
             self._add(new_id, request, client, reply)
 
     def _add(
-        self, member_id: str, request: JoinGroupRequest, client: Client, reply: JoinReply
+        self, member_id: str, request: JoinGroupRequest, client: ClientIdentity, reply: JoinReply
     ) -> None:
         member = Member(
             member_id,
@@ -645,7 +647,7 @@ class Membership:
             member = Member(
                 stored.member_id,
                 stored.group_instance_id,
-                Client(stored.client_id, stored.client_host),
+                ClientIdentity(stored.client_id, stored.client_host),
                 (JoinGroupProtocol(value.protocol_name or "", stored.subscription),),
                 rebalance_timeout_ms=stored.rebalance_timeout_ms,
                 session_timeout_ms=stored.session_timeout_ms,

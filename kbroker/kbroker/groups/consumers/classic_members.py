@@ -19,7 +19,7 @@ from duolog_protocol.errors import BrokerError, DecodeError
 from duolog_protocol.types import TopicPartition
 
 from ..classic.errors import join_error, sync_error
-from ..classic.members import Client, JoinReply, SyncReply
+from ..classic.members import ClientIdentity, JoinReply, SyncReply
 from ..classic.subscriptions import CONSUMER_PROTOCOL_TYPE
 from .group import ConsumerGroup
 from .heartbeats import MAX_SUBSCRIPTION_BYTES, admit, check_room, find_member
@@ -35,7 +35,9 @@ class ClassicMembers:
     def __init__(self, group: ConsumerGroup) -> None:
         self._group = group
 
-    def join(self, request: messages.JoinGroupRequest, client: Client, reply: JoinReply) -> None:
+    def join(
+        self, request: messages.JoinGroupRequest, client: ClientIdentity, reply: JoinReply
+    ) -> None:
         """Add a member, or move it towards its target. No other member takes part."""
         group, instance_id = self._group, request.group_instance_id
         member_id = request.member_id or group.around.new_uuid()

@@ -22,7 +22,7 @@ from duolog_protocol.errors import BrokerError
 
 from ...coordinator_common.patterns import Pattern
 from ...coordinator_common.record_fields import MAX_STRING_BYTES
-from ..classic.members import Client
+from ..classic.members import ClientIdentity
 from ..settings import GroupSettings
 from .group import ConsumerGroup
 from .member import Consumer, MemberState, Partition, Profile, by_topic
@@ -73,7 +73,7 @@ def _request_problem(request: ConsumerGroupHeartbeatRequest) -> str | None:
 
 
 def heartbeat(
-    group: ConsumerGroup, request: ConsumerGroupHeartbeatRequest, client: Client
+    group: ConsumerGroup, request: ConsumerGroupHeartbeatRequest, client: ClientIdentity
 ) -> ConsumerGroupHeartbeatResponse:
     """Decide on a valid request. Raises BrokerError, and then changes nothing."""
     epoch, member_id = request.member_epoch, request.member_id
@@ -167,7 +167,9 @@ def _check_epoch(member: Consumer, epoch: int, owned: set[Partition] | None) -> 
         )
 
 
-def _updated(old: Profile, request: ConsumerGroupHeartbeatRequest, client: Client) -> Profile:
+def _updated(
+    old: Profile, request: ConsumerGroupHeartbeatRequest, client: ClientIdentity
+) -> Profile:
     names, regex = request.subscribed_topic_names, request.subscribed_topic_regex
     timeout_ms = request.rebalance_timeout_ms
     return Profile(

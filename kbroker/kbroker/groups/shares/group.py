@@ -32,7 +32,7 @@ from duolog_protocol.errors import BrokerError, InvalidRequestError
 
 from ...coordinator_common.record_fields import MAX_STRING_BYTES
 from ...coordinator_common.timers import Timer
-from ..classic.members import Client
+from ..classic.members import ClientIdentity
 from ..group_store import GroupStore
 from ..offsets_topic_records import KindKey
 from ..surroundings import Surroundings
@@ -58,7 +58,7 @@ def partitions_of(rank: int, members_count: int, partitions_count: int) -> tuple
     return tuple(range(rank % partitions_count, partitions_count, members_count))
 
 
-def check_heartbeat(request: ShareGroupHeartbeatRequest, client: Client) -> None:
+def check_heartbeat(request: ShareGroupHeartbeatRequest, client: ClientIdentity) -> None:
     """Raise InvalidRequestError for a heartbeat that no group can accept."""
     group_id, member_id, epoch, rack_id, topics = request
     check_member(group_id, member_id)
@@ -148,7 +148,7 @@ class ShareGroup:
         yield KindKey(GROUP_KEY, self.group_id).encode()
 
     def heartbeat(
-        self, request: ShareGroupHeartbeatRequest, client: Client
+        self, request: ShareGroupHeartbeatRequest, client: ClientIdentity
     ) -> ShareGroupHeartbeatResponse:
         """Apply a heartbeat that `check_heartbeat` has accepted. Raises BrokerError."""
         _, member_id, epoch, rack_id, topics = request

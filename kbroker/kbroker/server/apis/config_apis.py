@@ -46,7 +46,12 @@ from ...controller.topic_names import name_problem
 from ...groups import group_config
 from ...partitions.setting_types import Rule, text_of
 from ...partitions.topic_config import RULES, documentation
-from ..control.broker_settings import DYNAMIC, BrokerSettings, documentation_of_all, type_of
+from ..control.every_broker.broker_settings import (
+    DYNAMIC,
+    BrokerSettings,
+    documentation_of_all,
+    type_of,
+)
 from ..control_plane import Administration, ControlPlane
 from ..network.addresses import Addresses
 from ..network.requests import Handler, RequestContext

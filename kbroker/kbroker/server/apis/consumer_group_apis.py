@@ -7,7 +7,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
 from duolog_protocol.kafka.conversions import GROUP_OPERATIONS
 
-from ...groups.classic.members import Client
+from ...groups.classic.members import ClientIdentity
 from ...groups.consumers.group import ConsumerGroup
 from ...groups.consumers.heartbeats import check_request, describe
 from ..coordinators.group_coordinator import GroupCoordinator
@@ -37,7 +37,7 @@ class ConsumerGroupApis:
         if isinstance(coordinator, KafkaErrorCode):
             context.answer(messages.ConsumerGroupHeartbeatResponse(int(coordinator), None))
         else:
-            client = Client(context.client_id, "/" + context.peer.rpartition(":")[0])
+            client = ClientIdentity(context.client_id, "/" + context.peer.rpartition(":")[0])
             coordinator.consumer_heartbeat(request, client, context.answer)
 
     def on_describe(

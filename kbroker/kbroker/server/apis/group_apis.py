@@ -67,10 +67,10 @@ from duolog_protocol.errors import BrokerError, InvalidRequestError
 
 from ...controller.metadata_image import NO_LEADER, TopicImage
 from ...groups.classic.errors import join_error, sync_error
-from ...groups.classic.members import Client
+from ...groups.classic.members import ClientIdentity
 from ...groups.consumers.group import ConsumerGroup
 from ...groups.repeated_commit import RepeatedCommit
-from ..control.failovers import Failovers
+from ..control.every_broker.failovers import Failovers
 from ..control_plane import ControlPlane
 from ..coordinators.coordinator_host import CoordinatorHost, CoordinatorTopic
 from ..coordinators.group_coordinator import GroupCoordinator
@@ -182,7 +182,7 @@ class GroupApis:
         if isinstance(coordinator, KafkaErrorCode):
             context.answer(join_error(coordinator, request.member_id))
             return
-        client = Client(context.client_id, "/" + context.peer.rpartition(":")[0])
+        client = ClientIdentity(context.client_id, "/" + context.peer.rpartition(":")[0])
         coordinator.join(request, client, _reply_while_connected(context))
 
     def on_sync_group(self, context: RequestContext, request: SyncGroupRequest) -> None:

@@ -29,7 +29,7 @@ from ...controller.topic_names import INTERNAL_TOPICS
 from ...storage.log import Log
 from ...storage.reserve import disk_bytes
 from ...storage.set_aside_rules import Position
-from ..control.broker_settings import BrokerSettings
+from ..control.every_broker.broker_settings import BrokerSettings
 from ..logs.log_manager import LogManager
 from ..replication.delayed import MAX_WAIT_MS
 from ..replication.replica_manager import ReplicaManager

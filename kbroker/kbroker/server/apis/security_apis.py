@@ -35,7 +35,7 @@ from ...access.acls import DENY, Acls, Pattern, binding_problem, filter_problem
 from ...access.quotas import KEYS, USER, checked_entity
 from ...access.rules import Rules
 from ...access.users import MAX_ITERATIONS, MIN_ITERATIONS, credential_of
-from ..control.access_store import AccessStore
+from ..control.every_broker.access_store import AccessStore
 from ..control.znode_reader import in_parallel
 from ..network.limited_log import one_line
 from ..network.requests import Handler, RequestContext

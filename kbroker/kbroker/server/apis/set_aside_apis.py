@@ -66,7 +66,7 @@ class SetAsideApis:
         name = self._known(request.name)
 
         def delete() -> None:
-            with self._logs.marking_failed_syncs():
+            with self._logs.failures.recording_failed_syncs():
                 self._set_aside.remove(name, Reason.OPERATOR)
 
         await self._on_disk(delete)

@@ -22,7 +22,7 @@ from duolog_protocol.errors import BrokerError, Error
 from duolog_runtime.steps import run_now
 
 from ...controller.metadata_image import MetadataImage
-from ...groups.classic.members import Client
+from ...groups.classic.members import ClientIdentity
 from ...groups.shares.group import ShareGroup, check_heartbeat
 from ...groups.shares.progress import NO_STATE
 from ..coordinators.group_coordinator import GroupCoordinator
@@ -120,7 +120,7 @@ class ShareGroupApis:
         self, context: RequestContext, request: share.ShareGroupHeartbeatRequest
     ) -> None:
         """Add, keep or remove a member. The first member creates the group."""
-        client = Client(context.client_id, "/" + context.peer.rpartition(":")[0])
+        client = ClientIdentity(context.client_id, "/" + context.peer.rpartition(":")[0])
         check_heartbeat(request, client)
         group = self._group(request.group_id, creates=request.member_epoch == share.FIRST_EPOCH)
         self._answer(context, group, group.heartbeat(request, client))

@@ -34,8 +34,8 @@ from ...controller.metadata_image import NO_LEADER, BrokerInfo, MetadataImage, T
 from ...controller.partition_pages import page_of
 from ...controller.topic_names import INTERNAL_TOPICS, name_problem
 from ...partitions.topic_config import TopicConfig, documentation
-from ..control.failovers import Failovers
-from ..control.topic_creation import TopicCreation
+from ..control.every_broker.failovers import Failovers
+from ..control.every_broker.topic_creation import TopicCreation
 from ..control_plane import ControlPlane
 from ..network.addresses import Addresses
 from ..network.requests import Handler, RequestContext

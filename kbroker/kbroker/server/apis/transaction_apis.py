@@ -84,7 +84,7 @@ class TransactionApis:
             level=lambda: replicas.image.features.transaction_version,
         )
         self.verifier = TransactionVerifier(replicas, self.coordinator, self._calls, clock)
-        replicas.listen(topic.name, self.coordinator)
+        replicas.roles.listen(topic.name, self.coordinator)
         self.handlers: dict[int, Handler] = {
             txn.ADD_PARTITIONS_TO_TXN.key: self.on_add_partitions,
             txn.ADD_OFFSETS_TO_TXN.key: self.on_add_offsets,

@@ -14,15 +14,15 @@ from ...controller.metadata_image import EMPTY_IMAGE, MetadataImage
 from ...controller.partition_changes import must_hand_over
 from ..control_plane import DataPlane
 from ..network.dialer import PLAIN_DIALER, Dialer
-from .broker_settings import BrokerSettings
-from .config_control import ConfigControl
+from .active_controller.feature_control import FeatureControl
+from .active_controller.partition_control import PartitionControl
+from .active_controller.topic_control import TopicControl
 from .controller_link import ControllerLink
-from .feature_control import FeatureControl
-from .partition_control import PartitionControl
-from .producer_blocks import ProducerBlocks
-from .registrar import Registrar
-from .topic_control import TopicControl
-from .topic_defaults import DynamicTopicDefaults
+from .every_broker.broker_settings import BrokerSettings
+from .every_broker.config_control import ConfigControl
+from .every_broker.producer_blocks import ProducerBlocks
+from .every_broker.registrar import Registrar
+from .every_broker.topic_defaults import DynamicTopicDefaults
 from .wakeup import Wakeup
 
 
@@ -129,7 +129,7 @@ class ClusterControl:
         Returns when this broker has left every ISR that has another member, and has executed its
         administrative requests. The caller sets a timeout. Raises the errors of `ZkClient`.
         """
-        if not self.link.standing.is_registered:
+        if not self.link.lifecycle.is_registered:
             return
         has_partitions = must_hand_over(self.image, self.broker_id)
         if len(self.image.brokers) > 1:

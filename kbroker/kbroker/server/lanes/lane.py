@@ -40,7 +40,7 @@ _BYTES: Final = [bytes([each]) for each in range(256)]
 
 
 WalkNow = Callable[[Sequence[ProducePartition]], list[ProducePartition] | None]
-"""See `ProduceGate.walk_now`."""
+"""See `ProduceValidator.walk_now`."""
 
 
 class LaneParts:

@@ -132,7 +132,7 @@ class ProduceLane(Lane):
         return batches
 
     def _walk(self, batches: list[_Batch]) -> None:
-        """Let the gate decompress and check the records, within its limit for one turn."""
+        """Let the validator decompress and check the records, within its limit for one turn."""
         walked = self._walk_now([each.as_partition(each.records) for each in batches])
         if walked is None:
             raise UnusualError

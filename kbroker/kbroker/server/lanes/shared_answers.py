@@ -81,7 +81,7 @@ class SharedAnswers:
         self._woken: dict[object, None] = {}
         self._with_records: list[Watched] | None = None
         """The partitions with kept records; None unless woken fetches are being answered."""
-        replicas.news.listen(self)
+        replicas.notifier.listen(self)
 
     def watched(self, topic: str, number: int) -> Watched:
         """Return a partition. Raises UnusualError if this broker has no replica of it."""
@@ -140,7 +140,7 @@ class SharedAnswers:
             for each in with_records:
                 each.forget_answers()
 
-    def on_news(self, keys: Collection[TopicPartition]) -> None:
+    def on_partitions_changed(self, keys: Collection[TopicPartition]) -> None:
         """Do nothing: consumers wait for the high watermark."""
 
     def on_dropped(self, key: TopicPartition) -> None:

@@ -40,12 +40,12 @@ class Failures:
     def halt(self, error: StorageError) -> None:
         """Stop the broker, because a log is no longer reliable."""
         if _is_io_error(error):
-            self._mark_failed_sync()
+            self._record_failed_sync()
         self._halt(error)
 
     def halt_for_good(self, error: StorageError) -> None:
         """Stop the broker after a failed sync. The file `sync-failed` prevents the next start."""
-        self._mark_failed_sync()
+        self._record_failed_sync()
         self._halt(error)
 
     def on_background_error(self, event: str, error: BaseException) -> None:
@@ -58,16 +58,16 @@ class Failures:
             self.halt_for_good(LogOfflineError(f"{self.directory}: {error}"))
 
     @contextmanager
-    def marking_failed_syncs(self) -> Iterator[None]:
+    def recording_failed_syncs(self) -> Iterator[None]:
         """Refuse the next start if an I/O error ends this work, and then the broker."""
         try:
             yield
         except (StorageError, OSError) as error:
             if _is_io_error(error):
-                self._mark_failed_sync()
+                self._record_failed_sync()
             raise
 
-    def _mark_failed_sync(self) -> None:
+    def _record_failed_sync(self) -> None:
         """Create a file that prevents a start of the broker before the machine is rebooted.
 
         After a failed sync, the page cache can contain data that is not on the disk. The file

@@ -110,7 +110,7 @@ class LogCleaner:
                 found.plan, memory_bytes=self.memory_bytes, wall_ms=self._clock.wall_ms()
             )
         except StorageError as error:
-            self._logs.halt(error)
+            self._logs.failures.halt(error)
             return
         except Exception as error:
             self._exclude(found.key, found.log, error)
@@ -166,7 +166,7 @@ class LogCleaner:
             replaced = run.log.take_slice(run.compaction, result)
         except Exception as unexpected:
             replaced, error = run.log.stop_compaction(), unexpected
-        self._logs.retire(run.log, replaced)
+        self._logs.deletions.retire(run.log, replaced)
         if error is not None:
             self._on_failed(run, error)
         elif result is None:
@@ -200,7 +200,7 @@ class LogCleaner:
             if error is None:
                 self.start()
             elif not isinstance(error, DiskClosedError):
-                self._logs.on_background_error("checkpoint_failed", error)
+                self._logs.failures.on_background_error("checkpoint_failed", error)
 
         if not self._is_closed:
             self._worker.submit(self._logs.write_cleaned_offsets, written)
@@ -215,7 +215,7 @@ class LogCleaner:
         if _lacks_room(error):
             self._log.warning("compaction_postponed", partition=run.key, error=str(error))
         elif isinstance(error, OSError):
-            self._logs.halt_for_good(
+            self._logs.failures.halt_for_good(
                 LogOfflineError(f"{run.log.directory}: compaction failed: {error}")
             )
         else:

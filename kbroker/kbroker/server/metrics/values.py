@@ -118,16 +118,20 @@ def _broker(broker: BrokerView) -> Iterator[Row]:
 
 
 def _access(broker: BrokerView) -> Iterator[Row]:
-    assert broker.connections.gate is not None
-    gate = broker.connections.gate
-    counts, acls, prefix = gate.counts, gate.rules.acls, "kafka_server_socket_server_metrics"
+    assert broker.connections.security is not None
+    security = broker.connections.security
+    counts, acls, prefix = (
+        security.counts,
+        security.rules.acls,
+        "kafka_server_socket_server_metrics",
+    )
     for outcome in ("successful", "failed"):
         for kind in ("authentication", "reauthentication"):
             name = f"{outcome}_{kind}"
             yield counter(f"{prefix}_{name}_total", f"{outcome.title()} {kind}s", counts[name])
     text = "Connections closed because their SASL session had expired"
     yield counter("sessions_expired_total", text, counts["expired"])
-    yield gauge("unauthenticated_connections", "Unfinished logins", gate.unfinished_count)
+    yield gauge("unauthenticated_connections", "Unfinished logins", security.unfinished_count)
     yield gauge("acl_count", "ACLs in force", 0 if acls is None else acls.count)
     yield counter("access_denied_total", "Denied operations", counts["denied"])
     yield counter("throttled_total", "Pauses of connections by quotas", counts["throttled"])
@@ -197,7 +201,7 @@ def _error_name(code: int) -> str:
 
 
 def _disk(broker: BrokerView) -> Iterator[Row]:
-    syncs, cleaner = broker.logs.sync_durations, broker.cleaner
+    syncs, cleaner = broker.logs.syncs.durations, broker.cleaner
     name = "kafka_log_logflushstats_logflushrateandtimems"
     recent = syncs.recent(time.monotonic_ns() // 1_000_000)
     text = "Estimated duration of a sync, in ms, in the last 5 to 10 minutes"

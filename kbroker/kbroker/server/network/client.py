@@ -4,7 +4,7 @@ A Kafka client gets its responses in the order of its requests. Its next request
 previous one is answered, as in Kafka. Only produce requests overlap, so that one disk sync can
 acknowledge several of them.
 
-A request takes a lane (`lanes`) or the general way, through codec and guard. The build
+A request takes a lane (`lanes`) or the general way, through codec and authorizer. The build
 compiles this module.
 """
 
@@ -29,9 +29,9 @@ if TYPE_CHECKING:
     from duolog_runtime.connection import ServerLink
 
     from ..counters import ApiCounters
+    from .authorizer import ConnectionAuthorizer
     from .client_codecs import Call, ClientCodec, Encoder
     from .connections import Connections
-    from .guard import Guard
     from .limits import Limits
     from .polling import Polling
     from .requests import Attachment
@@ -61,7 +61,7 @@ class Client:
         """None until the first bytes identify the protocol of the client."""
         self.replies: Replies | None = None
         """Keeps the order of responses; None if the protocol does not require an order."""
-        self.guard: Guard | None = None
+        self.authorizer: ConnectionAuthorizer | None = None
         self.lanes: Lanes | None = None
         self.requests_count = 0
         self.lane_count = 0
@@ -169,7 +169,7 @@ class Client:
     def _may_start(self, codec: ClientCodec, frame: Any, limit: int) -> bool:
         if self.replies is not None and self.waits_for_registration:
             return False
-        if self.guard is not None and self.guard.is_held:
+        if self.authorizer is not None and self.authorizer.is_held:
             return False
         if not self.in_flight:
             return True
@@ -182,21 +182,21 @@ class Client:
 
     def _takes_lane(self, frame: Any) -> bool:
         lanes = self.lanes
-        if lanes is None or (self.guard is not None and not self.guard.allows_lanes):
+        if lanes is None or (self.authorizer is not None and not self.authorizer.allows_lanes):
             return False
         is_served = lanes.serve(self, frame)
         self.lane_count += is_served
         return is_served
 
     def _take_general_way(self, codec: ClientCodec, frame: Any) -> None:
-        owner, guard = self.owner, self.guard
-        call = codec.read(frame) if guard is None else guard.read(codec, frame)
+        owner, authorizer = self.owner, self.authorizer
+        call = codec.read(frame) if authorizer is None else authorizer.read(codec, frame)
         if isinstance(call, list):
             self._answer_at_once(call)
             return
         if not self._has_sent_request:
             self._has_sent_request = True
-            if guard is None:
+            if authorizer is None:
                 self.link.endpoint.raise_limit(owner.limits.max_frame_bytes)
         if self.replies is not None and call.key == _METADATA and owner.is_outdated():
             self.link.close()  # only then do Kafka's clients ask another broker
@@ -205,11 +205,11 @@ class Client:
         try:
             handler = owner.handlers[call.key]
             if owner.intercept is not None:
-                waiting = owner.run_intercepted(guard, handler, request)
-            elif guard is None:
+                waiting = owner.run_intercepted(authorizer, handler, request)
+            elif authorizer is None:
                 waiting = handler(request, call.message)
             else:
-                waiting = guard.run(handler, request)
+                waiting = authorizer.run(handler, request)
         except Exception as error:
             owner.fail(request, error)
             return

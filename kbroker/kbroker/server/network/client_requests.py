@@ -95,7 +95,7 @@ class Request:
         self.principal = "User:ANONYMOUS"
         """Identity of the client, such as User:alice, for logs."""
         self.is_changed = False
-        """Whether the guard has kept a part of the request from its handler."""
+        """Whether the authorizer has kept a part of the request from its handler."""
 
     @property
     def link(self) -> ServerLink:

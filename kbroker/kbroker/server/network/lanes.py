@@ -1,6 +1,6 @@
 """The interface between a connection and its lanes, which are short ways for repeated requests.
 
-A lane serves one API on one connection. It opens when a request has passed codec and guard
+A lane serves one API on one connection. It opens when a request has passed codec and authorizer
 unchanged. Later requests with the same version, client and topics are then known to be permitted.
 A lane decodes them and encodes their successful responses, faster than the codec.
 

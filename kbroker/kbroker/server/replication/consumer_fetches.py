@@ -102,7 +102,7 @@ class _Subscription:
         self.due.pop(position, None)
         self.answers.pop(position, None)
 
-    def rest(self, position: FetchPartition, answer: FetchPartitionResponse) -> None:
+    def set_idle(self, position: FetchPartition, answer: FetchPartitionResponse) -> None:
         """Make a position idle: it has this answer until its partition changes."""
         del self.due[position]
         self.answers[position] = answer
@@ -180,7 +180,7 @@ class _ConsumerFetch(DelayedFetch):
 
     def _on_idle(self, position: FetchPartition, read: Read) -> bool:
         answer = self._rested[position] = partition_response(position, read, ())
-        self._subscription.rest(position, answer)
+        self._subscription.set_idle(position, answer)
         return True
 
     def _send(
@@ -232,7 +232,7 @@ class ConsumerFetches:
         self._cold_reads = cold_reads
         self._woken: dict[_Subscription, None] = {}
         self._last_id = 0
-        replicas.news.listen(self)
+        replicas.notifier.listen(self)
 
     def begin(self, request: FetchRequest, context: RequestContext) -> DelayedFetch:
         """Return the operation that answers a fetch. Raises BrokerError for a wrong session."""
@@ -296,7 +296,7 @@ class ConsumerFetches:
         for subscription in woken:
             self.purgatory.on_changed(subscription)
 
-    def on_news(self, keys: Collection[TopicPartition]) -> None:
+    def on_partitions_changed(self, keys: Collection[TopicPartition]) -> None:
         """Do nothing: consumers wait for the high watermark."""
 
     def on_dropped(self, key: TopicPartition) -> None:

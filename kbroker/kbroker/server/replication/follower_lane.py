@@ -66,7 +66,7 @@ def _listed(value: object, low: int, high: int) -> tuple[Any, ...]:
 
 
 class FollowerLane(Lanes):
-    """The leader's end, for a follower whose fetch has passed the guard. It is also an encoder."""
+    """The leader's end, for a follower whose fetch was authorized. It is also an encoder."""
 
     def __init__(self, codec: NativeCodec) -> None:
         self._codec = codec

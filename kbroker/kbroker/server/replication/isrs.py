@@ -10,7 +10,7 @@ from collections.abc import Callable
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
 
-from ...controller.standing import Stage
+from ...controller.lifecycle import BrokerStage
 from ...partitions.partition import IsrChange
 from ...partitions.purgatory import Purgatory
 from .replica import Replica
@@ -97,7 +97,7 @@ class Isrs:
         return {each.broker_id: each.epoch for each in self._table.image.brokers.values()}
 
     def _change(self, replica: Replica, change: IsrChange | None) -> None:
-        is_registered = self._table.standing.stage is Stage.SERVING
+        is_registered = self._table.lifecycle.stage is BrokerStage.SERVING
         if change is not None and self._write is not None and is_registered:
             replica.state.begin_change(change)
             self._write(replica, change)

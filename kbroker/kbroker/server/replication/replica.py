@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container
 from enum import Enum
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.batches.batch_headers import (
     HEADER_BYTES,
@@ -59,8 +59,6 @@ _NONE_ABORTED: Final[tuple[AbortedTransaction, ...]] = ()
 _stamp: Final = Struct(">qii").pack_into
 """Writes base offset, length and leader epoch of a batch."""
 _batch_length: Final = Struct(">8xi").unpack_from
-_new: Final = tuple.__new__
-"""Creates a named tuple directly, which takes half the time of a call of its class."""
 
 
 class Origin(Enum):
@@ -111,25 +109,59 @@ class Appended:
         self.record_errors: tuple[RecordError, ...] = ()
 
 
-class Read(NamedTuple):
+class Read:
     """The result for one partition of a fetch request."""
 
-    error_code: int
-    high_watermark: int
-    log_start_offset: int
-    slice: LogSlice | None
-    leader: LeaderAndEpoch
-    diverging: EpochEndOffset | None = None
-    """Set if the log of the follower that reads differs from the leader's."""
-    replica: Replica | None = None
-    """The partition whose counters include the records once a consumer gets them."""
-    last_stable_offset: int | None = None
-    """None if it was not determined; the response then has the high watermark."""
-    aborted: tuple[AbortedTransaction, ...] = ()
-    preferred_replica: int = -1
-    """The follower from which the consumer should read instead."""
-    has_more: bool = False
-    """Whether a consumer could read further records."""
+    __slots__ = (
+        "aborted",
+        "diverging",
+        "error_code",
+        "has_more",
+        "high_watermark",
+        "last_stable_offset",
+        "leader",
+        "log_start_offset",
+        "preferred_replica",
+        "replica",
+        "slice",
+    )
+
+    def __init__(
+        self,
+        *,
+        high_watermark: int,
+        log_start_offset: int,
+        leader: LeaderAndEpoch,
+        error_code: int = 0,
+        slice: LogSlice | None = None,
+        diverging: EpochEndOffset | None = None,
+        replica: Replica | None = None,
+        last_stable_offset: int | None = None,
+        aborted: tuple[AbortedTransaction, ...] = _NONE_ABORTED,
+        preferred_replica: int = -1,
+        has_more: bool = False,
+    ) -> None:
+        self.high_watermark = high_watermark
+        self.log_start_offset = log_start_offset
+        self.leader = leader
+        self.error_code = error_code
+        self.slice = slice
+        self.diverging = diverging
+        """Set if the log of the follower that reads differs from the leader's."""
+        self.replica = replica
+        """The partition whose counters include the records once a consumer gets them."""
+        self.last_stable_offset = last_stable_offset
+        """None if it was not determined; the response then has the high watermark."""
+        self.aborted = aborted
+        self.preferred_replica = preferred_replica
+        """The follower from which the consumer should read instead."""
+        self.has_more = has_more
+        """Whether a consumer could read further records."""
+
+    def fail(self, error_code: int) -> None:
+        """Replace the records with an error."""
+        self.error_code = error_code
+        self.slice = None
 
     @property
     def needs_answer(self) -> bool:
@@ -165,7 +197,7 @@ def count_as_sent(read: Read) -> None:
 
 def unread(code: int, leader: LeaderAndEpoch) -> Read:
     """Return the result of a failed read."""
-    return Read(int(code), -1, -1, None, leader)
+    return Read(error_code=int(code), high_watermark=-1, log_start_offset=-1, leader=leader)
 
 
 class Replica:
@@ -392,13 +424,26 @@ class Replica:
         if 0 <= request.last_fetched_epoch <= leader.leader_epoch and offset >= start:
             diverging = self._divergence(request) if state.is_leader else None
             if diverging is not None:
-                return Read(0, end, start, None, leader, diverging, None, self.last_stable_offset)
+                return Read(
+                    high_watermark=end,
+                    log_start_offset=start,
+                    leader=leader,
+                    diverging=diverging,
+                    last_stable_offset=self.last_stable_offset,
+                )
         is_ahead = request.last_fetched_epoch > leader.leader_epoch and state.is_leader
         if is_ahead or not start <= offset <= log.log_end_offset:
-            return Read(KafkaErrorCode.OFFSET_OUT_OF_RANGE, end, start, None, leader)
+            return self._out_of_range()
         stable = self.last_stable_offset
         if near and (nearest := state.nearest_follower(near, offset)) >= 0:
-            return Read(0, end, start, None, leader, None, self, stable, preferred_replica=nearest)
+            return Read(
+                high_watermark=end,
+                log_start_offset=start,
+                leader=leader,
+                replica=self,
+                last_stable_offset=stable,
+                preferred_replica=nearest,
+            )
         limit = stable if only_stable else end
         found, aborted = None, _NONE_ABORTED
         if offset < limit:
@@ -408,8 +453,23 @@ class Replica:
             if read.size_bytes:
                 aborted = log.aborted.overlapping(offset, read.end_offset) if only_stable else ()
                 found, offset = read, read.end_offset
-        return _new(
-            Read, (0, end, start, found, leader, None, self, stable, aborted, -1, offset < limit)
+        return Read(
+            high_watermark=end,
+            log_start_offset=start,
+            leader=leader,
+            slice=found,
+            replica=self,
+            last_stable_offset=stable,
+            aborted=aborted,
+            has_more=offset < limit,
+        )
+
+    def _out_of_range(self) -> Read:
+        return Read(
+            error_code=KafkaErrorCode.OFFSET_OUT_OF_RANGE,
+            high_watermark=self.state.high_watermark,
+            log_start_offset=self.log.log_start_offset,
+            leader=self.state.leader,
         )
 
     def has_in_memory(self, offset: int) -> bool:
@@ -486,15 +546,20 @@ class Replica:
         start, high_watermark = log.log_start_offset, self.state.high_watermark
         offset = request.fetch_offset
         if offset < start:
-            return Read(KafkaErrorCode.OFFSET_OUT_OF_RANGE, high_watermark, start, None, leader)
+            return self._out_of_range()
         diverging = self._divergence(request)
         if diverging is not None:
-            return Read(0, high_watermark, start, None, leader, diverging)
+            return Read(
+                high_watermark=high_watermark,
+                log_start_offset=start,
+                leader=leader,
+                diverging=diverging,
+            )
         end = log.log_end_offset
         found = log.read(offset, max_bytes=max_bytes, end_offset=end, min_one_batch=min_one_batch)
         records = found if found.size_bytes else None
-        return _new(
-            Read, (0, high_watermark, start, records, leader, None, None, None, (), -1, False)
+        return Read(
+            high_watermark=high_watermark, log_start_offset=start, leader=leader, slice=records
         )
 
     def _follower_problem(self, replica_id: int, request: FetchPartition) -> KafkaErrorCode | None:

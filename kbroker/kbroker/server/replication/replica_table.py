@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from ...controller.lifecycle import UNREGISTERED
 from ...controller.metadata_image import EMPTY_IMAGE, TopicImage
-from ...controller.standing import UNREGISTERED
 from ...partitions.throttle import Throttle
 from ...partitions.topic_config import TopicConfig
 from .replica import Replica
@@ -24,7 +24,7 @@ class ReplicaTable:
         self.image = EMPTY_IMAGE
         """The newest image; it may not be applied completely yet."""
         self.broker_id = -1
-        self.standing = UNREGISTERED
+        self.lifecycle = UNREGISTERED
         self.leader_throttle = Throttle()
         self.follower_throttle = Throttle()
 

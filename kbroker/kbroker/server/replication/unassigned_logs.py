@@ -130,7 +130,7 @@ class UnassignedLogs:
             )
             is_unexplained = fate in (Fate.DELETE_EMPTY, Fate.KEEP_UNASSIGNED)
             if is_unexplained and log is None and self._is_assigned(key) and logs.was_synced(key):
-                with logs.marking_failed_syncs():
+                with logs.failures.recording_failed_syncs():
                     logs.record_loss(key)  # another log has taken the place of the right one
             if fate in _CAUSES:
                 logs.replace(key, log, _CAUSES[fate])
@@ -154,7 +154,7 @@ class UnassignedLogs:
 
     def delete_copies(self, names: Iterable[str]) -> None:
         """Delete the result of `ordered_copies`."""
-        with self._logs.marking_failed_syncs():
+        with self._logs.failures.recording_failed_syncs():
             for name in names:
                 self._logs.set_aside.remove(name, Reason.TOPIC_DELETED)
                 self._log.info("set_aside_deleted", directory=name, reason="TOPIC_DELETED")

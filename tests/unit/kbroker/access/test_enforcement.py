@@ -13,7 +13,7 @@ from duolog_protocol.broker import security_messages as m
 from duolog_protocol.broker import transaction_messages as txn
 from duolog_protocol.errors import BrokerError, ConnectionLostError, broker_error
 from duolog_protocol.kafka.wire import topic_id_bytes
-from kbroker.server.control.access_store import AccessStore
+from kbroker.server.control.every_broker.access_store import AccessStore
 from tests.harness.waits import until
 from tests.unit.protocol.kafka.oracle import MESSAGES, leaves
 
@@ -145,7 +145,7 @@ async def test_concurrent_changes_reach_all_brokers_and_survive_failures(tmp_pat
         assert {x[:3] + each for x in found for each in x.acls} == {x for y in acls for x in y}
         await cluster.expire_session(other.server.control.link.zk.client_id)
         await world.set_acls(acl("DENY ALL TOPIC t"))
-        await until(lambda: other.server.connections.gate.rules.acls.count == 1)
+        await until(lambda: other.server.connections.security.rules.acls.count == 1)
 
 
 async def test_a_leader_adds_partitions_to_a_transaction_with_cluster_action_alone(tmp_path):
@@ -165,7 +165,7 @@ async def test_transactions_and_share_groups_cross_secured_brokers(tmp_path):
         allowed = ("WRITE TOPIC t", "READ TOPIC t", "WRITE TRANSACTIONAL_ID id", "READ GROUP *")
         await world.set_acls(*[acl(f"ALLOW {each}") for each in allowed])
         servers = [each.server for each in world.cluster.brokers]
-        await until(lambda: all(x.connections.gate.rules.acls.count == 4 for x in servers))
+        await until(lambda: all(x.connections.security.rules.acls.count == 4 for x in servers))
         await until(lambda: all(x.replicas.replicas for x in servers))
         alice = {
             "bootstrap_servers": f"127.0.0.1:{world.broker.port}",
@@ -296,7 +296,7 @@ async def test_lanes_end_with_a_permission_a_login_or_a_quota(tmp_path):
         await world.set_acls(acl("ALLOW ALL TOPIC a", "bob"))
         assert (await codes(alice), await codes(bob)) == ({29}, {0})
         (in_lane,) = [each for each in connections._links.values() if each.lanes]
-        in_lane.guard._login.expiry_ms = 0
+        in_lane.authorizer._login.expiry_ms = 0
         assert await bob.ask(0, 9, **body) is None
 
         bob = await world.kafka("bob")

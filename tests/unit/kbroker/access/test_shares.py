@@ -57,7 +57,7 @@ async def test_a_session_outlives_new_acls_and_obeys_them_and_its_quota(tmp_path
             return (await ask(alice, m.SHARE_FETCH, request)).topics[0].partitions[0]
 
         assert (await fetch(0, ((topic_id, ((0, ()),)),))).acquired == ((0, 0, 1),)
-        assert world.broker.server.connections.gate.counts["throttled"] == 1
+        assert world.broker.server.connections.security.counts["throttled"] == 1
         await world.set_acls(GROUP)
         assert (await fetch(1)).error_code == 29
         await world.set_acls(GROUP, acl("ALLOW READ TOPIC a"))

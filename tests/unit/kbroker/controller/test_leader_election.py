@@ -9,14 +9,14 @@ from kbroker.controller.leader_election import (
     awaits_answer,
     eligible_after,
     first_leader,
+    isr_with_current_epoch,
     next_election,
-    steady_members,
 )
 from kbroker.controller.metadata_image import (
     NO_LEADER,
     NO_LOG,
     BrokerInfo,
-    Flawed,
+    DefectReport,
     LogEnd,
     PartitionImage,
     with_silence,
@@ -68,7 +68,7 @@ def test_a_dead_follower_leaves_the_isr_and_a_dead_leader_is_replaced() -> None:
 
 def test_a_broker_that_came_back_before_anybody_noticed_must_catch_up_first() -> None:
     """KIP-903: its disk may be new, and the leader still counts it as in sync."""
-    assert steady_members(STATE, registered_again(2)) == (1, 3)
+    assert isr_with_current_epoch(STATE, registered_again(2)) == (1, 3)
     assert next_election(STATE, registered_again(2)) == Election(1, (1, 3))
     assert next_election(STATE, registered_again(1)) == Election(2, (2, 3))
     assert next_election(STATE, registered_again(1, 2, 3)) == Election(1, REPLICAS)
@@ -173,7 +173,7 @@ def test_an_unclean_election_waits_for_all_reports_and_prefers_records():
     assert next_election(STATE, awaited, unclean=True).leader_id == NO_LEADER
     brokers = reporting({1: empty, 2: short, 3: NO_LOG}, directory_epoch=80)
     assert next_election(STATE, brokers, unclean=True) == Election(2, (2,), is_unclean=True)
-    brokers[1] = brokers[1]._replace(log_end=LogEnd(-1, 9), flawed=Flawed(9, True))
+    brokers[1] = brokers[1]._replace(log_end=LogEnd(-1, 9), defect_report=DefectReport(9, True))
     assert next_election(STATE, brokers, unclean=True).leader_id == 2
 
 
@@ -181,7 +181,7 @@ def test_logs_that_lack_only_old_records_need_no_operator_once_all_are_known():
     brokers = reporting(dict.fromkeys(REPLICAS, LogEnd(4, 9)), directory_epoch=80)
     assert next_election(STATE, brokers).leader_id == NO_LEADER
     for each, start in {1: 6, 2: 3, 3: 6}.items():
-        brokers[each] = brokers[each]._replace(flawed=Flawed(start, True))
+        brokers[each] = brokers[each]._replace(defect_report=DefectReport(start, True))
     assert next_election(STATE, brokers) == Election(2, (2,))
     del brokers[3]
     assert next_election(STATE, brokers).leader_id == NO_LEADER

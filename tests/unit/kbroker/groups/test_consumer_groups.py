@@ -11,7 +11,7 @@ from kbroker.controller.features import SUPPORTED
 from kbroker.controller.metadata_image import EMPTY_IMAGE, PartitionImage, TopicImage
 from kbroker.coordinator_common import patterns
 from kbroker.coordinator_common.patterns import Pattern
-from kbroker.groups.classic.members import Client
+from kbroker.groups.classic.members import ClientIdentity
 from kbroker.groups.consumers import records
 from kbroker.groups.consumers.member import MemberState, Progress
 from kbroker.groups.settings import GroupSettings
@@ -28,7 +28,7 @@ def beat(groups, member_id, epoch=0, owned=(), **fields):
         "g", member_id, epoch, rebalance_timeout_ms=5000, topic_partitions=((ID, owned),), **fields
     )
     reply = Reply()
-    groups.coordinator.consumer_heartbeat(request, Client("c", "/h"), reply)
+    groups.coordinator.consumer_heartbeat(request, ClientIdentity("c", "/h"), reply)
     groups.settle()
     return reply
 

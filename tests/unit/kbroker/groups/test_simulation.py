@@ -21,7 +21,7 @@ from duolog_runtime.clocks import ManualClock
 from duolog_runtime.logs import RecordingLogger
 from kbroker.coordinator_common.record_writer import Batch
 from kbroker.coordinator_common.timers import Timers
-from kbroker.groups.classic.members import Client
+from kbroker.groups.classic.members import ClientIdentity
 from kbroker.groups.coordinator import PartitionCoordinator
 from kbroker.groups.replay import Replay
 from kbroker.groups.settings import GroupSettings
@@ -195,7 +195,7 @@ class SimulatedMember:
             *("g", self.session_ms, 20_000, self.member_id, self.instance_id, "consumer"),
             *((gm.JoinGroupProtocol("range", b""),), None, True, True),
         )
-        client = Client("c", "/127.0.0.1")
+        client = ClientIdentity("c", "/127.0.0.1")
         self.world.coordinator.join(request, client, self.reply(self.on_joined))
 
     def on_joined(self, joined: gm.JoinGroupResponse) -> None:

@@ -5,12 +5,12 @@ from itertools import product
 import pytest
 
 from kbroker.partitions.replica_health import (
-    SOUND,
+    HEALTHY,
     Done,
     Effect,
-    Flaw,
     Found,
     Health,
+    LogDefect,
     Recorded,
     Role,
     Seen,
@@ -19,14 +19,14 @@ from kbroker.partitions.replica_health import (
 from tests.sim.planted import Edit, mutant
 
 STATES = {
-    "sound": SOUND,
+    "healthy": HEALTHY,
     "copying": Health(Stage.COPYING),
-    "damaged": Health(Stage.DAMAGED, Flaw.BATCH, "why"),
-    "damaged for good": Health(Stage.DAMAGED, Flaw.BATCH, "why", has_failed_patch=True),
+    "damaged": Health(Stage.DAMAGED, LogDefect.BATCH, "why"),
+    "damaged for good": Health(Stage.DAMAGED, LogDefect.BATCH, "why", has_failed_patch=True),
     **{
-        f"{stage.name.lower()} {flaw.name.lower()}": Health(stage, flaw, "why", 7)
-        for stage, flaw in product((Stage.UNUSABLE, Stage.LOST), Flaw)
-        if (stage, flaw) != (Stage.UNUSABLE, Flaw.BATCH)
+        f"{stage.name.lower()} {defect.name.lower()}": Health(stage, defect, "why", 7)
+        for stage, defect in product((Stage.UNUSABLE, Stage.LOST), LogDefect)
+        if (stage, defect) != (Stage.UNUSABLE, LogDefect.BATCH)
     },
 }
 SEEN = {
@@ -41,8 +41,8 @@ SEEN = {
 }
 # The columns are those of SEEN. A word is an effect, or the next stage; "-" changes nothing.
 AFTER_SEEN = """
-sound             -      -    -      -        -      -      -       -
-copying           -      -    -      sound    sound  sound  -       -
+healthy             -      -    -      -        -      -      -       -
+copying           -      -    -      healthy    healthy  healthy  -       -
 damaged           -      fix  -      -        -      fix    fix     fix
 damaged for good  -      loss -      -        -      loss   loss    loss
 unusable start    resume loss loss   loss     loss   loss   loss    loss
@@ -70,26 +70,28 @@ def test_each_state_with_each_view_of_the_metadata():
     for name, state in STATES.items():
         for (column, seen), word in zip(SEEN.items(), table[name], strict=True):
             expected = {
-                "sound": (SOUND, Effect.REPAIRED),
+                "healthy": (HEALTHY, Effect.REPAIRED),
                 "unusable": (state._replace(stage=Stage.UNUSABLE), None),
             }.get(word, (state, EFFECTS.get(word)))
             assert state.step(seen) == expected, (name, column)
 
 
-@pytest.mark.parametrize("flaw", Flaw)
-def test_each_state_with_a_new_flaw(flaw):
+@pytest.mark.parametrize("defect", LogDefect)
+def test_each_state_with_a_new_defect(defect):
     for name, state in STATES.items():
-        after, effect = state.step(Found(flaw, "new"))
+        after, effect = state.step(Found(defect, "new"))
         assert effect is None
-        if flaw in state.flaws:
+        if defect in state.defects:
             assert after == state
             continue
         stage = Stage.UNUSABLE
         if name.startswith("lost"):
             stage = Stage.LOST
-        elif flaw is Flaw.BATCH and name in ("sound", "copying"):
+        elif defect is LogDefect.BATCH and name in ("healthy", "copying"):
             stage = Stage.DAMAGED
-        assert after == state._replace(stage=stage, flaws=state.flaws | flaw, reason="new"), name
+        assert after == state._replace(stage=stage, defects=state.defects | defect, reason="new"), (
+            name
+        )
 
 
 def test_each_state_with_each_completed_effect():
@@ -97,12 +99,14 @@ def test_each_state_with_each_completed_effect():
         is_blocked = name.startswith(("lost", "unusable"))
         is_damaged = name.startswith("damaged")
         assert state.step(Done.PATCHED) == (
-            (SOUND, Effect.REPAIRED) if is_damaged else (state, None)
+            (HEALTHY, Effect.REPAIRED) if is_damaged else (state, None)
         )
-        resumed = {Flaw.BATCH: STATES["damaged"], Flaw.NO_LOG: state}.get(state.flaws, SOUND)
+        resumed = {LogDefect.BATCH: STATES["damaged"], LogDefect.NO_LOG: state}.get(
+            state.defects, HEALTHY
+        )
         recorded = state._replace(stage=Stage.LOST, complete_epoch=9)
         expected = {
-            Done.DAMAGE_DELETED: SOUND if is_damaged else state,
+            Done.DAMAGE_DELETED: HEALTHY if is_damaged else state,
             Done.PATCH_FAILED: STATES["damaged for good"] if is_damaged else state,
             Done.RESUMED: resumed if is_blocked else None,
             Done.REPLACED: STATES["copying"] if is_blocked else None,

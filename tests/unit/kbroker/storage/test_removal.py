@@ -10,7 +10,7 @@ CALLS = {"unlink", "truncate", "ftruncate", "rmdir", "rmtree", "removedirs", "re
 OTHER_FILES = {
     "__main__.py": ["os.remove(f'{config.data}/jaas-users')"],
     "groups/consumers/heartbeats.py": ["group.rename(static, member_id)"],
-    "server/control/session_file.py": ["self._files.unlink(self._path)"],
+    "server/control/every_broker/session_file.py": ["self._files.unlink(self._path)"],
     "server/logs/failures.py": ["self.files.rename(f'{self.directory}/{LOCK_FILE}', path)"],
     "storage/checkpoints.py": [
         "file.truncate(0)",

@@ -13,13 +13,13 @@ from duolog_protocol.broker.broker_messages import CreateTopicResponse, NewTopic
 from duolog_runtime.clocks import RealClock
 from duolog_runtime.logs import RecordingLogger
 from kbroker.config import BrokerConfig
+from kbroker.controller.lifecycle import BrokerStage
 from kbroker.controller.metadata_image import MetadataImage
-from kbroker.controller.standing import Stage
-from kbroker.server.control.broker_settings import BrokerSettings
 from kbroker.server.control.cluster_control import ClusterControl
-from kbroker.server.control.registrar import Registrar
-from kbroker.server.control.registration import Registration
-from kbroker.server.control.session_file import close_session
+from kbroker.server.control.every_broker.broker_settings import BrokerSettings
+from kbroker.server.control.every_broker.registrar import Registrar
+from kbroker.server.control.every_broker.registration import Registration
+from kbroker.server.control.every_broker.session_file import close_session
 
 LONG_MS = 20_000
 
@@ -39,10 +39,12 @@ class Notes:
         self.incomplete -= 1
         return self.incomplete < 0
 
-    def on_standing(self, standing) -> None:
-        if standing.stage is Stage.SERVING:
-            self.epochs.append(standing.broker_epoch)
-        self.fenced = "detached" if standing.stage is Stage.DETACHED else standing.refusal
+    def on_lifecycle(self, lifecycle) -> None:
+        if lifecycle.stage is BrokerStage.SERVING:
+            self.epochs.append(lifecycle.broker_epoch)
+        self.fenced = (
+            "detached" if lifecycle.stage is BrokerStage.SESSION_LOST else lifecycle.refusal
+        )
 
 
 class Broker:

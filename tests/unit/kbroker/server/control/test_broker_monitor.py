@@ -13,7 +13,7 @@ from duolog_cluster.testing.cluster import Cluster, Member
 from duolog_runtime.logs import RecordingLogger
 from kbroker.controller import znodes
 from kbroker.controller.metadata_image import BrokerInfo
-from kbroker.server.control.broker_monitor import BrokerMonitor
+from kbroker.server.control.every_broker.broker_monitor import BrokerMonitor
 from tests.harness.waits import until
 
 LONG_SESSION = {"zookeeper_session_timeout_ms": 40_000}

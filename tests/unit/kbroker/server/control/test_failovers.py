@@ -6,8 +6,8 @@ import pytest
 
 from duolog_runtime.clocks import ManualClock
 from kbroker.controller.metadata_image import EMPTY_IMAGE, BrokerInfo, PartitionImage, TopicImage
-from kbroker.server.control import failovers
-from kbroker.server.control.failovers import ELECTION_MS, LISTED_MS, Failovers
+from kbroker.server.control.every_broker import failovers
+from kbroker.server.control.every_broker.failovers import ELECTION_MS, LISTED_MS, Failovers
 
 pytestmark = pytest.mark.one_loop
 

@@ -24,7 +24,9 @@ SECOND = znodes.broker_path(2)
 @pytest.fixture(autouse=True)
 def no_monitor(monkeypatch: pytest.MonkeyPatch) -> None:
     """The other broker is only a znode, so nobody must connect to it."""
-    monkeypatch.setattr("kbroker.server.control.broker_monitor.BrokerMonitor.follow", lambda *_: 0)
+    monkeypatch.setattr(
+        "kbroker.server.control.every_broker.broker_monitor.BrokerMonitor.follow", lambda *_: 0
+    )
 
 
 async def beside(world: World, registration: bytes) -> Broker:

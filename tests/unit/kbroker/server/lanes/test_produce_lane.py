@@ -18,7 +18,7 @@ async def lead(world, epoch, configs, leader=1, isr=(1,)):
     partitions = {at: PartitionImage((1, 2), leader, epoch, isr, epoch, 1, 1) for at in range(2)}
     topics = {x: TopicImage(x, x[0].upper() * 22, partitions, configs) for x in ("t", "longer")}
     world.control.image = world.control.image._replace(topics=topics)
-    await world.replicas.apply_image(world.control.image)
+    await world.replicas.roles.apply_image(world.control.image)
 
 
 async def connect(world):
@@ -44,7 +44,7 @@ async def test_a_request_that_waits_for_followers_changes_no_other_result(tmp_pa
         partitions = {0: PartitionImage((1, 2), 1, 1, (1, 2), 1, 1, 1)}
         topics = topics | {"longer": topics["longer"]._replace(partitions=partitions)}
         world.control.image = world.control.image._replace(topics=topics)
-        await world.replicas.apply_image(world.control.image)
+        await world.replicas.roles.apply_image(world.control.image)
         client = await connect(world)
         first, second = [produce(b"a", topic=x) | {"TimeoutMs": 100} for x in ("t", "longer")]
         with closing(client.writer):

@@ -59,7 +59,7 @@ class Directory:
     def append(self, log, **fields):
         """Append a record and request its sync."""
         append(log, batch(log.log_end_offset, **fields))
-        self.manager.sync_soon(log, lambda end: self.acknowledged.update({log: end}))
+        self.manager.syncs.sync_soon(log, lambda end: self.acknowledged.update({log: end}))
 
     def produce(self, *logs, **fields):
         """Append a record to the logs, by default to all, and start their syncs."""

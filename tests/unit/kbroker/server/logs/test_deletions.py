@@ -76,7 +76,7 @@ def test_retention_of_many_logs_writes_their_checkpoint_once():
     data.store()
     data.disk.crash_points = lambda *step: renamed.append(step)
     ends = dict.fromkeys(data.keys, 1)
-    assert in_the_loop(data, lambda: data.manager.apply_retention(ends)) == (0, 0)
+    assert in_the_loop(data, lambda: data.manager.deletions.apply_retention(ends)) == (0, 0)
     assert renamed.count(("after", "rename", "/data/log-start-offset-checkpoint")) == 1
     data.lose_power()
     assert [log.log_start_offset for log in data.logs] == [1] * 5
@@ -85,7 +85,7 @@ def test_retention_of_many_logs_writes_their_checkpoint_once():
 def test_the_producers_survive_retention_and_a_power_failure():
     data = Directory()
     data.store(producer=(7, 0, 0))
-    data.manager.apply_retention(dict.fromkeys(data.keys, 1))
+    data.manager.deletions.apply_retention(dict.fromkeys(data.keys, 1))
     data.work.run_pending()
     data.disk.sync_dir("/data/t-0")  # the system can store the deletion at any time
     data.lose_power()
@@ -99,7 +99,7 @@ def test_an_unexpected_error_in_retention_affects_only_its_log():
     data.store()
 
     def check():
-        data.manager.apply_retention(dict.fromkeys(data.keys, 1))
+        data.manager.deletions.apply_retention(dict.fromkeys(data.keys, 1))
         data.work.run_pending()
         return [log.log_start_offset for log in data.logs], data.manager.deletions.retention_failed
 
@@ -114,7 +114,7 @@ def test_an_unexpected_error_in_retention_affects_only_its_log():
 def test_a_partition_can_be_deleted_during_its_retention(steps_count):
     data = Directory(2)
     data.store()
-    data.manager.apply_retention(dict.fromkeys(data.keys, 1))
+    data.manager.deletions.apply_retention(dict.fromkeys(data.keys, 1))
     for _ in range(steps_count):
         assert data.work.run_work() and data.work.deliver()
     gone, done = {data.keys[0]: data.manager.forget(data.keys[0])}, mock.Mock()

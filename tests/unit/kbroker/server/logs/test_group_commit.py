@@ -102,7 +102,7 @@ def test_a_repeated_request_during_a_round_causes_no_further_sync():
     data.store(3)
     before = data.disk.sync_count
     data.produce()
-    data.manager.sync_soon(data.logs[0], ends.append)
+    data.manager.syncs.sync_soon(data.logs[0], ends.append)
     data.work.run_pending()
     assert (ends, data.disk.sync_count) == ([4], before + 1)
     data.store()
@@ -164,7 +164,7 @@ def test_no_sync_counts_after_a_failed_sync_of_another_thread():
 def test_a_failed_sync_is_remembered_on_a_full_disk():
     data = Directory()
     with mock.patch.object(data.disk, "open", side_effect=OSError(errno.ENOSPC, "injected")):
-        data.manager.halt_for_good(data.logs[0].go_offline("sync failed"))
+        data.manager.failures.halt_for_good(data.logs[0].go_offline("sync failed"))
     assert data.disk.exists("/data/sync-failed")
 
 

@@ -86,7 +86,7 @@ async def test_a_compacted_topic_keeps_the_newest_values(tmp_path: Path) -> None
     assert not world.worker.pending  # nothing is dirty
     assert list(tmp_path.glob("t-0/*.deleted"))
     world.clock.advance(100)
-    world.logs.unlink_deleted()
+    world.logs.deletions.unlink_due()
     assert not list(tmp_path.glob("t-0/*.deleted"))
     assert not world.halted
 

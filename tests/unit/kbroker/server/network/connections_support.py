@@ -30,7 +30,7 @@ from kbroker.partitions.topic_config import TopicConfig
 from kbroker.server.apis.controller_apis import ControllerApis
 from kbroker.server.apis.data_apis import DataApis
 from kbroker.server.apis.topic_apis import TopicApis
-from kbroker.server.control.topic_creation import TopicCreation
+from kbroker.server.control.every_broker.topic_creation import TopicCreation
 from kbroker.server.network.addresses import Addresses
 from kbroker.server.network.api_table import Apis
 from kbroker.server.network.connections import Connections
@@ -39,7 +39,7 @@ from kbroker.server.replication.links import ReplicationLinks
 from kbroker.server.replication.replica_fetcher import FetchLimits
 from kbroker.server.replication.replica_manager import ReplicaManager
 from kbroker.server.replication.replica_table import ReplicaTable
-from tests.harness import standings
+from tests.harness import lifecycles
 from tests.harness.log_managers import log_manager
 from tests.unit.kbroker.server.replication.replica_support import encode
 
@@ -79,14 +79,14 @@ class FakeControl:
             topics[request.name] = TopicImage(request.name, "A" * 22, {0: partition}, configs)
             made.append(kb.CreateTopicResponse(request.name, "A" * 22, 0, None, 1, 1))
         self.image = self.image._replace(topics=topics)
-        await self.replicas.apply_image(self.image)
+        await self.replicas.roles.apply_image(self.image)
         return tuple(made)
 
     async def delete_topics(
         self, names: tuple[str, ...], timeout_ms: int
     ) -> tuple[kb.DeleteTopicResponse, ...]:
         self.image = self.image._replace(topics={})
-        await self.replicas.apply_image(self.image)
+        await self.replicas.roles.apply_image(self.image)
         return tuple(kb.DeleteTopicResponse(name, "", 0, None) for name in names)
 
     async def allocate_producer_ids(self) -> range:
@@ -137,8 +137,8 @@ class World:
             table=table,
             replication=self.links,
         )
-        self.replicas.identify(broker_id)
-        self.replicas.on_standing(standings.serving(1))
+        self.replicas.roles.identify(broker_id)
+        self.replicas.roles.on_lifecycle(lifecycles.serving(1))
         self.control = FakeControl(self.replicas)
         self.purgatory = purgatory
 

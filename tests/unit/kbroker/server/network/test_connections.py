@@ -510,7 +510,7 @@ async def test_a_cold_read_that_fails_is_an_error_of_the_answer(
 async def test_a_produce_that_cannot_be_synced_in_time_may_be_stored_and_says_so(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(world.logs, "sync_soon", lambda *_arguments: None)
+    monkeypatch.setattr(world.logs.syncs, "sync_soon", lambda *_arguments: None)
     client = await world.client()
     await create(client)
     monkeypatch.setattr("kbroker.server.replication.delayed.SYNC_WAIT_MS", 1)
@@ -520,8 +520,10 @@ async def test_a_produce_that_cannot_be_synced_in_time_may_be_stored_and_says_so
 
 
 async def test_the_timeout_of_produce_does_not_limit_the_own_sync(world, monkeypatch):
-    sync_soon, later = world.logs.sync_soon, asyncio.get_running_loop().call_later
-    monkeypatch.setattr(world.logs, "sync_soon", lambda *given: later(0.02, sync_soon, *given))
+    sync_soon, later = world.logs.syncs.sync_soon, asyncio.get_running_loop().call_later
+    monkeypatch.setattr(
+        world.logs.syncs, "sync_soon", lambda *given: later(0.02, sync_soon, *given)
+    )
     client = await world.client()
     await create(client)
     for acks in (1, -1):

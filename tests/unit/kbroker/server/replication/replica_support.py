@@ -26,7 +26,7 @@ from kbroker.partitions.topic_config import TopicConfig
 from kbroker.server.apis.data_apis import DataApis
 from kbroker.server.replication.replica import Appended
 from kbroker.server.replication.replica_manager import ReplicaManager
-from tests.harness import standings
+from tests.harness import lifecycles
 from tests.harness.log_managers import log_manager
 
 PARTITIONS = range(4)
@@ -69,11 +69,11 @@ class World:
             clock=self.clock,
             log=self.log,
         )
-        self.replicas.identify(1)
+        self.replicas.roles.identify(1)
 
     async def lead(self, epoch: int, **configs: str) -> None:
-        assert await self.replicas.apply_image(image(epoch, **configs))
-        self.replicas.on_standing(standings.serving(epoch + 1))
+        assert await self.replicas.roles.apply_image(image(epoch, **configs))
+        self.replicas.roles.on_lifecycle(lifecycles.serving(epoch + 1))
 
     def kill(self) -> None:
         for log in self.logs.logs.values():
@@ -139,8 +139,8 @@ class Broker(World):
         found = image(epoch, topic_id=topic_id, durability="replicated")
         partitions = found.topics["t"].partitions
         partitions.update(dict.fromkeys(PARTITIONS, partitions[0]))
-        assert await self.replicas.apply_image(found)
-        self.replicas.on_standing(standings.serving(epoch + 1))
+        assert await self.replicas.roles.apply_image(found)
+        self.replicas.roles.on_lifecycle(lifecycles.serving(epoch + 1))
 
     def fetch(self, context, offsets, **fields):
         """Return the response, None if the request waits."""

@@ -41,7 +41,7 @@ from kbroker.server.apis.data_apis import DataApis
 from kbroker.server.replication.replica import Replica
 from kbroker.server.replication.replica_fetcher import ReplicaFetcher
 from kbroker.server.replication.replica_manager import ReplicaManager
-from tests.harness import standings
+from tests.harness import lifecycles
 from tests.harness.log_managers import log_manager
 
 from .replica_support import TOPIC_ID, encode
@@ -116,8 +116,8 @@ class Node:
             log=log,
             replication=self,
         )
-        self.replicas.identify(self.broker_id)
-        self.replicas.on_standing(standings.serving(self.epoch))
+        self.replicas.roles.identify(self.broker_id)
+        self.replicas.roles.on_lifecycle(lifecycles.serving(self.epoch))
         self.source, self.source_epoch = -1, -1
         """Id and broker epoch of the leader."""
         self.fetcher = self._new_fetcher()
@@ -268,7 +268,7 @@ class Cluster:
         """Tell the given brokers, or all living ones, about the newest metadata."""
         for each in broker_ids or self.ids:
             if each not in self.dead:
-                assert await self.nodes[each].replicas.apply_image(self.image)
+                assert await self.nodes[each].replicas.roles.apply_image(self.image)
 
     async def elect(self, leader_id: int, *isr: int, tell: tuple[int, ...] = ()) -> Node:
         """Write a new leader epoch, and tell the brokers about it."""

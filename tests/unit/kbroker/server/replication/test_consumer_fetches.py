@@ -145,7 +145,7 @@ async def test_stalled_consumers_do_not_limit_a_follower(broker, monkeypatch):
     partitions = found.topics["t"].partitions
     partitions[0] = partitions[0]._replace(replicas=(1, 2))
     found.brokers[2] = found.brokers[1]._replace(broker_id=2, epoch=-1)
-    await broker.replicas.apply_image(found)
+    await broker.replicas.roles.apply_image(found)
     for _ in range(3):
         broker.produce(b"a")
     monkeypatch.setattr(ResponseMemory, "room_bytes", lambda *_: 0)
@@ -161,7 +161,7 @@ async def test_a_follower_needs_the_registered_broker_epoch(broker, replica_id, 
     partitions = found.topics["t"].partitions
     partitions[0] = partitions[0]._replace(replicas=(1, 2, 3))
     found.brokers[2] = found.brokers[1]._replace(broker_id=2, epoch=registered_epoch)
-    await broker.replicas.apply_image(found)
+    await broker.replicas.roles.apply_image(found)
     with pytest.raises(BrokerError, match="is not registered with broker epoch -1"):
         broker.fetch(Context(), {0: 0}, epoch=1, replica_id=replica_id, session_epoch=0)
     assert broker.replicas.get(("t", 0)).state.followers[replica_id].stored_end_offset == -1

@@ -33,13 +33,15 @@ async def test_a_follower_continues_when_the_partition_whose_sync_it_awaits_leav
     leader, follower = await cluster.elect(1), cluster.nodes[2]
     leader.produce(b"a")
     follower.hold_syncs()
-    follower.logs.sync_soon(follower.replicas.get(("t", 1)).log, lambda _: None)  # a busy disk
+    follower.logs.syncs.sync_soon(
+        follower.replicas.get(("t", 1)).log, lambda _: None
+    )  # a busy disk
     follower.fetch()
     assert follower.ask() is None
     follower.fetcher._on_ready = lambda: woken.append(True)
     image = cluster.image
     image.topics["t"].partitions[0] = cluster.state._replace(leader_id=2, leader_epoch=2)
-    await follower.replicas.apply_image(image)
+    await follower.replicas.roles.apply_image(image)
     follower.disk.run_pending()
     assert follower.replica.state.is_leader
     assert woken

@@ -3,8 +3,8 @@
 import pytest
 
 from duolog_protocol.errors import CorruptRecordError
-from kbroker.controller.standing import Stage, Standing
-from kbroker.partitions.replica_health import Flaw, Health
+from kbroker.controller.lifecycle import BrokerLifecycle, BrokerStage
+from kbroker.partitions.replica_health import Health, LogDefect
 
 from .replication_support import KEY, Cluster
 
@@ -24,12 +24,12 @@ async def test_a_log_is_damaged_until_its_last_invalid_batch_is_deleted(tmp_path
         assert [*faults.damaged()] == [*faults.healths] == damaged
 
 
-@pytest.mark.parametrize("flaw", Flaw)
-def test_only_a_log_with_its_end_claims_its_newest_records(flaw):
-    expected = flaw in (Flaw.BATCH, Flaw.START)
+@pytest.mark.parametrize("defect", LogDefect)
+def test_only_a_log_with_its_end_claims_its_newest_records(defect):
+    expected = defect in (LogDefect.BATCH, LogDefect.START)
     assert (
-        Health(flaws=flaw).has_all_newest
-        == Health(flaws=flaw | Flaw.BATCH).has_all_newest
+        Health(defects=defect).has_all_newest
+        == Health(defects=defect | LogDefect.BATCH).has_all_newest
         == expected
     )
 
@@ -39,7 +39,9 @@ async def test_a_leader_that_loses_zkserver_acknowledges_nothing_alone(tmp_path)
     leader = await cluster.elect(1)
     leader.hold_syncs()
     earlier = leader.produce(b"a", acks=1)
-    leader.replicas.on_standing(Standing(Stage.DETACHED, leader.epoch, refusal=None))
+    leader.replicas.roles.on_lifecycle(
+        BrokerLifecycle(BrokerStage.SESSION_LOST, leader.epoch, refusal=None)
+    )
     later = leader.produce(b"b", acks=1)
     leader.disk.run_pending()
     assert (earlier.code, later.code) == (None, None)

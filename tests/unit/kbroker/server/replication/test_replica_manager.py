@@ -25,7 +25,7 @@ from kbroker.controller.metadata_image import (
     PartitionImage,
 )
 from kbroker.server.logs import log_manager
-from tests.harness import standings
+from tests.harness import lifecycles
 
 from .replica_support import DELETED, TOPIC_ID, World, encode, image
 
@@ -183,11 +183,11 @@ async def test_the_directory_of_another_broker_or_cluster_is_refused(world: Worl
 
 async def test_a_fenced_broker_refuses_to_append_but_still_serves(world: World) -> None:
     world.produce(b"a")
-    world.replicas.on_standing(standings.fenced("the session expired"))
+    world.replicas.roles.on_lifecycle(lifecycles.fenced("the session expired"))
     refused = world.produce(b"b")
     assert refused.error_code == KafkaErrorCode.BROKER_NOT_AVAILABLE
     assert world.read() == [b"a"]
-    world.replicas.on_standing(standings.serving(99))
+    world.replicas.roles.on_lifecycle(lifecycles.serving(99))
     assert world.produce(b"b").error_code == 0
 
 
@@ -195,10 +195,10 @@ async def test_a_deleted_topic_is_gone_and_one_of_the_same_name_begins_empty(
     world: World,
 ) -> None:
     world.produce(b"a")
-    await world.replicas.apply_image(DELETED)
+    await world.replicas.roles.apply_image(DELETED)
     assert world.produce(b"b").error_code == KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     assert not [name for name in Path(world.directory).iterdir() if name.name.startswith("t-")]
-    await world.replicas.apply_image(image(0, topic_id="B" * 22))
+    await world.replicas.roles.apply_image(image(0, topic_id="B" * 22))
     assert world.produce(b"c").base_offset == 0
 
 
@@ -214,15 +214,15 @@ async def test_topics_with_long_names_can_be_deleted_and_put_aside(
         return EMPTY_IMAGE._replace(topics={name: topic})
 
     world = World(tmp_path)
-    assert await world.replicas.apply_image(renamed(0, TOPIC_ID))
-    assert await world.replicas.apply_image(DELETED)
+    assert await world.replicas.roles.apply_image(renamed(0, TOPIC_ID))
+    assert await world.replicas.roles.apply_image(DELETED)
     assert not list(tmp_path.glob("n*"))
-    assert await world.replicas.apply_image(renamed(1, TOPIC_ID))
-    world.replicas.on_standing(standings.serving(2))
+    assert await world.replicas.roles.apply_image(renamed(1, TOPIC_ID))
+    world.replicas.roles.on_lifecycle(lifecycles.serving(2))
     assert not world.replicas.append(ProducePartition(name, 0, encode(b"a"))).error_code
     world.kill()
     world.start()  # the topic was made again meanwhile: a directory of the old one is left
-    assert await world.replicas.apply_image(renamed(2, "B" * 22))
+    assert await world.replicas.roles.apply_image(renamed(2, "B" * 22))
     stray, current = sorted(tmp_path.glob("n*"), key=lambda path: path.name.endswith("-0"))
     assert current.name == f"{name}-0"
     assert stray.name.endswith("-stray")
@@ -235,17 +235,17 @@ async def test_a_log_of_a_topic_that_vanished_while_away_is_put_aside_not_delete
     world.produce(b"precious")
     world.kill()
     world.start()
-    await world.replicas.apply_image(image(0, topic_id="B" * 22))
+    await world.replicas.roles.apply_image(image(0, topic_id="B" * 22))
     strays = [each for each in Path(world.directory).iterdir() if each.name.endswith("-unassigned")]
     assert len(strays) == 1
     assert b"precious" in (strays[0] / f"{0:020d}.log").read_bytes()
-    world.replicas.on_standing(standings.serving(9))
+    world.replicas.roles.on_lifecycle(lifecycles.serving(9))
     assert world.produce(b"c").base_offset == 0
 
 
 async def test_leader_epochs_fence_old_and_unknown_requests(world: World) -> None:
     world.produce(b"a")
-    assert await world.replicas.apply_image(image(3))
+    assert await world.replicas.roles.apply_image(image(3))
     for epoch, code in (
         (2, KafkaErrorCode.FENCED_LEADER_EPOCH),
         (4, KafkaErrorCode.UNKNOWN_LEADER_EPOCH),
@@ -289,14 +289,14 @@ async def test_old_segments_go_and_the_log_start_follows(tmp_path: Path) -> None
     await world.lead(0, segment_bytes="1024", retention_bytes="2048")
     for index in range(40):
         world.produce(b"%0200d" % index)
-    world.logs.apply_retention(world.replicas.high_watermarks())
+    world.logs.deletions.apply_retention(world.replicas.high_watermarks())
     log = world.logs.logs[TopicPartition("t", 0)]
     assert 0 < log.log_start_offset < 40
     out = world.replicas.read(FetchPartition("t", 0, -1, 0, -1, -1, 1000), 1000, min_one_batch=True)
     assert out.error_code == KafkaErrorCode.OFFSET_OUT_OF_RANGE
     assert out.log_start_offset == log.log_start_offset
     world.clock.advance(60_000)
-    world.logs.unlink_deleted()
+    world.logs.deletions.unlink_due()
     assert not list(Path(world.directory).glob("t-0/*.deleted"))
 
 
@@ -308,12 +308,12 @@ async def test_each_topic_has_its_own_delay_until_deleted_segments_are_unlinked(
     await world.lead(0, **settings)
     for index in range(20):
         world.produce(b"%0200d" % index)
-    world.logs.apply_retention(world.replicas.high_watermarks())
+    world.logs.deletions.apply_retention(world.replicas.high_watermarks())
     world.clock.advance(4_999)
-    world.logs.unlink_deleted()
+    world.logs.deletions.unlink_due()
     assert list(Path(world.directory).glob("t-0/*.deleted"))
     world.clock.advance(1)
-    world.logs.unlink_deleted()
+    world.logs.deletions.unlink_due()
     assert not list(Path(world.directory).glob("t-0/*.deleted"))
 
 
@@ -357,7 +357,7 @@ async def test_without_file_descriptors_a_partition_waits_and_an_append_that_rol
     world = World(tmp_path)
     world.logs.files._files = files = FewFiles()
     files.exhausted = True
-    assert not await world.replicas.apply_image(image(0, segment_bytes="1024"))
+    assert not await world.replicas.roles.apply_image(image(0, segment_bytes="1024"))
     assert "partition_not_opened" in world.log.events
     files.exhausted = False
     await world.lead(0, segment_bytes="1024")
@@ -378,7 +378,7 @@ async def test_a_topic_can_be_deleted_although_there_is_no_room(tmp_path: Path) 
     world.produce(b"a")
     world.logs.checkpoint(world.replicas.high_watermarks())
     files.exhausted = True
-    await world.replicas.apply_image(DELETED)
+    await world.replicas.roles.apply_image(DELETED)
     assert "checkpoint_failed" in world.log.events
     assert not list(tmp_path.glob("t*"))
     files.exhausted = False
@@ -393,12 +393,12 @@ async def test_upkeep_on_a_stalled_disk_does_not_pile_up(tmp_path: Path) -> None
     for _ in range(5):
         for index in range(10):
             world.produce(b"%0200d" % index)
-        world.logs.apply_retention({TopicPartition("t", 0): 1 << 40})
-        world.logs.unlink_deleted()
+        world.logs.deletions.apply_retention({TopicPartition("t", 0): 1 << 40})
+        world.logs.deletions.unlink_due()
         world.logs.checkpoint({})
     assert world.disk.pending <= 3  # one round of syncs, one step of retention, one checkpoint
     world.disk.run_pending()
-    world.logs.unlink_deleted()
+    world.logs.deletions.unlink_due()
     world.disk.run_pending()
     assert not [each for each in (tmp_path / "t-0").iterdir() if each.suffix == ".deleted"]
 
@@ -428,11 +428,11 @@ async def test_after_a_failed_sync_the_broker_halts_and_does_not_start(
         world.logs.checkpoint(world.replicas.high_watermarks())
         assert world.halted
     elif work == "retention":
-        world.logs.apply_retention(world.replicas.high_watermarks())
+        world.logs.deletions.apply_retention(world.replicas.high_watermarks())
         assert world.halted
     elif work == "deletion":
         with pytest.raises(OSError, match="injected"):
-            await world.replicas.apply_image(DELETED)
+            await world.replicas.roles.apply_image(DELETED)
     else:
         with pytest.raises((OSError, StorageError), match="injected"):
             world.logs.close(1)
@@ -451,11 +451,11 @@ async def test_a_sync_that_the_disk_does_not_take_halts_the_broker(world: World)
 async def test_a_topic_whose_znode_is_spoilt_keeps_its_records(world: World) -> None:
     world.produce(b"precious")
     spoilt = image(0)._replace(topics={}, unreadable=frozenset({"t"}))
-    assert await world.replicas.apply_image(spoilt)
+    assert await world.replicas.roles.apply_image(spoilt)
     assert world.read() == [b"precious"]
     world.kill()
     world.start()
-    assert await world.replicas.apply_image(spoilt)
+    assert await world.replicas.roles.apply_image(spoilt)
     assert world.replicas.count == 0
     await world.lead(1)
     assert world.read() == [b"precious"]
@@ -468,7 +468,7 @@ async def test_a_topic_with_settings_of_another_broker_is_offline_and_nothing_el
     world.kill()
     world.start()
     for _ in range(2):
-        assert await world.replicas.apply_image(image(1, cleanup_policy="keep"))
+        assert await world.replicas.roles.apply_image(image(1, cleanup_policy="keep"))
     assert world.log.events.count("topic_config_refused") == 1
     assert world.produce(b"x").error_code == KafkaErrorCode.KAFKA_STORAGE_ERROR
     await world.lead(2)
@@ -481,7 +481,7 @@ async def test_a_partition_whose_listener_breaks_costs_no_other_its_sync(world: 
     partition = other.topics["t"].partitions[0]
     topic = other.topics["t"]._replace(partitions={0: partition, 1: partition})
     world.replicas.roles._disk = InlineDisk()
-    await world.replicas.apply_image(other._replace(topics={"t": topic}))
+    await world.replicas.roles.apply_image(other._replace(topics={"t": topic}))
     world.logs.syncs._defer = world.deferred.append  # type: ignore[assignment]
     first, second = world.produce(b"a"), world.produce(b"b", partition=1)
     broken = world.logs.logs[TopicPartition("t", 0)]
@@ -489,7 +489,7 @@ async def test_a_partition_whose_listener_breaks_costs_no_other_its_sync(world: 
     def on_durable(_end_offset: int) -> None:
         raise ValueError("our bug")
 
-    world.logs.sync_soon(broken, on_durable)
+    world.logs.syncs.sync_soon(broken, on_durable)
     world.deferred.pop()()
     third = world.produce(b"c", partition=1)
     assert world.disk.run_work()
@@ -546,10 +546,10 @@ def led_by(leader_id: int, epoch: int, replicas: tuple[int, ...] = (1, 2)) -> Me
 async def test_a_listener_learns_which_partitions_the_broker_leads(tmp_path: Path) -> None:
     world = World(tmp_path)
     leaderships = Leaderships()
-    world.replicas.listen("t", leaderships)
+    world.replicas.roles.listen("t", leaderships)
     for next_image in (led_by(1, 0), led_by(1, 0), led_by(2, 1), led_by(2, 2), led_by(1, 3)):
-        assert await world.replicas.apply_image(next_image)
-    assert await world.replicas.apply_image(DELETED)
+        assert await world.replicas.roles.apply_image(next_image)
+    assert await world.replicas.roles.apply_image(DELETED)
     assert leaderships.events == [
         ("gained", 0, 0),
         ("lost", 0, -1),
@@ -560,7 +560,7 @@ async def test_a_listener_learns_which_partitions_the_broker_leads(tmp_path: Pat
 
 
 async def test_requests_for_a_partition_of_another_broker_name_its_leader(world: World) -> None:
-    assert await world.replicas.apply_image(led_by(2, 5, replicas=(2,)))
+    assert await world.replicas.roles.apply_image(led_by(2, 5, replicas=(2,)))
     refused = world.produce(b"x")
     assert refused.error_code == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
     assert refused.leader == (2, 5)
@@ -575,9 +575,9 @@ async def test_requests_for_a_partition_of_another_broker_name_its_leader(world:
 
 async def test_settings_of_a_topic_change_while_it_is_open(world: World) -> None:
     assert world.produce(b"a" * 600).error_code == 0
-    assert await world.replicas.apply_image(image(0, max_message_bytes="500"))
+    assert await world.replicas.roles.apply_image(image(0, max_message_bytes="500"))
     assert world.produce(b"a" * 600).error_code == KafkaErrorCode.MESSAGE_TOO_LARGE
-    assert await world.replicas.apply_image(image(0, segment_bytes="1024"))
+    assert await world.replicas.roles.apply_image(image(0, segment_bytes="1024"))
     for _ in range(4):
         assert world.produce(b"a" * 600).error_code == 0
     assert len(list(Path(world.directory, "t-0").glob("*.log"))) > 2
@@ -594,9 +594,9 @@ async def test_a_topic_may_refuse_timestamps_far_in_the_future(tmp_path: Path) -
 async def test_a_changed_durability_applies_to_the_next_records(world: World) -> None:
     world.disk._immediate = False
     assert world.replicas.acknowledgement(("t", 0), world.produce(b"synced")) is None
-    assert await world.replicas.apply_image(image(0, durability="replicated"))
+    assert await world.replicas.roles.apply_image(image(0, durability="replicated"))
     assert world.replicas.acknowledgement(("t", 0), world.produce(b"appended")) == 0
-    assert await world.replicas.apply_image(image(0, durability="fsync"))
+    assert await world.replicas.roles.apply_image(image(0, durability="fsync"))
     last = world.produce(b"synced again")
     assert world.replicas.acknowledgement(("t", 0), last) is None
     world.disk.run_pending()

@@ -11,7 +11,7 @@ import pytest
 
 from duolog_protocol.broker.broker_messages import LATEST_TIMESTAMP, MAX_TIMESTAMP, FetchPartition
 from duolog_protocol.error_codes import KafkaErrorCode
-from tests.harness import standings
+from tests.harness import lifecycles
 
 from .replication_support import KEY, Cluster, Node
 
@@ -362,7 +362,7 @@ async def test_followers_delete_and_keep_segments_as_the_leader_does(tmp_path: P
         two.fetch(2)
     two.fetch()
     for node in (one, two):
-        node.logs.apply_retention(node.replicas.all_high_watermarks())
+        node.logs.deletions.apply_retention(node.replicas.all_high_watermarks())
         assert node.logs.logs[KEY].log_start_offset > 10
     assert one.content == two.content
 
@@ -465,7 +465,7 @@ async def test_a_broker_without_a_session_sends_clients_to_the_next_leader(
 ) -> None:
     one = cluster.nodes[1]
     waiting = one.produce(b"a")
-    one.replicas.on_standing(standings.fenced("the session expired"))
+    one.replicas.roles.on_lifecycle(lifecycles.fenced("the session expired"))
     assert waiting.code == one.list_offset(-1)[0] == KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
 
 

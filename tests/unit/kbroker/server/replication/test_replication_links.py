@@ -90,8 +90,8 @@ async def test_a_follower_copies_joins_and_copies_new_partitions_at_once(tmp_pat
             for topics in ({"t": STATE}, {"t": STATE, "u": STATE}):
                 now = image(leader.port, topics)
                 leader.control.image = now
-                await leader.replicas.apply_image(now)
-                await follower.replicas.apply_image(now)
+                await leader.replicas.roles.apply_image(now)
+                await follower.replicas.roles.apply_image(now)
                 for topic in topics:
                     offset = await produce(leader, topic)
                     await until(lambda at=(topic, offset + 1): end_offset(follower, at[0]) == at[1])
@@ -107,7 +107,7 @@ async def test_a_follower_finds_a_leader_that_has_restarted_at_another_port(
             async with broker_world(tmp_path / "1") as leader:
                 state = STATE._replace(leader_epoch=count, state_zxid=5 + count)
                 now = leader.control.image = image(leader.port, {"t": state})
-                await leader.replicas.apply_image(now)
-                await follower.replicas.apply_image(now)
+                await leader.replicas.roles.apply_image(now)
+                await follower.replicas.roles.apply_image(now)
                 await produce(leader, "t")
                 await until(lambda at=count: end_offset(follower, "t") == at)

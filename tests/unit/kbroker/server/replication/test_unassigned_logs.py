@@ -8,7 +8,7 @@ import pytest
 from duolog_protocol.types import TopicPartition
 from kbroker.controller.features import NO_FEATURES
 from kbroker.controller.metadata_image import Order, PartitionImage
-from kbroker.partitions.replica_health import Flaw
+from kbroker.partitions.replica_health import LogDefect
 from kbroker.storage.set_aside import Cause, Copy
 
 from .replica_support import DELETED, NO_TOPICS, TOPIC_ID, World, image
@@ -76,7 +76,7 @@ async def test_an_open_log_and_a_closed_one_have_the_same_fate(world, name, is_r
     if not is_running:
         restart(world)
     new_image, expected = CASES[name]
-    await world.replicas.apply_image(new_image(world))
+    await world.replicas.roles.apply_image(new_image(world))
     assert left(world) == expected
     assert bool(world.logs.continuity.log_epochs) == ("replaced" in name and not is_running)
     assert world.logs.was_synced(KEY) <= (expected == ["log"])
@@ -85,8 +85,8 @@ async def test_an_open_log_and_a_closed_one_have_the_same_fate(world, name, is_r
 @pytest.mark.parametrize(("isr", "expected"), [((2,), ["dropped"]), ((1, 2), [])])
 async def test_a_follower_knows_an_unclean_election_only_once_it_is_in_sync(world, isr, expected):
     following = PartitionImage((1, 2), 2, 5, isr, 5, 1, 5, unclean_epoch=5)
-    await world.replicas.apply_image(with_state(following))
-    await world.replicas.apply_image(moved(world, unclean_epoch=5))
+    await world.replicas.roles.apply_image(with_state(following))
+    await world.replicas.roles.apply_image(moved(world, unclean_epoch=5))
     assert left(world) == expected
 
 
@@ -95,36 +95,36 @@ async def test_a_move_keeps_records_that_a_leader_has_lacked(world, dispute):
     if dispute == "refusal":
         world.replicas.get(KEY).refusal = "the leader lacks records"
     else:
-        world.replicas.faults.on_found(KEY, Flaw.OUTDATED, "the leader lacks records")
-    await world.replicas.apply_image(moved(world))
+        world.replicas.faults.on_found(KEY, LogDefect.OUTDATED, "the leader lacks records")
+    await world.replicas.roles.apply_image(moved(world))
     assert left(world) == ["dropped"]
     assert not world.replicas.faults.healths
 
 
 async def test_a_restored_zkserver_moves_nothing(world):
     world.logs.continuity.is_ahead = True
-    await world.replicas.apply_image(moved(world))
+    await world.replicas.roles.apply_image(moved(world))
     assert left(world) == ["unassigned"]
 
 
 async def test_a_log_that_is_offline_or_was_unreadable_follows_its_topic_too(world):
     for before in (image(4, cleanup_policy="keep"), CASES["unreadable"][0](world)):
         restart(world)
-        await world.replicas.apply_image(before)
+        await world.replicas.roles.apply_image(before)
         assert left(world) == ["log"]
-        await world.replicas.apply_image(DELETED)
+        await world.replicas.roles.apply_image(DELETED)
         assert left(world) == []
         await world.lead(3)
         world.produce(b"precious")
 
 
 async def test_the_deletion_of_a_topic_reaches_copies_without_a_replica(world):
-    await world.replicas.apply_image(moved(world, unclean_epoch=4))
-    await world.replicas.apply_image(
+    await world.replicas.roles.apply_image(moved(world, unclean_epoch=4))
+    await world.replicas.roles.apply_image(
         NO_TOPICS._replace(orders=(Order("B" * 22), *moved(world).orders))
     )
     assert left(world) == ["dropped"]
-    await world.replicas.apply_image(DELETED)
+    await world.replicas.roles.apply_image(DELETED)
     assert left(world) == []
 
 
@@ -132,12 +132,12 @@ async def test_the_deletion_of_a_topic_reaches_copies_without_a_replica(world):
 async def test_a_log_under_another_name_is_set_aside_under_its_own_as_a_loss(world, number):
     both = image(4)
     both.topics["t"].partitions[1] = both.topics["t"].partitions[0]
-    await world.replicas.apply_image(both)
+    await world.replicas.roles.apply_image(both)
     world.produce(b"other", partition=1)
     restart(world)
     shutil.rmtree(f"{world.directory}/t-{1 - number}")
     shutil.copytree(f"{world.directory}/t-{number}", f"{world.directory}/t-{1 - number}")
-    await world.replicas.apply_image(both)
+    await world.replicas.roles.apply_image(both)
     assert [(x.topic, x.partition) for x in world.logs.set_aside.copies.values()] == [("t", number)]
     assert [*world.logs.continuity.log_epochs] == [("t", 1 - number)]
     assert world.read() == [b"precious"] * (1 - number)
@@ -145,12 +145,12 @@ async def test_a_log_under_another_name_is_set_aside_under_its_own_as_a_loss(wor
 
 @pytest.mark.parametrize("is_running", [False, True])
 async def test_an_empty_log_needs_no_order(world, is_running):
-    await world.replicas.apply_image(DELETED)
+    await world.replicas.roles.apply_image(DELETED)
     await world.lead(4)
     world.replicas.get(KEY).log.create_files()
     if not is_running:
         restart(world)
-    await world.replicas.apply_image(NO_TOPICS)
+    await world.replicas.roles.apply_image(NO_TOPICS)
     assert left(world) == []
     dropped = [values for _, event, values in world.log.records if event == "partition_dropped"]
     assert dropped[-1] == {"topic": "t", "partition": 0, "reason": "EMPTY"}
@@ -171,13 +171,15 @@ async def test_a_closed_log_is_judged_by_its_files(world, harmed, unclean_epoch,
     restart(world)
     if harmed:
         Path(world.directory, "t-0", harmed).write_text("damaged")
-    await world.replicas.apply_image(moved(world, unclean_epoch=unclean_epoch))
+    await world.replicas.roles.apply_image(moved(world, unclean_epoch=unclean_epoch))
     assert left(world) == expected
 
 
 async def test_a_znode_that_is_put_back_finds_no_complete_log(world):
-    await world.replicas.apply_image(NO_TOPICS)
-    await world.replicas.apply_image(with_state(PartitionImage((1, 2), 1, 3, (1, 2), 3, 1, 3)))
+    await world.replicas.roles.apply_image(NO_TOPICS)
+    await world.replicas.roles.apply_image(
+        with_state(PartitionImage((1, 2), 1, 3, (1, 2), 3, 1, 3))
+    )
     assert [*world.logs.continuity.log_epochs] == [KEY]
     assert not world.replicas.get(KEY).state.is_leader
 
@@ -185,9 +187,9 @@ async def test_a_znode_that_is_put_back_finds_no_complete_log(world):
 async def test_a_topic_without_its_settings_keeps_all_records(world):
     found = image(4, retention_ms="1")
     found.topics["t"] = found.topics["t"]._replace(has_settings=False)
-    await world.replicas.apply_image(found)
+    await world.replicas.roles.apply_image(found)
     world.clock.advance(10**12)
-    world.logs.apply_retention(world.replicas.high_watermarks())
+    world.logs.deletions.apply_retention(world.replicas.high_watermarks())
     assert world.read() == [b"precious"]
 
 
@@ -208,12 +210,12 @@ async def test_retention_counts_from_the_day_on_which_a_copy_was_set_aside(
     world, configs, is_deleted
 ):
     world.clock.advance(10**9)  # the record is old
-    await world.replicas.apply_image(moved(world, unclean_epoch=4))
+    await world.replicas.roles.apply_image(moved(world, unclean_epoch=4))
     elsewhere = PartitionImage((2,), 2, 9, (2,), 9, 1, 9)
     for passed_ms, expected in ((60_000, ["dropped"]), (1, [] if is_deleted else ["dropped"])):
         world.clock.advance(passed_ms)
         restart(world)
-        await world.replicas.apply_image(
+        await world.replicas.roles.apply_image(
             NO_TOPICS if configs is None else with_state(elsewhere, **configs)
         )
         world.replicas.set_aside.check()
@@ -260,7 +262,7 @@ async def test_what_excuses_a_batch_that_the_log_lacks(
 ):
     world.produce(b"second")
     state = PartitionImage(replicas, 1, 6, (1,), 6, 1, 6, unclean_epoch=2, unproven_epoch=3)
-    await world.replicas.apply_image(
+    await world.replicas.roles.apply_image(
         with_state(state._replace(lost_below=1), cleanup_policy=policy)
     )
     replica = world.replicas.get(KEY)
@@ -280,10 +282,10 @@ async def test_a_replica_that_may_lack_records_proves_nothing(world, obstacle):
     state = PartitionImage((1, 2), 2, 6, (2,) if obstacle == "outside" else (1, 2), 6, 1, 6)
     found = with_state(state._replace(isr_epochs=(-5, 0)) if obstacle == "undecided" else state)
     found.brokers[2] = found.brokers[1]._replace(broker_id=2)
-    await world.replicas.apply_image(found)
+    await world.replicas.roles.apply_image(found)
     replica = world.replicas.get(KEY)
     if obstacle == "damage":
-        world.replicas.faults.on_found(KEY, Flaw.BATCH, "invalid")
+        world.replicas.faults.on_found(KEY, LogDefect.BATCH, "invalid")
     replica.log.is_truncating = obstacle == "truncation"
     if obstacle.endswith("epoch"):
         epoch = 7 if obstacle == "older epoch" else 5
@@ -318,6 +320,6 @@ async def test_without_an_election_no_epoch_of_an_older_copy_is_settled(world):
 async def test_a_topic_goes_although_an_earlier_one_is_unchanged(world):
     both = image(4)
     other = both.topics["t"]._replace(name="a", topic_id="B" * 22)
-    await world.replicas.apply_image(both._replace(topics={"a": other, **both.topics}))
-    await world.replicas.apply_image(DELETED._replace(topics={"a": other}))
+    await world.replicas.roles.apply_image(both._replace(topics={"a": other, **both.topics}))
+    await world.replicas.roles.apply_image(DELETED._replace(topics={"a": other}))
     assert left(world) == []

@@ -1,0 +1,143 @@
+"""The lifecycle of this broker in its cluster: whether it is registered, and what it may do. Pure.
+
+    stage      the broker
+    FENCED     has no registration. It refuses records, and has no role beside other replicas
+    JOINING    has a registration, and reads the metadata. It is still fenced
+    SERVING    is registered, and has the roles of the metadata
+    SESSION_LOST   has lost its session, and keeps its roles; no ISR can change
+
+    from                event              to          effects
+    FENCED              Registered         JOINING
+    JOINING             METADATA_APPLIED   SERVING     SERVE
+    JOINING             SESSION_LOST       FENCED
+    SERVING             SESSION_LOST       SESSION_LOST    KEEP_ROLES, WATCH_PEERS
+    SESSION_LOST            ROUND_BEGUN        FENCED      FENCE
+    all                 Fenced             FENCED      FENCE, unless it was fenced
+    all                 INTERRUPTED        the same, with `must_compare`
+    all                 COMPARING          the same, without it
+
+`outage_verdict` decides whether a detached broker is fenced before zkserver returns.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import Enum, auto
+from typing import Final
+
+from duolog_protocol.tuples import NamedTuple
+
+NO_EPOCH: Final = -1
+_EXPIRED: Final = "the session with zkserver expired"
+
+
+class BrokerStage(Enum):
+    """The module describes the stages."""
+
+    FENCED = auto()
+    JOINING = auto()
+    SERVING = auto()
+    SESSION_LOST = auto()
+
+
+class Registered(NamedTuple):
+    """The broker has created its registration, after a comparison of its marks."""
+
+    broker_epoch: int
+
+
+class Fenced(NamedTuple):
+    """The registration is gone, or must be replaced."""
+
+    reason: str
+
+
+class Signal(Enum):
+    """Events without values."""
+
+    ROUND_BEGUN = auto()
+    """The broker has a session, and begins to read the metadata."""
+    METADATA_APPLIED = auto()
+    SESSION_LOST = auto()
+    INTERRUPTED = auto()
+    """The connection has changed, or a comparison has failed: zkserver may have been restored."""
+    COMPARING = auto()
+
+
+Event = Registered | Fenced | Signal
+
+
+class LifecycleEffect(Enum):
+    """Work for the control plane."""
+
+    SERVE = auto()
+    KEEP_ROLES = auto()
+    WATCH_PEERS = auto()
+    """Ask the other brokers whether this one may keep its roles, until the next FENCE."""
+    FENCE = auto()
+
+
+class BrokerLifecycle(NamedTuple):
+    """The state of one broker."""
+
+    stage: BrokerStage = BrokerStage.FENCED
+    broker_epoch: int = NO_EPOCH
+    """czxid of the last registration, also after its end."""
+    refusal: str | None = "the broker has not registered yet"
+    """Reason to refuse records; None in SERVING and SESSION_LOST."""
+    must_compare: bool = False
+    """The broker must compare its marks before it believes the metadata."""
+
+    @property
+    def is_registered(self) -> bool:
+        """Whether the broker has a registration, as far as it knows."""
+        return self.stage is BrokerStage.JOINING or self.stage is BrokerStage.SERVING
+
+    def step(self, event: Event) -> tuple[BrokerLifecycle, tuple[LifecycleEffect, ...]]:
+        """Return the next state and its effects."""
+        stage = self.stage
+        if isinstance(event, Registered):
+            assert stage is BrokerStage.FENCED, (self, event)
+            return self._replace(stage=BrokerStage.JOINING, broker_epoch=event.broker_epoch), ()
+        if isinstance(event, Fenced):
+            return self._fenced(event.reason)
+        if event is Signal.INTERRUPTED or event is Signal.COMPARING:
+            return self._replace(must_compare=event is Signal.INTERRUPTED), ()
+        if event is Signal.METADATA_APPLIED and stage is BrokerStage.JOINING:
+            return self._replace(stage=BrokerStage.SERVING, refusal=None), (LifecycleEffect.SERVE,)
+        if event is Signal.SESSION_LOST and stage is BrokerStage.SERVING:
+            return self._replace(stage=BrokerStage.SESSION_LOST), (
+                LifecycleEffect.KEEP_ROLES,
+                LifecycleEffect.WATCH_PEERS,
+            )
+        if (event, stage) in (
+            (Signal.SESSION_LOST, BrokerStage.JOINING),
+            (Signal.ROUND_BEGUN, BrokerStage.SESSION_LOST),
+        ):
+            return self._fenced(_EXPIRED)
+        return self, ()
+
+    def _fenced(self, reason: str) -> tuple[BrokerLifecycle, tuple[LifecycleEffect, ...]]:
+        effects = (LifecycleEffect.FENCE,) if self.refusal is None else ()
+        return self._replace(stage=BrokerStage.FENCED, refusal=reason), effects
+
+
+UNREGISTERED: Final = BrokerLifecycle()
+
+
+class Verdict(Enum):
+    """What one round of questions tells a detached broker."""
+
+    REPLACED = auto()
+    """zkserver works, and has ended the registration."""
+    MINORITY = auto()
+    """This broker may be the one that is cut off."""
+    ZKSERVER_IS_AWAY = auto()
+
+
+def outage_verdict(answers: Sequence[bool | None]) -> Verdict:
+    """`answers` has, for each other broker, whether it lists this one; None without an answer."""
+    if False in answers:
+        return Verdict.REPLACED
+    has_majority = 2 * (1 + answers.count(True)) > 1 + len(answers)
+    return Verdict.ZKSERVER_IS_AWAY if has_majority else Verdict.MINORITY

@@ -1,0 +1,1 @@
+"""The part of the control plane that only the elected controller runs."""

@@ -1,0 +1,35 @@
+"""Tells the controller what this broker knows about its disk: lost logs, log ends, lack of space.
+
+The registration carries all of it. A loss needs a new broker epoch, so that no leader adds the
+replica to an ISR for a fetch that it has sent before the loss (KIP-903).
+"""
+
+from __future__ import annotations
+
+from ...control_plane import FaultyReplicas
+from ...logs.space import DiskSpace
+from ..controller_link import ControllerLink
+from .directory_generations import DirectoryMarks
+
+
+async def report_disk(
+    link: ControllerLink, marks: DirectoryMarks, faults: FaultyReplicas, space: DiskSpace
+) -> None:
+    """Bring the registration up to date, at the end of a round of the control task."""
+    continuity = marks.continuity
+    if lost := faults.new_losses():
+        epoch = link.lifecycle.broker_epoch
+        await marks.on_disk(lambda: continuity.lose_logs(lost))
+        faults.on_lost(lost, epoch)
+    if continuity.has_new_loss:
+        link.lose_registration("a log has lost records")
+        return
+    if continuity.is_ahead and faults.is_settled():
+        await marks.on_disk(continuity.on_settled)
+    ends, reports = faults.log_reports()
+    await link.registrar.update(
+        is_full=space.is_full,
+        is_opening=False,
+        log_ends=ends or None,
+        defect_reports=reports or None,
+    )

@@ -1,0 +1,226 @@
+"""Registers the broker in zkserver, and learns the ids of the broker and its cluster.
+
+Source: Kafka `KafkaZkClient`; KAFKA-4277 (the registration of the previous session still exists).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from duolog.zk import SessionState, ZkClient
+from duolog_protocol.errors import (
+    ConfigError,
+    DataDirectoryError,
+    NodeExistsError,
+    NoNodeError,
+)
+from duolog_runtime.clocks import Clock
+from duolog_runtime.logs import Logger
+
+from ....controller import planning as decide
+from ....controller import znodes
+from ....controller.features import SUPPORTED
+from ....controller.lifecycle import NO_EPOCH
+from ....controller.metadata_image import BrokerInfo
+from ..zk_calls import create_if_missing, first_error_raised
+from ..znode_reader import in_parallel
+from .directory_generations import DirectoryMarks
+from .registration import Registration
+from .session_file import ClientId
+
+_REMEMBERED_SESSIONS: Final = 8
+
+
+class Registrar:
+    """Creates the ephemeral znode of this broker. The methods raise the errors of `ZkClient`."""
+
+    def __init__(
+        self,
+        zk: ZkClient,
+        registration: Registration,
+        *,
+        known_cluster_id: str | None,
+        clock: Clock,
+        rng: random.Random,
+        log: Logger,
+        on_identity: Callable[[int, str], Awaitable[None]],
+        close_session: Callable[[ClientId], Awaitable[None]],
+        marks: DirectoryMarks | None = None,
+    ) -> None:
+        """`on_identity` receives the ids of broker and cluster before each registration."""
+        self._zk = zk
+        self._registration = registration
+        self._clock = clock
+        self._rng = rng
+        self._log = log
+        self._on_identity = on_identity
+        self._close_session = close_session
+        self.marks = marks
+        self._sessions: deque[ClientId] = deque(maxlen=_REMEMBERED_SESSIONS)
+        """The last sessions in which this process tried to register."""
+        self._last_epoch = NO_EPOCH
+        """czxid of the last registration of this process, which proves that its id is unique."""
+        self._is_unwritten = False
+        self.cluster_id = known_cluster_id
+
+    @property
+    def broker_id(self) -> int:
+        """Id of this broker; -1 if zkserver generates it and has not done so yet."""
+        return self._registration.broker_id
+
+    async def register(self) -> int | None:
+        """Create the registration, and return its broker epoch; None if the caller must try again.
+
+        Raises ConfigError if another broker has the same id.
+        """
+        await self._make_parents()
+        await self._join_cluster()
+        if self.marks is not None:
+            await self.marks.compare(self.broker_id)
+        me = self._registration
+        path = znodes.broker_path(me.broker_id)
+        if (session := self._zk.client_id) and session not in self._sessions:
+            self._sessions.append(session)
+        await self._withdraw_outdated(path)
+        with suppress(NodeExistsError):
+            await self._zk.create(path, me.encode(self._clock.wall_ms()), ephemeral=True)
+        stat = await self._zk.exists(path)
+        if stat is None:
+            return None
+        if stat.ephemeral_owner != session_id_of(self._zk):
+            await self._wait_until_removed(path, stat.ephemeral_owner)
+            return None
+        if self.marks is not None:
+            await self.marks.write(me.broker_id, stat.czxid, is_registration=True)
+        self._last_epoch = stat.czxid
+        return stat.czxid
+
+    async def _withdraw_outdated(self, path: str) -> None:
+        """Delete the last registration if this session still has it, for a new broker epoch."""
+        stat = None if self._last_epoch == NO_EPOCH else await self._zk.exists(path)
+        is_ours = stat is not None and stat.ephemeral_owner == session_id_of(self._zk)
+        if is_ours and stat is not None and stat.czxid == self._last_epoch:
+            with suppress(NoNodeError):
+                await self._zk.delete(path)
+
+    async def answer(self, brokers: Mapping[int, BrokerInfo]) -> None:
+        """Write the registration again if another one is newer: see `with_silence`."""
+        if brokers[self.broker_id].written_zxid < max(each.epoch for each in brokers.values()):
+            self._is_unwritten = True
+            await self.update()
+
+    async def update(self, **fields: Any) -> None:
+        """Change fields of the `Registration`, in the same broker epoch."""
+        changed = self._registration._replace(**fields)
+        if changed != self._registration or self._is_unwritten:
+            self._registration, self._is_unwritten = changed, True
+            data = changed.encode(self._clock.wall_ms())
+            await self._zk.set(znodes.broker_path(self.broker_id), data, -1)
+            self._is_unwritten = False
+
+    async def _wait_until_removed(self, path: str, owner: int) -> None:
+        """Wait for the end of another session that is registered under this broker's id."""
+        if password := dict(self._sessions).get(owner):
+            # The client gave up a session that zkserver still has: both were suspended, or
+            # zkserver has restarted.
+            await self._close_session((owner, password))
+        gone = asyncio.Event()
+        if await self._zk.exists(path, watch=lambda _event: gone.set()) is None:
+            return
+        limit_s = 2 * self._zk.negotiated_timeout + 1
+        self._log.warning("registration_taken", path=path, waiting_s=limit_s)
+        interrupted = False
+
+        def on_state(_state: SessionState) -> None:
+            nonlocal interrupted
+            interrupted = True
+
+        self._zk.add_listener(on_state)
+        try:
+            async with asyncio.timeout(limit_s):
+                await gone.wait()
+        except TimeoutError:
+            # After an interruption zkserver extends all sessions, also this broker's previous one.
+            # A broker that was registered before waits without a limit, because its id is unique.
+            if not interrupted and self._last_epoch == NO_EPOCH:
+                raise ConfigError(
+                    "broker_id",
+                    self.broker_id,
+                    f"another broker is registered under this id ({path}): choose another id",
+                ) from None
+        finally:
+            self._zk.remove_listener(on_state)
+
+    async def _make_parents(self) -> None:
+        paths = znodes.PERSISTENT_PARENTS
+        if self.cluster_id is None and not await self._zk.exists(znodes.CLUSTER_ID):
+            transaction = self._zk.transaction()  # a new cluster starts a tenth sooner with it
+            for path in _with_parents(paths):
+                transaction.create(path, b"")
+            if not any(isinstance(each, Exception) for each in await transaction.commit()):
+                return
+        stats = await in_parallel(paths, self._zk.exists)
+        missing = [path for path, stat in zip(paths, stats, strict=True) if stat is None]
+        # zkserver executes the requests of a session in order, and syncs them together.
+        await in_parallel(
+            _with_parents(missing), lambda path: create_if_missing(self._zk, path, b"")
+        )
+
+    async def _join_cluster(self) -> None:
+        """Read or create the cluster id and this broker's id.
+
+        Raises DataDirectoryError if the data directory belongs to another cluster.
+        """
+        try:
+            data, _ = await self._zk.get(znodes.CLUSTER_ID)
+        except NoNodeError:
+            await self._found_cluster()
+            data, _ = await self._zk.get(znodes.CLUSTER_ID)
+        cluster_id = znodes.decode_cluster_id(data)
+        known = self.cluster_id
+        if known is not None and known != cluster_id:
+            raise DataDirectoryError(
+                f"the data directory belongs to cluster {known}, but zkserver has cluster "
+                f"{cluster_id}: connect the broker to the zkserver of its cluster, or use another "
+                "data directory. If the data of that zkserver is lost, see 'Restore zkserver "
+                "alone' in docs/operate/backup.md"
+            )
+        self.cluster_id = cluster_id
+        if (wanted := self._registration.initial_cluster_id) not in ("", cluster_id):
+            self._log.warning("cluster_id_kept", cluster_id=cluster_id, ignored=wanted)
+        if self._registration.broker_id == -1:
+            stat = await self._zk.set(znodes.BROKER_SEQID, b"", -1)
+            broker_id = znodes.RESERVED_BROKER_MAX_ID + stat.version
+            self._registration = self._registration._replace(broker_id=broker_id)
+        await self._on_identity(self.broker_id, cluster_id)
+
+    async def _found_cluster(self) -> None:
+        """Create the cluster id. A new cluster has its feature levels before it has a broker."""
+        transaction = self._zk.transaction()
+        # A broker with data must notice by the id that its zkserver is new.
+        wanted = self._registration.initial_cluster_id if self.cluster_id is None else ""
+        cluster_id = wanted or decide.new_topic_id(self._rng)
+        if self.cluster_id is not None and await self._zk.exists(znodes.run_path(self.broker_id)):
+            # This broker has run with this zkserver, so somebody has removed the znode.
+            data = znodes.encode_cluster_id(self.cluster_id)
+            await create_if_missing(self._zk, znodes.CLUSTER_ID, data)
+            return
+        transaction.create(znodes.CLUSTER_ID, znodes.encode_cluster_id(cluster_id))
+        if not self._registration.holds_features and not await self._zk.exists(znodes.FEATURES):
+            transaction.create(znodes.FEATURES, znodes.encode_features(SUPPORTED))
+        with suppress(NodeExistsError):
+            first_error_raised(await transaction.commit())
+
+
+def _with_parents(paths: Iterable[str]) -> list[str]:
+    return sorted({each for path in paths for each in (path, path.rpartition("/")[0]) if each})
+
+
+def session_id_of(zk: ZkClient) -> int:
+    """Return the id of the current session; 0 if there is none."""
+    return 0 if zk.client_id is None else zk.client_id[0]

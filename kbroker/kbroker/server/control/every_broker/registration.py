@@ -1,0 +1,61 @@
+"""The data with which a broker registers in zkserver."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from duolog_protocol.tuples import NamedTuple
+
+from ....controller import znodes
+from ....controller.features import SUPPORTED
+from ....controller.listeners import Listener
+from ....controller.metadata_image import DefectReports, LogEnds
+from ....storage.continuity import Continuity
+
+
+class Registration(NamedTuple):
+    """Id, addresses and rack of this broker; `BrokerInfo` describes the fields."""
+
+    broker_id: int
+    """-1 means that zkserver generates the id: 1001 or higher, as in Kafka."""
+    host: str
+    port: int
+    rack: str | None
+    listeners: tuple[Listener, ...] = ()
+    continuity: Continuity | None = None
+    protocols: Mapping[str, str] | None = None
+    """Security protocol of each listener, for tools."""
+    holds_features: bool = False
+    is_stopping: bool = False
+    is_full: bool = False
+    is_opening: bool = False
+    log_ends: LogEnds | None = None
+    defect_reports: DefectReports | None = None
+    user: str | None = None
+    initial_cluster_id: str = ""
+    """Id of a cluster that this broker founds. It is not part of the znode."""
+
+    def encode(self, wall_ms: int) -> bytes:
+        """Return the data of the znode."""
+        logs = self.continuity
+        return znodes.encode_broker(
+            self.host,
+            self.port,
+            self.rack,
+            wall_ms,
+            is_stopping=self.is_stopping,
+            listeners=self.listeners,
+            log_epochs=None if logs is None else (logs.directory_epoch, logs.crash_epoch),
+            lost_logs=None if logs is None else logs.log_epochs,
+            protocols=self.protocols,
+            features=SUPPORTED,
+            holds_features=self.holds_features,
+            kill_epoch=-1 if logs is None else logs.kill_epoch,
+            is_full=self.is_full,
+            log_ends=self.log_ends,
+            user=self.user,
+            defect_reports=self.defect_reports,
+            is_ahead=logs is not None and logs.is_ahead,
+            is_opening=self.is_opening,
+            answers=True,
+        )

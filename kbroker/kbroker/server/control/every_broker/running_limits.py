@@ -1,0 +1,21 @@
+"""Applies the dynamic settings of connections and of the cleaner to a running broker.
+
+Source: Kafka `DynamicListenerConfig`, `DynamicConnectionQuota`, `LogCleaner.reconfigure`.
+"""
+
+from __future__ import annotations
+
+from ....settings.security_config import address_limits
+from ...logs.log_cleaner import LogCleaner
+from ...network.limits import Limits
+from .broker_settings import BrokerSettings
+
+
+def apply_limits(settings: BrokerSettings, limits: Limits, cleaner: LogCleaner) -> None:
+    """Open connections stay, and a running compaction keeps its buffer."""
+    limits.max_connections = settings.number("max.connections")
+    limits.max_connections_per_ip = settings.number("max.connections.per.ip")
+    limits.by_address = address_limits(settings.value("max.connections.per.ip.overrides"))
+    cleaner.memory_bytes = settings.number("log.cleaner.dedupe.buffer.size")
+    rate = float(settings.value("log.cleaner.io.max.bytes.per.second"))
+    cleaner.max_bytes_per_second = rate or float("inf")

@@ -1,0 +1,75 @@
+"""Wakes the waiting fetches of followers, once for all appends of a turn of the event loop."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from typing import Protocol
+
+from duolog_protocol.types import TopicPartition
+from duolog_runtime.clocks import Clock
+
+from ...partitions.purgatory import Purgatory
+from .replica_table import ReplicaTable
+
+
+def appended_key(key: tuple[str, int]) -> tuple[str, int, str]:
+    """Return the key of the purgatory that changes with every append to a partition."""
+    return (*key, "appended")
+
+
+class AppendListener(Protocol):
+    """The fetch sessions of followers or of consumers."""
+
+    def on_partitions_changed(self, keys: Collection[TopicPartition]) -> None:
+        """The partitions have new records or another role."""
+        ...
+
+    def on_dropped(self, key: TopicPartition) -> None:
+        """The log of the partition is deleted."""
+        ...
+
+
+class AppendNotifier:
+    """Collects the partitions with new records for followers."""
+
+    def __init__(
+        self,
+        table: ReplicaTable,
+        purgatory: Purgatory,
+        clock: Clock,
+        defer: Callable[[Callable[[], None]], None],
+    ) -> None:
+        self._replicas = table.replicas
+        self._purgatory = purgatory
+        self._clock = clock
+        self._defer = defer
+        self._listeners: list[AppendListener] = []
+        self._appended: dict[TopicPartition, None] = {}
+
+    def listen(self, listener: AppendListener) -> None:
+        """Add a listener."""
+        self._listeners.append(listener)
+
+    def on_appended(self, key: TopicPartition) -> None:
+        """Answer the waiting fetches of followers, after all requests of this turn."""
+        self._replicas[key].state.on_appended(self._clock.now_ms())
+        is_first = not self._appended
+        self._appended[key] = None
+        if is_first:
+            self._defer(self._publish_appends)
+
+    def _publish_appends(self) -> None:
+        appended, self._appended = self._appended, {}
+        self.publish(appended)
+
+    def publish(self, keys: Collection[TopicPartition]) -> None:
+        """Answer the waiting fetches of these partitions now."""
+        for key in keys:
+            self._purgatory.on_changed(appended_key(key))
+        for listener in self._listeners:
+            listener.on_partitions_changed(keys)
+
+    def on_dropped(self, key: TopicPartition) -> None:
+        """Notify the listeners of a deleted log."""
+        for listener in self._listeners:
+            listener.on_dropped(key)
