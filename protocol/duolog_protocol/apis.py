@@ -17,8 +17,6 @@ from typing import Any, Final, Generic, TypeVar
 from .codec import (
     INT16,
     INT32,
-    MAX_ARRAY_COUNT,
-    MAX_ARRAY_COUNT_UNKNOWN_PEER,
     Cursor,
     Piece,
     Schema,
@@ -30,17 +28,21 @@ from .codec import (
     pack,
     string,
     structure,
-    unpack_header,
 )
-from .errors import DecodeError
 from .frames import Frame
+from .native.envelope import (
+    CORRELATION_ID_LAST,
+    RequestHeader,
+    ResponseHeader,
+    read_request,
+    read_response,
+)
 from .tuples import NamedTuple
 
 Q = TypeVar("Q", bound=NamedTuple)
 R = TypeVar("R", bound=NamedTuple)
 
 EVENT_CORRELATION_ID: Final = 0
-CORRELATION_ID_LAST: Final = (1 << 32) - 1
 MAX_MESSAGE_CHARS: Final = 500
 
 
@@ -95,54 +97,6 @@ class Api(Generic[Q, R]):
 
 
 AnyApi = Api[Any, Any]
-
-
-class RequestHeader(NamedTuple):
-    """The envelope of a request."""
-
-    api_key: int
-    api_version: int
-    correlation_id: int
-    values: tuple[Any, ...]
-    """All values of the header; the fields start at index 3."""
-
-
-class ResponseHeader(NamedTuple):
-    """The envelope of a response or an event."""
-
-    correlation_id: int
-    error_code: int
-    """The error code of a response, the event key of an event."""
-    context: int
-    values: tuple[Any, ...]
-    """All values of the header; the fields start at index 3."""
-
-
-def read_request(frame: Frame, *, known_peer: bool = True) -> RequestHeader:
-    """Decode the envelope of a request. Raises DecodeError."""
-    buffer, start, end, _ = frame
-    limit = MAX_ARRAY_COUNT if known_peer else MAX_ARRAY_COUNT_UNKNOWN_PEER
-    values = unpack_header(memoryview(buffer)[start:end], limit)
-    if len(values) < 3:
-        raise DecodeError(f"request header has {len(values)} values, at least 3 are needed")
-    key, version, correlation_id = values[:3]
-    if type(key) is not int or type(version) is not int:
-        raise DecodeError(f"api key {key!r} and version {version!r} must be integers")
-    if type(correlation_id) is not int or not 0 < correlation_id <= CORRELATION_ID_LAST:
-        raise DecodeError(f"correlation id {correlation_id!r} must be in [1, 2^32)")
-    return RequestHeader(key, version, correlation_id, values)
-
-
-def read_response(frame: Frame) -> ResponseHeader:
-    """Decode the envelope of a response or an event. Raises DecodeError."""
-    buffer, start, end, _ = frame
-    values = unpack_header(memoryview(buffer)[start:end])
-    if len(values) < 3:
-        raise DecodeError(f"response header has {len(values)} values, at least 3 are needed")
-    correlation_id, error_code, context = values[:3]
-    if type(correlation_id) is not int or type(error_code) is not int or type(context) is not int:
-        raise DecodeError(f"response envelope {values[:3]!r} must consist of integers")
-    return ResponseHeader(correlation_id, error_code, context, values)
 
 
 def error_message(header: ResponseHeader) -> str:
@@ -228,3 +182,28 @@ def api_ranges(apis: dict[int, AnyApi]) -> tuple[ApiVersionRange, ...]:
 def read_message(api: AnyApi, header: RequestHeader, frame: Frame) -> Any:
     """Decode the message of a request frame whose envelope is in `header`. Raises DecodeError."""
     return api.decode_request(header.values, header.api_version, cursor_of(frame))
+
+
+__all__ = [
+    "API_VERSIONS",
+    "CORRELATION_ID_LAST",
+    "EVENT_CORRELATION_ID",
+    "MAX_MESSAGE_CHARS",
+    "AnyApi",
+    "Api",
+    "ApiVersionRange",
+    "ApiVersionsRequest",
+    "ApiVersionsResponse",
+    "Feature",
+    "Q",
+    "R",
+    "RequestHeader",
+    "ResponseHeader",
+    "api_ranges",
+    "encode_error",
+    "encode_event",
+    "error_message",
+    "read_message",
+    "read_request",
+    "read_response",
+]

@@ -10,6 +10,8 @@ import pytest
 from duolog_protocol import compiled
 from tests.harness import ROOT
 
+from . import damaged_frames
+
 SHOW = "import kbroker.storage.memory_tail as m; print(m.__file__.endswith('.py'))"
 
 
@@ -35,3 +37,13 @@ def test_other_sources_damaged_binaries_and_the_variable_select_the_source(tmp_p
     for library in (tmp_path / binaries.name).glob("*.so"):
         library.write_bytes(b"of another system")
     assert is_interpreted()
+
+
+@pytest.mark.skipif(not compiled.is_compiled(), reason="this process is not compiled")
+def test_the_native_codec_gives_the_same_messages_and_errors_in_both_forms():
+    command = [sys.executable, "-m", damaged_frames.__name__]
+    environment = os.environ | {"DUOLOG_COMPILE": "never"}
+    interpreted = subprocess.check_output(command, env=environment, cwd=ROOT, text=True)
+    found = list(damaged_frames.outcomes())
+    assert found == interpreted.splitlines()
+    assert 0.1 < sum("DecodeError" in each for each in found) / len(found) < 0.9

@@ -1,0 +1,1 @@
+"""The compiled parts of the native protocol: the work that each of its messages needs."""

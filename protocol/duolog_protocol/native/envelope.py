@@ -1,0 +1,66 @@
+"""Decodes the values that precede the message in a header; `apis` has their layout.
+
+The build compiles this module.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+from ..errors import DecodeError
+from .decoding import MAX_ARRAY_COUNT, MAX_ARRAY_COUNT_UNKNOWN_PEER, unpack_header
+
+CORRELATION_ID_LAST: Final = (1 << 32) - 1
+_new_tuple: Final[Any] = tuple.__new__
+
+
+class RequestHeader(NamedTuple):
+    """The envelope of a request."""
+
+    api_key: int
+    api_version: int
+    correlation_id: int
+    values: tuple[Any, ...]
+    """All values of the header; the fields start at index 3."""
+
+
+class ResponseHeader(NamedTuple):
+    """The envelope of a response or an event."""
+
+    correlation_id: int
+    error_code: int
+    """The error code of a response, the event key of an event."""
+    context: int
+    values: tuple[Any, ...]
+    """All values of the header; the fields start at index 3."""
+
+
+def read_request(frame: Any, *, known_peer: bool = True) -> RequestHeader:
+    """Decode the envelope of a request. Raises DecodeError."""
+    buffer, start, end, _ = frame
+    limit = MAX_ARRAY_COUNT if known_peer else MAX_ARRAY_COUNT_UNKNOWN_PEER
+    values = unpack_header(buffer[start:end], limit)
+    if len(values) < 3:
+        raise DecodeError(f"request header has {len(values)} values, at least 3 are needed")
+    key, version, correlation_id = values[0], values[1], values[2]
+    if type(key) is not int or type(version) is not int:
+        raise DecodeError(f"api key {key!r} and version {version!r} must be integers")
+    if type(correlation_id) is not int or not 0 < correlation_id <= CORRELATION_ID_LAST:
+        raise DecodeError(f"correlation id {correlation_id!r} must be in [1, 2^32)")
+    found: RequestHeader = _new_tuple(RequestHeader, (key, version, correlation_id, values))
+    return found
+
+
+def read_response(frame: Any) -> ResponseHeader:
+    """Decode the envelope of a response or an event. Raises DecodeError."""
+    buffer, start, end, _ = frame
+    values = unpack_header(buffer[start:end])
+    if len(values) < 3:
+        raise DecodeError(f"response header has {len(values)} values, at least 3 are needed")
+    correlation_id, error_code, context = values[0], values[1], values[2]
+    if type(correlation_id) is not int or type(error_code) is not int or type(context) is not int:
+        raise DecodeError(f"response envelope {values[:3]!r} must consist of integers")
+    found: ResponseHeader = _new_tuple(
+        ResponseHeader, (correlation_id, error_code, context, values)
+    )
+    return found
