@@ -24,10 +24,12 @@ def outcome(schema, version, data):
 
 def outcomes():
     rng = random.Random(1)
-    for key, api in sorted(ALL_APIS.items()):
+    for api in ALL_APIS:
         version = api.max_version
-        frames = [(api.request, api.encode_request(1, x, version)) for x in REQUESTS[key]]
-        frames += [(api.response, api.encode_response(1, 0, x, version)) for x in RESPONSES[key]]
+        frames = [(api.request, api.encode_request(1, x, version)) for x in REQUESTS[api.key]]
+        frames += [
+            (api.response, api.encode_response(1, 0, x, version)) for x in RESPONSES[api.key]
+        ]
         for schema, pieces in frames:
             for _ in range(40):
                 data = bytearray(b"".join(pieces))
