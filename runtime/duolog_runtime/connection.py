@@ -467,7 +467,7 @@ class ClientLink(Link):
             else:
                 future.set_result(response)
 
-        self.send(api, message, on_response, version)
+        self.send(api, message, on_response, version, at_once=not self.endpoint.outstanding_count)
         return await future
 
     def get_buffer(self, sizehint: int) -> memoryview | bytearray:

@@ -17,7 +17,7 @@ import asyncio
 import random
 import ssl
 from collections.abc import Callable
-from enum import Enum
+from enum import StrEnum
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -46,6 +46,7 @@ from ..core.server_kind import KBROKER, WrongServerError, wrong_protocol, wrong_
 from ..owned_tasks import OwnedTasks
 from .problems import Problems
 from .security import NO_SECURITY, Security
+from .timers import Timers
 
 Address = tuple[str, int]
 """(host, port)"""
@@ -64,7 +65,7 @@ _EXPLAINED: Final = (Error, ssl.SSLError)
 """Reasons for the end of a connection other than that the server has closed it."""
 
 
-class Purpose(Enum):
+class Purpose(StrEnum):
     """Use of a connection. Connections of different purposes are independent of each other."""
 
     REQUESTS = "requests"
@@ -131,6 +132,7 @@ class Connections:
         settings: ClusterSettings,
         *,
         tasks: OwnedTasks,
+        timers: Timers,
         clock: Clock,
         rng: random.Random,
         on_change: Callable[[], None],
@@ -158,6 +160,7 @@ class Connections:
         """Addresses that the program has given, or that were reached. Others may be wrong."""
         self._client_id = settings.client_id
         self._tasks = tasks
+        self._timers = timers
         self._clock = clock
         self._setup_timeout_ms = settings.socket_connection_setup_timeout_ms
         self._backoff = Backoff(
@@ -248,7 +251,7 @@ class Connections:
         """
         link: ClientLink | None = None
         try:
-            async with asyncio.timeout(timeout_ms / 1000):
+            with self._timers.limit(timeout_ms):
                 link = await self.get(address, purpose)
                 return (await link.call(api, message, broker_error)).message
         except TimeoutError as cause:

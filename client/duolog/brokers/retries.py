@@ -53,7 +53,7 @@ async def retry(
     deadline_ms = clock.now_ms() + (timeout_ms or 0)
     last: Error | None = None
     try:
-        async with asyncio.timeout(None if timeout_ms is None else (timeout_ms + GRACE_MS) / 1000):
+        with cluster.timers.limit(None if timeout_ms is None else timeout_ms + GRACE_MS):
             for failures in count(1):
                 limit_ms = request_ms if timeout_ms is None else deadline_ms - clock.now_ms()
                 if cluster.failure is not None:

@@ -23,17 +23,19 @@ COMPRESSION_TYPES: Final[dict[str | None, int]] = {
 }
 ISOLATION_LEVELS: Final = {"read_uncommitted": 0, "read_committed": 1}
 ASSIGNORS: Final = ("range", "roundrobin", "sticky", "cooperative-sticky")
+UNLIMITED: Final = 1 << 60
+"""Replaces an infinite setting, because compiled code needs integers."""
 _GROUP_TIMES: Final = (
     *("session_timeout_ms", "heartbeat_interval_ms"),
     *("rebalance_timeout_ms", "max_poll_interval_ms"),
 )
 
 
-def at_least(name: str, value: float, bound: float) -> Any:
-    """Return a number of at least `bound`, rounded up if it is finite. Raises ConfigError."""
+def at_least(name: str, value: float, bound: float) -> int:
+    """Return a number of at least `bound`, rounded up to an integer. Raises ConfigError."""
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not value >= bound:
         raise ConfigError(name, value, f"must be a number of at least {bound}")
-    return value if value == math.inf else math.ceil(value)
+    return UNLIMITED if value == math.inf else math.ceil(value)
 
 
 def one_of(name: str, value: object, choices: object) -> None:

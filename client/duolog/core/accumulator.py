@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from duolog_protocol.broker.broker_messages import MAX_PARTITIONS_PER_REQUEST
 from duolog_protocol.errors import Error, UnknownTopicOrPartitionError
@@ -20,7 +20,7 @@ from .partitioner import choose_sticky
 from .producer_batch import FlushTicket, ProducerBatch
 
 STREAM_LINGER_MS: Final = 1
-NEVER_MS: Final = 1 << 62
+NEVER_MS: Final = 1 << 61
 
 
 class AccumulatorSettings(NamedTuple):
@@ -54,7 +54,7 @@ class NodeRequest(NamedTuple):
     """Batches for one broker, at most one per partition."""
 
     node_id: int
-    link: object
+    link: Any
     batches: list[ProducerBatch]
 
 

@@ -3,6 +3,8 @@
 Owns the merge of Metadata responses. A response for some topics replaces only those topics. The
 leader of a partition never changes back to an older leader epoch of the same topic id (KIP-320),
 because a broker with old metadata would otherwise send the client to a former leader.
+
+The build compiles this module. Arguments that come unchecked from a program have the type `Any`.
 """
 
 from __future__ import annotations
@@ -10,13 +12,13 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from operator import attrgetter
-from typing import NamedTuple
+from typing import Any, Final, NamedTuple
 
 from duolog_protocol.broker.broker_messages import BrokerMetadata, MetadataResponse
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.types import TopicPartition
 
-NO_LEADER = -1
+NO_LEADER: Final = -1
 
 
 class PartitionInfo(NamedTuple):
@@ -108,12 +110,12 @@ class ClusterMetadata:
             for partition in self.topics[name].partitions
         }
 
-    def id_of(self, topic: str) -> str:
+    def id_of(self, topic: Any) -> str:
         """Return a topic's id; empty if the topic is unknown, and "?" if the broker has no ids."""
         found = self.topics.get(topic)
         return found.topic_id or "?" if found is not None and found.partitions else ""
 
-    def leader_of(self, topic: str, partition: int) -> int:
+    def leader_of(self, topic: Any, partition: Any) -> int:
         """Return the id of the partition's leader, or -1 if it has none or it is unknown."""
         found = self.topics.get(topic)
         if found is None:
@@ -121,13 +123,13 @@ class ClusterMetadata:
         info = found.partitions.get(partition)
         return NO_LEADER if info is None or info.leader_id not in self.brokers else info.leader_id
 
-    def leader_epoch_of(self, topic: str, partition: int) -> int:
+    def leader_epoch_of(self, topic: Any, partition: Any) -> int:
         """Return the leader epoch of a partition, or -1 if it is unknown."""
         found = self.topics.get(topic)
         info = None if found is None else found.partitions.get(partition)
         return -1 if info is None else info.leader_epoch
 
-    def learn_leader(self, topic: str, partition: int, leader_id: int, leader_epoch: int) -> bool:
+    def learn_leader(self, topic: Any, partition: Any, leader_id: int, leader_epoch: int) -> bool:
         """Store the leader that a NOT_LEADER_OR_FOLLOWER response names (KIP-951).
 
         Returns whether this leader is new and its address is known.

@@ -75,7 +75,8 @@ class ProducerBatch:
         """Time in ms at which delivery fails if the batch has no result."""
         self.reserved_bytes = reserved_bytes
         """Number of bytes reserved in buffer_memory until the batch has a result."""
-        self.records: list[PendingRecord] = []
+        self.records: list[Any] = []
+        """Each record as a `PendingRecord`. That annotation would make compiled code copy them."""
         self.handles: list[Any] = []
         """The future of each record; None if the program has dropped it."""
         self.size_bytes = BATCH_HEADER_BYTES

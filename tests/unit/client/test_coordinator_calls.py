@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from duolog.brokers.coordinator_calls import Coordinators
+from duolog.brokers.timers import Timers
 from duolog.errors import CoordinatorNotAvailableError, RequestTimeoutError
 from duolog_protocol.broker.group_messages import HEARTBEAT, Coordinator, FindCoordinatorResponse
 
@@ -19,6 +20,7 @@ class Cluster:
     def __init__(self) -> None:
         self.meanwhile: Any = lambda: None
         self.code = self.time_ms = 0
+        self.timers = Timers()
         self.metadata = SimpleNamespace(brokers={1: None})
         self.connections = SimpleNamespace(is_apache=True)
         self.clock, self.failure, self.is_started = self, None, False
