@@ -1,4 +1,4 @@
-"""The input of a handler: the arguments of a request, and the objects of its user."""
+"""The input of a handler of the console's API: the request's arguments, and its user's clients."""
 
 from __future__ import annotations
 

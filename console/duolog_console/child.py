@@ -1,4 +1,4 @@
-"""Runs the jobs of `jobs.py` in a child process."""
+"""Starts the console's child process, and sends it the jobs that `jobs.py` implements."""
 
 from __future__ import annotations
 

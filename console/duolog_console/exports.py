@@ -1,7 +1,8 @@
-"""Writes the found records to a download of the browser, as JSON Lines or CSV.
+"""Streams the records of a list or search to the browser as a download, in JSON Lines or CSV.
 
-A download cannot carry the header of the session. The page therefore asks for a ticket, which
-starts one download, and follows the progress with the same ticket.
+A browser cannot add the session's HTTP header to a download. The page therefore first asks for a
+one-time ticket, and puts it into the URL of the download. It also uses the ticket to ask for the
+progress.
 """
 
 from __future__ import annotations

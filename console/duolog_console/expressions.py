@@ -1,4 +1,7 @@
-"""Evaluates the filter and the columns of a list with JMESPath. Runs in the child process."""
+"""Evaluates the JMESPath expressions that filter a list of records and define its columns.
+
+This runs in the console's child process, which limits the CPU time of an expression.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The child process: answers jobs in msgpack from stdin on stdout, until stdin ends."""
+"""The console's child process, for work whose cost a user controls, such as filters.
+
+It reads jobs in msgpack from stdin and answers on stdout, until stdin ends.
+"""
 
 from __future__ import annotations
 

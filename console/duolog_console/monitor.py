@@ -1,7 +1,8 @@
-"""Observes the cluster with the rights of one user. All pages of that user share the results.
+"""Polls the state of the cluster with the rights of one user, for all open pages of that user.
 
-The intervals grow with the number of partitions, which keeps the cost for the brokers constant.
-Only the list of brokers is always read often, because a change in it announces a failover.
+The polling intervals grow with the number of partitions, which keeps the load on the brokers
+constant. Only the list of brokers is always read often, because a change in it announces a
+failover.
 """
 
 from __future__ import annotations

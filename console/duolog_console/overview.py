@@ -1,4 +1,7 @@
-"""The health and the picture of the cluster, from the observations of a monitor."""
+"""The data of the console's overview page: the cluster's health, brokers and partitions.
+
+It is computed from the state that `monitor` has polled.
+"""
 
 from __future__ import annotations
 

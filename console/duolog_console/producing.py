@@ -1,4 +1,4 @@
-"""Handlers that prepare the form for a new record, and store the record.
+"""The console's API for producing: fills in the form for a new record, and sends the record.
 
 A form can start from an existing record. The parts that the user has not edited keep their bytes.
 """

@@ -1,4 +1,4 @@
-"""Handlers that list the records of a topic, and return one record."""
+"""The console's API that lists the records of a topic, and returns one record."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Reads and searches records in steps of bounded size.
+"""Reads and searches the records of a topic for the console, in steps of bounded size.
 
-The page keeps the offsets that are still unread, and sends them with each step. The server thus
-keeps nothing between steps, and a search is cancelled when the page stops asking. An export reads
-the same ranges in one run.
+Each step is one HTTP request. The web page keeps the offsets that are still unread, and sends them
+with each request. The server thus keeps nothing between steps, and a search is cancelled when the
+page stops asking. An export reads the same ranges in one run.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The schemas as one request sees them."""
+"""Gives one request of the console the registered schemas, to decode and encode records."""
 
 from __future__ import annotations
 

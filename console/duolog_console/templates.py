@@ -1,6 +1,7 @@
-"""Makes a record in JSON from a schema, for a user to fill in. Runs in the child process.
+"""Generates a sample record in JSON from a schema, which a user of the console then fills in.
 
-A type that contains itself ends with null or an empty list.
+In a recursive type, the recursion ends with null or an empty list. This runs in the console's child
+process.
 """
 
 from __future__ import annotations
@@ -50,9 +51,9 @@ def templates_of(kind: str, text: str, imports: tuple[tuple[str, str], ...]) -> 
         return _protobuf_templates(schema)
     if kind == "JSON":
         return [Template(_text(_json_root(schema)))]
-    from duolog_registry.formats.avro_schema import Parsed
+    from duolog_registry.formats.avro_schema import AvroSchema
 
-    return [Template(_text(_avro(json.loads(Parsed(schema).formatted("resolved") or text))))]
+    return [Template(_text(_avro(json.loads(AvroSchema(schema).formatted("resolved") or text))))]
 
 
 def _text(value: Any) -> str:
@@ -194,10 +195,10 @@ def _json_type(node: dict[str, Any], resolver: Any, path: tuple[int, ...]) -> An
 def _protobuf_templates(schema: Schema) -> list[Template]:
     from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
-    from duolog_registry.formats.protobuf_schema import Parsed
+    from duolog_registry.formats.protobuf_schema import ProtobufSchema
 
     def file_of(text: str, imports: tuple[tuple[str, str], ...]) -> Any:
-        serialized = Parsed(Schema(schema.type, text, imports)).formatted("serialized")
+        serialized = ProtobufSchema(Schema(schema.type, text, imports)).formatted("serialized")
         return FileDescriptorProto.FromString(base64.b64decode(serialized or ""))
 
     types: dict[str, Any] = {}

@@ -1,4 +1,4 @@
-"""Describes the differences between two observations of the cluster as events."""
+"""Compares two successive states of the cluster, and describes the changes for the event list."""
 
 from __future__ import annotations
 

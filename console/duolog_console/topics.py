@@ -1,4 +1,4 @@
-"""Handlers for topics, their settings and the versions of their schemas."""
+"""The console's API for topics, their settings and the versions of their schemas."""
 
 from __future__ import annotations
 

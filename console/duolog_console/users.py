@@ -1,4 +1,4 @@
-"""Handlers for users and ACLs."""
+"""The console's API for users and ACLs."""
 
 from __future__ import annotations
 

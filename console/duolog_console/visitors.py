@@ -1,4 +1,4 @@
-"""The state of each user: sessions of browsers, a monitor, ZooKeeper sessions."""
+"""The console's state for each user: browser sessions, the cluster monitor, ZooKeeper sessions."""
 
 from __future__ import annotations
 

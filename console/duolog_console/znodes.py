@@ -1,4 +1,8 @@
-"""Handlers for znodes. Each change names the version that the user has seen."""
+"""The console's API for znodes.
+
+Each change carries the znode version that the user has seen, so it fails if another client has
+changed the znode meanwhile.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`Admin` with access to whole batches, which `Producer` and `Consumer` hide."""
+"""Extends the client's `Admin` with calls that write and read whole record batches.
+
+`Producer` and `Consumer` work with single records, and hide the headers of batches.
+"""
 
 from __future__ import annotations
 

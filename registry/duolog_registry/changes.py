@@ -1,6 +1,7 @@
-"""Deletions, settings and modes. Each function returns records and a response; it changes nothing.
+"""Decides the registry's requests that delete schemas or change its settings and modes.
 
-All raise RegistryError.
+Each function returns the records to append to `_schemas`, and the HTTP response. It changes no
+state itself, and raises RegistryError to refuse the request.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """A child process that answers requests in msgpack, and limits its own CPU time and memory.
 
-A small schema, record or filter can cost exponential time, and a thread cannot be stopped.
+Even a small schema, record or filter from a user can take exponential time to process. A thread
+could not be stopped in that case, but a process can.
 """
 
 from __future__ import annotations

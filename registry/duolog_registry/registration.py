@@ -1,4 +1,4 @@
-"""The decisions that need parsed schemas: look-up, compatibility and registration."""
+"""Decides the requests that need parsed schemas: look-up, compatibility and registration."""
 
 from __future__ import annotations
 
@@ -78,10 +78,12 @@ class Registrar:
     async def check_new(self, state: State, subject: str, entry: Json) -> None:
         """Refuse the mistakes that only stored and imported schemas may have."""
         if state.config(subject).get("validateNewSchemas", True):
-            flaws = await self._worker.call("flaws", await schema_of(state, entry))
-            if flaws and not await self.find(state, state.versions(subject), _bare(entry), False):
+            violations = await self._worker.call("violations", await schema_of(state, entry))
+            if violations and not await self.find(
+                state, state.versions(subject), _bare(entry), False
+            ):
                 remedy = 'correct it, or set "validateNewSchemas": false with PUT /config'
-                raise _invalid(f"{'; '.join(flaws)}; {remedy}")
+                raise _invalid(f"{'; '.join(violations)}; {remedy}")
 
     async def _stored_digest(self, state: State, entry: Json, normalize: bool) -> bytes | None:
         with contextlib.suppress(RegistryError):  # another registry may have been more lenient

@@ -1,4 +1,4 @@
-"""Uses a registry over HTTP, for the command line."""
+"""An HTTP client of a schema registry, which the `duolog` command uses."""
 
 from __future__ import annotations
 

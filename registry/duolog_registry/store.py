@@ -1,8 +1,9 @@
-"""Keeps a `State` equal to the topic `_schemas`, and appends to it by compare-and-set.
+"""Replays the topic `_schemas` into the registry's `State`, and appends to it by compare-and-set.
 
-All registries write as one idempotent producer (KIP-98), and take the sequence number from the last
-batch that they have read. The broker therefore stores only the first of the batches that were
-decided on the same state. The other registries read that batch and decide again.
+Several registries can share the topic without a leader. They all write with the same idempotent
+producer id (KIP-98), and take the next sequence number from the last batch that they have read. If
+two registries decide a change from the same state, their batches have the same sequence number, so
+the broker stores only the first. The other registry then reads that batch and decides again.
 """
 
 from __future__ import annotations

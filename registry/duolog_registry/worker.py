@@ -1,4 +1,4 @@
-"""Runs the libraries of the formats in a child process."""
+"""Calls the Avro, JSON Schema and Protobuf code in a child process with limited CPU time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Identifies the current boot of the machine."""
+"""Identifies the current boot of the machine, so that a server can tell whether it has rebooted."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Logs a connection in to a broker, and again before its session expires (KIP-368).
+"""The client's side of a SASL login at a broker, with re-authentication (KIP-368).
 
-Clients and brokers use this module. In the native protocol, other requests continue during a
-repeated login.
+Clients use this module, and so do brokers when they connect to each other. It logs in again before
+the SASL session expires. In duolog's own (native) protocol, other requests continue meanwhile.
 """
 
 from __future__ import annotations

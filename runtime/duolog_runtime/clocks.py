@@ -4,8 +4,8 @@
 transactions and records, can jump, and is never compared with `now_ms`.
 
 Servers can run inside a test that patches the module `time`. `RealClock` ignores such patches, as a
-server in a container would: freezegun leaves `clock_gettime_ns` alone, and time-machine the C
-library.
+server in a container would: it reads the time through `clock_gettime_ns`, which freezegun does not
+patch, or through the C library, which time-machine does not patch.
 """
 
 from __future__ import annotations

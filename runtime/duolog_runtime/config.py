@@ -1,9 +1,9 @@
 """Settings of the daemons: frozen dataclasses filled from a file, the environment and flags.
 
-Owns the conversion of text to typed values and the order of the sources: defaults < TOML file
-(`--config`) < environment < flags. An unknown setting raises an error that names the most similar
-known one. An invalid value raises an error with the setting, the value and the rule. The settings
-classes check combinations of values themselves, in `__post_init__` with `require`.
+This module owns the conversion of text to typed values and the order of the sources: defaults <
+TOML file (`--config`) < environment < flags. An unknown setting raises an error that names the most
+similar known one. An invalid value raises an error with the setting, the value and the rule. The
+settings classes check combinations of values themselves, in `__post_init__` with `require`.
 
 A settings class is a frozen dataclass. Each field has a default and a docstring with its meaning,
 its unit and its original name, which `--help` prints. Field types are int, float, bool, str,

@@ -1,9 +1,9 @@
 """Any number of open files with a limited number of file descriptors.
 
 `FilePool` wraps a file system. Above its limit, it closes the descriptor that was opened first; the
-next use of that file opens it again. A file follows its renames, but not those of its directory.
-It fails if another program has put another file in its place meanwhile.
-A sync through a new descriptor covers the writes through earlier ones.
+next use of that file opens it again. Reopening still works after the file was renamed through the
+pool, but not after its directory was renamed. It fails if another program has replaced the file
+meanwhile. A sync through a new descriptor covers the writes through earlier ones.
 
 All methods may be called from any thread, also `close` while another thread uses the file.
 

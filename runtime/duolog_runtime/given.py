@@ -1,4 +1,7 @@
-"""Settings of other programs, each with the place where the user wrote it."""
+"""A setting of Kafka or ZooKeeper, with the file or variable in which the user wrote it.
+
+Error messages use that origin to tell the user where to correct the setting.
+"""
 
 from __future__ import annotations
 

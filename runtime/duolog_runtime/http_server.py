@@ -1,7 +1,7 @@
 """A small HTTP server for operators: each connection carries one request and one response.
 
-Owns the listener, the parsing of requests and all limits: the size of headers and body, the
-duration and the number of connections. The daemon provides a handler for each path. The server
+This module owns the listener, the parsing of requests and all limits: the size of headers and body,
+the duration and the number of connections. The daemon provides a handler for each path. The server
 ignores forwarded headers (CVE-2024-51504) and supports neither persistent connections nor
 streaming. On a loopback address it accepts only requests whose `Host` is an IP address or
 localhost. This protects it from web pages that reach it by DNS rebinding, because their requests

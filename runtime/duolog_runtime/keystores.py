@@ -1,7 +1,8 @@
 """Reads Java's stores of keys and certificates, JKS and PKCS#12, and keys in PEM text.
 
-The content decides about the format. Reads no files, and returns keys only in encrypted form.
-Functions raise ValueError with the rest of a sentence about the store.
+The format is detected from the content. The functions take bytes and read no files, and they return
+private keys only in encrypted form. The message of a ValueError is a predicate that the caller puts
+after the name of the store.
 
 Source: `sun.security.provider.JavaKeyStore` and `KeyProtector`; RFC 7292.
 """

@@ -1,9 +1,10 @@
 """Structured logs of the daemons: the `Logger` interface, implemented with structlog.
 
-Owns the conversion of an event to a line on stderr: JSON, or formatted text if stderr is a
-terminal. The name of an event is a literal `noun_participle`; values are keyword arguments. Loggers
-are passed to constructors. There is no global state, and structlog's global configuration is not
-changed. The client library does not log.
+This module owns the conversion of an event to a line on stderr: JSON, or formatted text if stderr
+is a terminal. The name of an event is a string literal of a noun and a participle, such as
+`isr_shrunk`; values are keyword arguments. Loggers are passed to constructors. There is no global
+state, and structlog's global configuration is not changed. The client library does not use this
+module.
 
 The import of structlog takes longer than the start of a daemon. The first debug and info events are
 therefore stored with their timestamps until `DaemonLogs.open()`, which the daemon calls after its

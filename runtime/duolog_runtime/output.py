@@ -1,4 +1,4 @@
-"""Standard output that takes all data or raises an error."""
+"""Makes each write to standard output complete or raise an error, so that none is silently cut."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Finds the certificates that Java trusts in a PKCS#12 store.
 
-Java marks them with attributes, which the library `cryptography` does not return. So this module
-opens the store's certificates itself. Call it only after that library has verified the store.
+Java flags trusted certificates with attributes, which the library `cryptography` does not return.
+So this module opens the store's certificates itself. Call it only after that library has verified
+the store.
 
 Source: RFC 7292, RFC 8018 (PBES2), `sun.security.pkcs12.PKCS12KeyStore`.
 """

@@ -1,8 +1,9 @@
-"""Work that alternates between the event loop and a disk executor.
+"""Runs a task that alternates between the event loop and blocking calls on a disk thread.
 
-The work is a generator. Its own code runs in the event loop, so it may change any state without a
-lock. It passes each blocking call to `blocking`. Unlike a coroutine it needs no task: it starts at
-once, and code that may block can run the same steps with `run_now`.
+The task is a generator. Its own code runs in the event loop, so it may change any state without a
+lock. It passes each blocking call to `blocking`, and resumes with the result. Unlike a coroutine,
+it needs no asyncio task and starts at once. A caller that may block can run the same generator in
+its own thread with `run_now`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reads text files as editors and shells save them."""
+"""Reads text files in UTF-8, or in UTF-16 with a byte-order mark. The mark is removed."""
 
 from __future__ import annotations
 

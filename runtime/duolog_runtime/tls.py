@@ -1,15 +1,17 @@
-"""TLS between a socket and a `Link`, with OpenSSL's memory buffers; identical on all event loops.
+"""TLS between a socket and a connection object (`Link`), with OpenSSL's memory buffers.
+
+It behaves the same on asyncio's event loop and on uvloop.
 
     socket -> TlsLayer (protocol of the socket's transport) -> link.get_buffer / buffer_updated
     link.write -> flush -> TlsLayer (transport of the link) -> the socket's transport
 
     HANDSHAKE --finished--> OPEN --close, close_notify, failure, end of the socket--> CLOSED
 
-Owns the handshake, its size limit and the encryption of both directions. Links without TLS do not
-use this module and have no additional cost. Data is decrypted directly into the read buffer of the
-link, so that one read of the socket causes one call of the link, as without TLS. Data that is
-flushed together is sent with one write for each `_WRITE_BYTES`. Back-pressure is that of the
-socket's transport and counts encrypted bytes. The owner limits the time of the handshake by
+This module owns the handshake, its size limit and the encryption of both directions. Links without
+TLS do not use this module and have no additional cost. Data is decrypted directly into the read
+buffer of the link, so that one read of the socket causes one call of the link, as without TLS. Data
+that is flushed together is sent with one write for each `_WRITE_BYTES`. Back-pressure is that of
+the socket's transport and counts encrypted bytes. The owner limits the time of the handshake by
 aborting the link.
 """
 

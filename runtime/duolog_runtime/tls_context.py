@@ -1,7 +1,7 @@
 """TLS contexts created from files with certificates and keys.
 
-Owns reading the files, the errors about them, and reloading them while the server runs. Other
-modules decide what the certificate of a peer permits.
+This module owns reading the files, the errors about them, and reloading them while the server runs.
+Other modules decide what the certificate of a peer permits.
 
 The minimum is TLS 1.2, without renegotiation. TLS 1.3 uses no session tickets, so each connection
 verifies its certificate. TLS 1.2 sessions can be resumed, but only with the context that created

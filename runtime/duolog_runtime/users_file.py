@@ -1,4 +1,7 @@
-"""Reads the setting `sasl_users_file` of both daemons. Errors name the line, not its content."""
+"""Reads the file of SASL users and passwords that the setting `sasl_users_file` names.
+
+Both daemons use it. An error names the number of the line, but never shows its content.
+"""
 
 from __future__ import annotations
 

@@ -57,7 +57,9 @@ def parsed(kind, schema, **imports):
     """Parse a schema in this process. `imports` has the texts of its references."""
     text = schema if isinstance(schema, str) else json.dumps(schema)
     module = import_module(f"duolog_registry.formats.{kind}_schema")
-    return module.Parsed(Schema(kind.upper(), text, tuple(imports.items())))
+    return getattr(module, f"{kind.title()}Schema")(
+        Schema(kind.upper(), text, tuple(imports.items()))
+    )
 
 
 @contextmanager

@@ -2,8 +2,8 @@
 
     zkserver --port 2181 --data DIR
 
-If the first argument is not a flag, it names ZooKeeper's `zoo.cfg` or an offline tool
-(`zkserver.tools`). The name of a file contains a dot or a slash.
+If the first argument is not a flag, it is either the path of a `zoo.cfg` or the name of an offline
+tool (`zkserver.tools`). An argument with a dot or a slash counts as a path.
 
 Exit codes: 0 after a normal stop, 1 if the server could not continue, 2 for invalid settings, a
 port in use or an unusable data directory, 130 after a second signal.

@@ -1,7 +1,8 @@
 """What each setting of Apache ZooKeeper 3.9 means for zkserver.
 
-Names are without the prefix `zookeeper.`, case and separators, because the variables of the images
-have lost them. Source: ZooKeeper `QuorumPeerConfig`, and the system properties of its server.
+The names are in lower case, and have neither the prefix `zookeeper.` nor separators. So they also
+match the environment variables of the container images, whose spelling differs. Source: ZooKeeper
+`QuorumPeerConfig`, and the system properties of its server.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """`duolog completion SHELL`: print a script that completes `duolog`, `zkserver` and `kbroker`.
 
-The script is generated from the parsers of the commands, so a press of Tab starts Python only for
-the names of topics and groups.
+The script is generated from the parsers of the commands, so it completes subcommands and options
+without starting Python. Only the names of topics and groups need a call of `duolog`.
 """
 
 from __future__ import annotations

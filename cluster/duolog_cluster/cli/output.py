@@ -1,8 +1,9 @@
-"""The layer between the commands and a terminal.
+"""Protects the terminal from control characters in the output of the commands.
 
-Any client chooses names and values, which could move the cursor or set the clipboard. So stdout and
-stderr show control characters as escapes if they are terminals. Pipes and files get the bytes of
-records unchanged. This module imports little, because each command loads it.
+Names and values come from any client of the cluster. Escape sequences in them could move the cursor
+or set the clipboard. So stdout and stderr show control characters as escapes if they are terminals.
+Pipes and files get the bytes of records unchanged. This module imports little, because each command
+loads it.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Starts servers as processes: on this machine, or in the image."""
+"""Starts servers as processes: on this machine, or in duolog's container image."""

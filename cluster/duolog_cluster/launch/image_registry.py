@@ -1,4 +1,7 @@
-"""Reads the variables of Confluent's and Bitnami's images of the schema registry."""
+"""Configures the schema registry in duolog's container image from `SCHEMA_REGISTRY_*`.
+
+These are the variables of Confluent's and Bitnami's images.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Reads the variables and mounted files of the usual Kafka and ZooKeeper images.
+"""Configures duolog's container image from the variables and files of Kafka's usual images.
+
+It also reads those of ZooKeeper's images, so a Compose file needs only another image name.
 
 Source: the documentation of the images of apache, confluentinc, bitnami and wurstmeister.
 """

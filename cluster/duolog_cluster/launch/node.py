@@ -1,9 +1,12 @@
 """One process with a broker and its zkserver, alone or as a member of an ensemble.
 
-The voters of a KRaft configuration become the members of the ensemble. The broker of a voter uses
-only the zkserver of its own process, which accepts clients on loopback unless `ZKSERVER_HOST` names
-another address, or an unsecured voter runs in the image. A node with `process.roles=broker` is a
-client of the voters' zkservers.
+duolog has no KRaft. When it reads a KRaft configuration, each node of `controller.quorum.voters`
+runs a zkserver instead of a controller, and these zkservers form the ensemble.
+
+The broker of a voter uses only the zkserver of its own process. That zkserver accepts clients only
+on loopback, with two exceptions: `ZKSERVER_HOST` names another address, or the voter runs in the
+container image without security settings. A node with `process.roles=broker` runs no zkserver, and
+connects to those of the voters.
 """
 
 from __future__ import annotations

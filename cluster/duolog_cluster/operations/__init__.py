@@ -1,1 +1,4 @@
-"""Reads, judges and balances a running cluster, for the commands and the console."""
+"""Reads the state of a running cluster, finds its problems, and plans moves and restores.
+
+The commands and the console share this code.
+"""

@@ -1,6 +1,6 @@
-"""Decide where replicas and leaders belong. Pure: equal arguments give equal results.
+"""Plans on which brokers replicas and preferred leaders belong. Equal inputs give equal plans.
 
-Each goal yields to those before it:
+The goals, from the most important to the least:
 
     racks      the replicas of a partition are spread over the racks as evenly as possible
     replicas   brokers have equal numbers of replicas

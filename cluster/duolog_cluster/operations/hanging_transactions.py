@@ -1,6 +1,7 @@
 """Finds open transactions that no coordinator will end (KIP-664).
 
-An unclean election leaves one behind if the new leader has its records but not its marker.
+An unclean election leaves one behind if the new leader has the transaction's records, but not its
+commit or abort marker.
 """
 
 from __future__ import annotations

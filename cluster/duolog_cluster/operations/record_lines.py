@@ -3,8 +3,8 @@
     {"topic": "t", "partition": 0, "offset": 7, "timestamp": 1700000000000, "key": "a",
      "value_base64": "AP8=", "headers": [{"name": "trace", "value": null}]}
 
-Bytes that are no text stand in a field with the suffix `_base64`. A reader also accepts an object
-or a list as key or value, and takes its JSON.
+A key or value that is not text is in a field with the suffix `_base64`. On input, a key or value
+can also be a JSON object or list; the record then gets its JSON text.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""Puts the missing records of a set-aside copy back; `restore_plan` decides which.
+"""Implements `duolog aside restore`: produces set-aside records to their partition again.
 
-Records get new offsets at the end of their partition. Committed offsets are committed again.
+A broker sets records aside, instead of deleting them, when a repair or an unclean election removes
+them from a log. `restore_plan` decides which of them the partition lacks. They get new offsets at
+the end of the partition. Records of `__consumer_offsets` are restored by committing their offsets.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from kbroker.groups.offsets_topic_records import (
     stored_topic_id,
 )
 
-from .restore_plan import RestorePlan, Target, Verdict
+from .restore_plan import RecordStatus, RestorePlan, RestoreTarget
 from .set_aside import read_copy, uncommitted_batches
 
 _IN_FLIGHT: Final = 1_000
@@ -52,7 +54,7 @@ class Restore:
         self._new_consumer = new_consumer
         self._new_producer = new_producer
         self._timeout = timeout
-        self.counts: Counter[Verdict] = Counter()
+        self.counts: Counter[RecordStatus] = Counter()
         self.uncommitted_count = 0
         """Number of batches of transactions that are aborted, or not finished in the copy."""
         self.notes: list[str] = []
@@ -86,7 +88,7 @@ class Restore:
             else:
                 await self._produce(missing, lambda _key, _offset: None)
 
-    async def _target(self, wall_ms: int) -> Target:
+    async def _target(self, wall_ms: int) -> RestoreTarget:
         topic, partition = self._key
         if topic == TRANSACTION_STATE:
             raise Error(f"{topic} cannot be restored: start the transactional producers again")
@@ -100,13 +102,15 @@ class Restore:
                 "settings and partitions (`duolog topic create`), then repeat this command"
             )
         configs = (await self._admin.describe_configs([topic]))[topic]
-        return Target(
+        return RestoreTarget(
             is_compacted="compact" in configs["cleanup.policy"].value or topic == CONSUMER_OFFSETS,
             keeps_timestamps=configs["message.timestamp.type"].value != "LogAppendTime",
             tombstones_since_ms=wall_ms - int(configs["delete.retention.ms"].value),
         )
 
-    async def _first_to_compare(self, consumer: Consumer, target: Target, plan: RestorePlan) -> int:
+    async def _first_to_compare(
+        self, consumer: Consumer, target: RestoreTarget, plan: RestorePlan
+    ) -> int:
         key = self._key
         if target.is_compacted or plan.first_timestamp_ms < 0:
             return (await consumer.beginning_offsets([key]))[key]
@@ -144,9 +148,9 @@ class Restore:
         async for record in read_copy(*self._source, skipped):
             if self._key.topic == CONSUMER_OFFSETS and _commit_of(record) is None:
                 continue  # the members of groups join again
-            verdict = plan.verdict(record)
-            self.counts[verdict] += 1
-            if verdict is Verdict.MISSING:
+            status = plan.status(record)
+            self.counts[status] += 1
+            if status is RecordStatus.MISSING:
                 yield record
 
     async def _produce(
@@ -204,7 +208,7 @@ class Restore:
             key, value = _commit_of(record) or (None, None)
             assert key is not None and value is not None, record
             if key.topic in ids and is_orphan(value.topic_id, ids[key.topic]):
-                self.counts[Verdict.MISSING] -= 1
+                self.counts[RecordStatus.MISSING] -= 1
                 self.notes.append(
                     f"offset {value.offset} of group {key.group_id!r} is not restored, because it "
                     f"belongs to an earlier {key.topic}-{key.partition}: use "
@@ -221,12 +225,14 @@ class Restore:
                 if key not in current or current[key].offset < each.offset
             }
             left_count = len(offsets) - len(later)
-            self.counts.update({Verdict.MISSING: -left_count, Verdict.REPLACED: left_count})
+            self.counts.update(
+                {RecordStatus.MISSING: -left_count, RecordStatus.REPLACED: left_count}
+            )
             try:
                 if later:
                     await self._admin.alter_consumer_group_offsets(group_id, later)
             except (NonEmptyGroupError, UnknownTopicOrPartitionError) as error:
-                self.counts[Verdict.MISSING] -= len(later)
+                self.counts[RecordStatus.MISSING] -= len(later)
                 self.notes.append(f"the offsets of group {group_id!r} are not restored: {error}")
 
 

@@ -1,8 +1,10 @@
-"""Decides which records of a set-aside copy go back into their partition. Pure.
+"""Decides which set-aside records `duolog aside restore` produces to their partition again.
 
-A record is missing unless the partition has one with the same timestamp, key, value and headers, so
-a second restore finds nothing. In a compacted topic only the last record of a key counts, and it
-must not undo a newer value or a tombstone.
+Set-aside records are those that a broker has removed from a log, and kept in a separate directory.
+
+A record counts as missing unless the partition has one with the same timestamp, key, value and
+headers, so a second restore finds nothing to do. In a compacted topic only the last record of a key
+counts, and it must not undo a newer value or a tombstone.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from typing import NamedTuple
 from duolog_protocol.batches.record_decoding import Record
 
 
-class Verdict(Enum):
+class RecordStatus(Enum):
     """What a restore does with a record. The value describes such records."""
 
     MISSING = "missing"
@@ -24,7 +26,7 @@ class Verdict(Enum):
     MAYBE_DELETED = "left out, because compaction may have removed a newer tombstone"
 
 
-class Target(NamedTuple):
+class RestoreTarget(NamedTuple):
     """The settings of the topic that matter."""
 
     is_compacted: bool = False
@@ -34,9 +36,9 @@ class Target(NamedTuple):
 
 
 class RestorePlan:
-    """Pass the copy to `add`, then the partition to `compare`, then the copy to `verdict`."""
+    """Pass the copy to `add`, then the partition to `compare`, then the copy to `status`."""
 
-    def __init__(self, target: Target, fork_offset: int) -> None:
+    def __init__(self, target: RestoreTarget, fork_offset: int) -> None:
         """The partition's records below `fork_offset` are older than all of the copy."""
         self._target = target
         self._fork_offset = fork_offset
@@ -80,19 +82,19 @@ class RestorePlan:
         """Note the end of the partition, after its last record."""
         self._has_gaps = self._later_count < end_offset - self._fork_offset
 
-    def verdict(self, record: Record) -> Verdict:
+    def status(self, record: Record) -> RecordStatus:
         """Decide about the next record of the copy."""
         digest = self._digest(record)
         if self._target.is_compacted and record.offset != self._last[record.key][0]:
-            return Verdict.REPLACED
+            return RecordStatus.REPLACED
         if self._matched.get(digest):
             self._matched[digest] -= 1
-            return Verdict.PRESENT
+            return RecordStatus.PRESENT
         if not self._target.is_compacted:
-            return Verdict.MISSING
+            return RecordStatus.MISSING
         if record.key in self._newer_keys:
-            return Verdict.REPLACED
+            return RecordStatus.REPLACED
         # A tombstone leaves the log only together with all older values of its key.
         is_known = record.key in self._older_keys or not self._has_gaps
         is_young = record.timestamp >= self._target.tombstones_since_ms
-        return Verdict.MISSING if is_known or is_young else Verdict.MAYBE_DELETED
+        return RecordStatus.MISSING if is_known or is_young else RecordStatus.MAYBE_DELETED

@@ -1,6 +1,6 @@
-"""The requests of `ClusterReader`, and the arithmetic of rates and lag.
+"""The admin requests with which `ClusterReader` samples a cluster; computes rates and lag.
 
-A result of a `read_` function omits the entries that are unavailable or forbidden.
+The result of a `read_` function omits the entries that are unavailable or forbidden.
 """
 
 from __future__ import annotations

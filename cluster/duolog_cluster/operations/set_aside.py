@@ -1,4 +1,4 @@
-"""List, read and delete the records that the brokers have set aside."""
+"""Lists, reads and deletes the records that brokers have removed from logs but kept on disk."""
 
 from __future__ import annotations
 

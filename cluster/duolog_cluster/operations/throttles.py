@@ -1,6 +1,7 @@
 """Set, find and remove the throttle of reassignments (KIP-73).
 
-A throttle has two parts: settings of topics name the replicas, and settings of brokers the rate.
+A throttle has two parts: topic settings list the throttled replicas, and broker settings give the
+rate.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Tests whether a coordination server serves, and accepts writes.
+"""Tests whether a zkserver or ZooKeeper server serves clients and accepts writes.
 
-The write is a new session. It needs no right and changes no znode, but a quorum must log it.
+To test a write, it opens a session. That needs no permission and changes no znode, but a quorum
+must log it.
 """
 
 from __future__ import annotations

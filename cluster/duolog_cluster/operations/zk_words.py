@@ -1,4 +1,4 @@
-"""Query the state of coordination servers with their four-letter words, without TLS.
+"""Queries the state of ZooKeeper servers with their four-letter words, without TLS.
 
 This module sends a word and parses the answer, of zkserver and of Apache ZooKeeper. It opens no
 session, so a server also answers while its ensemble has no leader.

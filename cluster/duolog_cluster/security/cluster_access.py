@@ -1,4 +1,4 @@
-"""The users and ACLs of a `Cluster`, and the settings with which its clients log in."""
+"""The users and ACLs of a test cluster (`Cluster`), and the settings with which clients log in."""
 
 from __future__ import annotations
 

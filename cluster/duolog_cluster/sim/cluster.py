@@ -1,6 +1,6 @@
 """Run a whole cluster in a simulated world.
 
-`SimCluster` runs the daemons' own code, as `duolog_cluster.cluster.Cluster` does on real sockets.
+`SimCluster` runs the daemons' own code, as the test fixture's `Cluster` does on real sockets.
 Its time is virtual, and it can also inject faults into machines, disks, and the network.
 """
 

@@ -7,8 +7,8 @@ is given, so one seed gives one history.
 - Writes, truncations and preallocations are pending until `File.sync`. Creations, removals and
   renames are pending until `sync_dir` of the directory; for a rename between two directories,
   either of them is enough.
-- `crash()` keeps, drops or tears each pending operation and invalidates all handles and locks.
-  `kill()` ends only the process: no data is lost.
+- `crash()` keeps, drops or partly applies (tears) each pending operation, and invalidates all
+  handles and locks. `kill()` ends only the process: no data is lost.
 - After a failed sync, some of the writes are lost although readers still see them, and the next
   sync succeeds. Linux behaves like this.
 

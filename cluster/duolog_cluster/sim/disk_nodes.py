@@ -1,4 +1,4 @@
-"""File contents, pending operations, and what a crash leaves of them.
+"""The files of the simulated disk: their content, their unsynced writes, the effect of a crash.
 
 This module owns the crash semantics of a file's content and of an operation on names, as plain
 values. It knows no paths, handles or fault plans; `disk.py` does. A file has the content that

@@ -24,7 +24,8 @@ _MAX_DECODED_CHARACTERS: Final = 32 << 20
 @lru_cache(maxsize=128)
 def _parsed(fields: tuple[Any, ...]) -> Any:
     schema = Schema(*fields)
-    return import_module(f"{__package__}.{schema.type.lower()}_schema").Parsed(schema)
+    module = import_module(f"{__package__}.{schema.type.lower()}_schema")
+    return getattr(module, f"{schema.type.title()}Schema")(schema)
 
 
 def _attempt(function: Callable[..., Any], *arguments: Any) -> tuple[Any, str | None]:
@@ -48,7 +49,7 @@ _CALLS: Final[dict[str, Callable[..., Any]]] = {
     "digest": lambda schema, normalize: hashlib.sha256(
         schema.identity(normalize).encode()
     ).digest(),
-    "flaws": lambda schema: schema.flaws[:5],
+    "violations": lambda schema: schema.violations[:5],
     "formatted": lambda schema, style: schema.formatted(style),
     "problems_reading": lambda schema, writer: schema.problems_reading(_parsed(writer))[:20],
     "decode": _decode,

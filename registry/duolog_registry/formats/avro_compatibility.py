@@ -23,7 +23,7 @@ _PROMOTIONS: Final = {
 _MAX_PROBLEMS: Final = 20
 
 
-class Comparison:
+class AvroComparison:
     """Compares each pair of types once."""
 
     def __init__(self) -> None:

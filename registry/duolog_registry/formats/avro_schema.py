@@ -1,4 +1,4 @@
-"""Avro schemas."""
+"""A parsed Avro schema: its canonical text, its compatibility with another, and its records."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from functools import cached_property
 from typing import Any, Final, Self
 
 from ..schemas import Schema
-from .avro_compatibility import Comparison
+from .avro_compatibility import AvroComparison
 from .avro_records import Codec
 from .avro_types import Parser, inlined
 from .json_text import compact, load
@@ -15,7 +15,7 @@ from .json_text import compact, load
 _STRING_OR_COMMENT: Final = re.compile(r'("(?:[^"\\]++|\\.)*+")|//[^\r\n]*|/\*.*?\*/', re.S)
 
 
-class Parsed:
+class AvroSchema:
     """An Avro schema."""
 
     def __init__(self, schema: Schema) -> None:
@@ -24,7 +24,7 @@ class Parsed:
             parser.parse(_document(text))
         self._imported, self._document = parser.names, _document(schema.text)
         self._type = parser.parse(self._document)
-        self.flaws, self._is_portable = parser.flaws, parser.is_portable
+        self.violations, self._is_portable = parser.violations, parser.is_portable
 
     def text(self, normalize: bool) -> str:
         """Return the text to store. Most clients need each type defined once, at its first use."""
@@ -42,7 +42,7 @@ class Parsed:
 
     def problems_reading(self, writer: Self) -> list[str]:
         """Return the reasons for which this schema cannot read the data of `writer`."""
-        return Comparison().problems(self._type, writer._type, "")
+        return AvroComparison().problems(self._type, writer._type, "")
 
     @cached_property
     def _codec(self) -> Codec:

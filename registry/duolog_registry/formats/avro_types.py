@@ -1,7 +1,7 @@
-"""Parses Avro schemas into a graph of types, with the verdicts of Apache Avro 1.12 for Java.
+"""Parses Avro schemas into a graph of types, and finds the same mistakes as Avro 1.12 for Java.
 
-A schema without a clear meaning raises ValueError. Any other mistake is only noted as a flaw,
-because stored and imported schemas must stay readable.
+A schema without a clear meaning raises ValueError. Any other mistake is only added to `violations`.
+The registry refuses a new schema with violations, but stored and imported ones must stay readable.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class Parser:
         self._fields: list[Field] = []
         self._open: list[str] = []
         """The records whose definitions have begun and not ended."""
-        self.flaws: list[str] = []
+        self.violations: list[str] = []
         """The reasons for which Java's strict parser refuses the last document."""
         self.is_portable = True
         """False if the last document has a form that only Java's parser reads."""
@@ -72,7 +72,7 @@ class Parser:
 
     def parse(self, document: Any) -> Type:
         """Return the type that a document describes. Raises ValueError."""
-        self.flaws, self._fields, self.is_portable = [], [], True
+        self.violations, self._fields, self.is_portable = [], [], True
         root = self._type(document, "")
         for name, each in self._names.items():
             if not each.kind:
@@ -82,7 +82,7 @@ class Parser:
                 )
         for member in self._fields:
             if "default" in member.node and not _has_valid_default(member):
-                self.flaws.append(
+                self.violations.append(
                     f"the default {shown(member.node['default'])} of field "
                     f"{member.node['name']!r} does not have the type {_labels(member.type)}"
                 )
@@ -108,7 +108,9 @@ class Parser:
         if name not in self._names and kind in self._names:
             name = kind  # a type without a namespace
             if name in self._open:
-                self.flaws.append(f"{name!r} needs a namespace, because a type in {space} uses it")
+                self.violations.append(
+                    f"{name!r} needs a namespace, because a type in {space} uses it"
+                )
         if name not in self._names or isinstance(node, dict):
             self.is_portable = False
         return self._names.setdefault(name, Type("", name))
@@ -149,7 +151,7 @@ class Parser:
         self._check_name(name, f"the field {name!r}")
         self._aliases(node)
         if str(node.get("order", "ignore")).lower() not in _ORDERS:
-            self.flaws.append(f"the order of field {name!r} is none of {', '.join(_ORDERS)}")
+            self.violations.append(f"the order of field {name!r} is none of {', '.join(_ORDERS)}")
         kind = self._type(_needed(node, "type", object), record.name.rpartition(".")[0])
         record.fields[name] = Field(kind, node)
         self._fields.append(record.fields[name])
@@ -161,16 +163,20 @@ class Parser:
         for each in symbols:
             self._check_name(each, f"the symbol {each!r}")
         if isinstance(node.get("default"), str) and node["default"] not in symbols:
-            self.flaws.append(f"the default {node['default']!r} of {name} is none of its symbols")
+            self.violations.append(
+                f"the default {node['default']!r} of {name} is none of its symbols"
+            )
 
     def _aliases(self, node: Json) -> list[str]:
         if aliases_of(node) != node.get("aliases", []):
-            self.flaws.append(f"the aliases of {node['name']!r} must be a list of strings")
+            self.violations.append(f"the aliases of {node['name']!r} must be a list of strings")
         return aliases_of(node)
 
     def _check_name(self, name: str, place: str) -> None:
         if not _NAME.fullmatch(name):
-            self.flaws.append(f"{place} may contain only A-Z, a-z, _ and, not at the start, 0-9")
+            self.violations.append(
+                f"{place} may contain only A-Z, a-z, _ and, not at the start, 0-9"
+            )
 
 
 def full_name(name: str, space: str) -> str:

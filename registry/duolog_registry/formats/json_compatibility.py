@@ -1,7 +1,8 @@
 """Decides whether a reader's JSON Schema accepts all data of a writer's.
 
-The comparison is structural, with the conventions of Confluent's strict policy: keywords imply
-their type, a default satisfies `required`, and `format` is ignored.
+The comparison is structural, with the conventions of Confluent's strict policy: a keyword such as
+`properties` implies its type, a property with a default counts as present for `required`, and
+`format` is ignored.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ _ANYTHING: Final = _Rule("any value", None)
 _NOTHING: Final = _Rule("no value", None)
 
 
-class Comparison:
+class JsonComparison:
     """Compares two documents. `targets` has the target of each `$ref` in them."""
 
     def __init__(self, targets: dict[int, Any]) -> None:

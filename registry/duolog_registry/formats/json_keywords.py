@@ -1,6 +1,8 @@
-"""The keywords of JSON Schema that need ECMA-262's patterns or decimal numbers.
+"""Validators for the JSON Schema keywords that involve regular expressions or fractions.
 
-They replace those of `jsonschema`, which uses Python's patterns and binary floats.
+The standard requires ECMA-262's regular expressions and decimal arithmetic. These validators
+replace those of the library `jsonschema`, which uses Python's regular expressions and binary
+floats.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""JSON Schema, drafts 4 to 2020-12. A `$ref` finds only registered references, never a URL."""
+"""A parsed JSON Schema of draft 4 to 2020-12.
+
+A `$ref` to another document resolves only to a registered reference. No URL is ever fetched.
+"""
 
 from __future__ import annotations
 
@@ -14,12 +17,12 @@ from referencing.exceptions import Unresolvable
 from referencing.jsonschema import specification_with
 
 from ..schemas import Schema
-from .json_compatibility import Comparison
+from .json_compatibility import JsonComparison
 from .json_keywords import Number, draft_of
 from .json_text import compact, load
 
 
-class Parsed:
+class JsonSchema:
     """A JSON Schema."""
 
     def __init__(self, schema: Schema) -> None:
@@ -30,8 +33,8 @@ class Parsed:
             raise ValueError(f"{error.json_path}: {error.message}")
         root, registry = _registry(schema)
         self._schema, self._document = schema, root.contents
-        self.flaws: list[str] = []
-        self._targets = _targets(root, registry.resolver(root.id() or ""), self.flaws)
+        self.violations: list[str] = []
+        self._targets = _targets(root, registry.resolver(root.id() or ""), self.violations)
 
     @cached_property
     def _validator(self) -> Any:
@@ -52,7 +55,7 @@ class Parsed:
 
     def problems_reading(self, writer: Self) -> list[str]:
         """Return the reasons for which this schema refuses data of `writer`."""
-        comparison = Comparison(self._targets | writer._targets)
+        comparison = JsonComparison(self._targets | writer._targets)
         return comparison.problems(self._document, writer._document, "#")
 
     def decode(self, data: bytes) -> str:
@@ -115,10 +118,10 @@ def _resource(document: Any) -> Resource[Any]:
     return specification_with(draft_of(document).META_SCHEMA["$schema"]).create_resource(document)
 
 
-def _targets(root: Resource[Any], resolver: Any, flaws: list[str]) -> dict[int, Any]:
+def _targets(root: Resource[Any], resolver: Any, violations: list[str]) -> dict[int, Any]:
     """Return the target of each `$ref`, by the `id` of the object that contains it.
 
-    A missing target in `dependencies` is only a flaw, because release 0.3.0 stored such schemas.
+    A missing target in `dependencies` does not raise, because release 0.3.0 stored such schemas.
     """
     found: dict[int, Any] = {}
     seen: set[int] = set()
@@ -134,12 +137,12 @@ def _targets(root: Resource[Any], resolver: Any, flaws: list[str]) -> dict[int, 
             try:
                 target = resolver.lookup(node["$ref"])
             except Unresolvable:
-                flaws.append(
+                violations.append(
                     f"$ref {node['$ref']!r} was not found; register its schema and list it in "
                     "`references`"
                 )
                 if not is_dependency:
-                    raise ValueError(flaws[-1]) from None
+                    raise ValueError(violations[-1]) from None
                 found[id(node)] = True
             else:
                 found[id(node)] = target.contents

@@ -1,7 +1,7 @@
 """Decides whether one .proto file reads the data of another.
 
 Source: "Updating A Message Type" in Protobuf's language guide. As in Confluent's registry, the
-package and the names of messages must also stay.
+package and the names of messages must also stay the same.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def file_problems(reader: list[Any], writer: list[Any]) -> list[str]:
     if reader[-1].package != writer[-1].package:
         return [f"the reader has package {reader[-1].package!r}, the writer {writer[-1].package!r}"]
     known, found = _messages(reader), list[str]()  # a message may have moved into an import
-    comparison = _Comparison(known, _messages(writer))
+    comparison = _ProtobufComparison(known, _messages(writer))
     for name, message in _messages(writer[-1:]).items():
         if message.body.options.map_entry:
             continue
@@ -55,7 +55,7 @@ def _messages(files: list[Any]) -> dict[str, _Message]:
     return found
 
 
-class _Comparison:
+class _ProtobufComparison:
     def __init__(self, read: dict[str, _Message], written: dict[str, _Message]) -> None:
         self._read, self._written = read, written
         self._seen: set[tuple[str, str]] = set()

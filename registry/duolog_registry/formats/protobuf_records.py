@@ -1,4 +1,8 @@
-"""Shows Protobuf messages that have no standard JSON form, and explains JSON that does not fit."""
+"""Handles the cases that Protobuf's standard JSON mapping cannot.
+
+It renders messages that have no standard JSON form, and explains why a given JSON value does not
+fit a message type.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Protobuf: protoc compiles source text. Clients may also send a descriptor in base64."""
+"""A parsed Protobuf schema, from `.proto` source text or from a file descriptor in Base64.
+
+Source text is compiled with protoc.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +27,10 @@ _META: Final = "confluent/meta.proto"
 _BUILT_IN: Final = re.compile(r"(google/(?:protobuf|type)|confluent(?:/types?)?)/\w+\.proto")
 
 
-class Parsed:
+class ProtobufSchema:
     """A .proto file."""
 
-    flaws = ()
+    violations = ()
 
     def __init__(self, schema: Schema) -> None:
         self._files: dict[str, Any] = {}

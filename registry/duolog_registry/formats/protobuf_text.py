@@ -1,4 +1,4 @@
-"""Prints a file descriptor as source, for clients that cannot read descriptors."""
+"""Prints a Protobuf file descriptor as `.proto` source, for clients that need the text."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Connects to the brokers with the credentials of each user; the server has none."""
+"""Connects to the brokers with the credentials of each HTTP user, whose ACLs therefore apply.
+
+The web server has no credentials of its own.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Listens, refuses requests of foreign web pages, and answers errors in JSON."""
+"""The HTTP listener that the registry and the console share.
+
+It refuses requests that a web page of another origin has caused, and answers errors in JSON.
+"""
 
 from __future__ import annotations
 

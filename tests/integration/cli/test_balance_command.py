@@ -12,7 +12,7 @@ from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition
 from duolog.values import LogDirDescription, ReplicaDescription
 from duolog_cluster.cli.admin import balance, balance_moves
 from duolog_cluster.cli.admin import cluster as cluster_command
-from duolog_cluster.cli.admin.layout import Disks, Layout, read_disks, read_layout, retried
+from duolog_cluster.cli.admin.layout import Disks, ReplicaLayout, read_disks, read_layout, retried
 from duolog_cluster.cli.admin.reassignment_plan import read_plan
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import Error, RequestTimeoutError
@@ -247,7 +247,7 @@ async def test_a_secured_cluster_shows_a_plan_to_a_reader_and_moves_for_an_opera
 
 def test_a_missing_rack_and_a_small_disk_are_refused():
     key = TopicPartition("t", 0)
-    layout = Layout({1: "a", 2: None}, {key: (1,)}, {key: 1}, set(), set())
+    layout = ReplicaLayout({1: "a", 2: None}, {key: (1,)}, {key: 1}, set(), set())
     with pytest.raises(Error, match="broker 2 has no rack"):
         balance._targets(layout, set())
     with pytest.raises(Error, match=r"broker 2 would receive 5\.0 kB, but has only 4\.0 kB free"):

@@ -143,6 +143,6 @@ async def test_an_endless_call_ends_only_the_worker():
 
 def test_a_stored_dependency_without_its_target_is_readable_and_has_a_flaw():
     schema = parsed("json", {"dependencies": {"a": {"$ref": "#/gone"}}})
-    assert schema.flaws and all("'#/gone' was not found" in each for each in schema.flaws)
+    assert schema.violations and all("'#/gone' was not found" in each for each in schema.violations)
     assert schema.decode(b"{}") == "{}"
     assert not schema.problems_reading(schema)

@@ -35,7 +35,7 @@ message A {
 )
 def test_two_fields_of_one_type(schema):
     schema, plain = parsed("avro", schema), parsed("avro", record(a=BARN, b="Barn"))
-    assert not schema.flaws
+    assert not schema.violations
     assert schema.identity(False) == plain.identity(False)
     assert json.loads(schema.text(False)) == record(a=BARN, b="Barn")  # which any client parses
     assert schema.encode('{"a": {"roof": "x"}, "b": {"roof": "//"}}', "") == b"\2x\4//"
@@ -48,7 +48,7 @@ def test_the_stored_text_does_not_define_a_referenced_type_again():
 
 def test_a_stored_schema_whose_default_contains_itself_stays_readable():
     schema = parsed("avro", record("Node", next=(["null", "Node"], {})))
-    assert "the default {} of field 'next'" in schema.flaws[0]
+    assert "the default {} of field 'next'" in schema.violations[0]
     assert schema.decode(b"\2\0") == '{"next": {"next": null}}'
 
 

@@ -9,7 +9,7 @@ from itertools import combinations
 from pathlib import Path
 from random import Random
 
-from duolog_registry.formats.avro_schema import Parsed
+from duolog_registry.formats.avro_schema import AvroSchema
 from duolog_registry.schemas import Schema
 from tests.harness import ROOT
 from tests.harness.downloads import NotRunError, maven
@@ -23,10 +23,10 @@ PRIMITIVES = ("null", "boolean", "int", "long", "float", "double", "bytes", "str
 
 def parsed(texts):
     try:
-        schema = Parsed(Schema("AVRO", texts[-1], tuple(("", each) for each in texts[:-1])))
+        schema = AvroSchema(Schema("AVRO", texts[-1], tuple(("", each) for each in texts[:-1])))
     except (ValueError, RecursionError):
         return None
-    return None if schema.flaws else schema
+    return None if schema.violations else schema
 
 
 def ours(first, second):

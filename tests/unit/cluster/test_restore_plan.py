@@ -2,10 +2,14 @@
 
 import pytest
 
-from duolog_cluster.operations.restore_plan import RestorePlan, Target
+from duolog_cluster.operations.restore_plan import RestorePlan, RestoreTarget
 from duolog_protocol.batches.record_decoding import Record
 
-PLAIN, YOUNG, OLD = Target(), Target(True, True, 1000), Target(True, True, 1001)
+PLAIN, YOUNG, OLD = (
+    RestoreTarget(),
+    RestoreTarget(True, True, 1000),
+    RestoreTarget(True, True, 1001),
+)
 
 
 def records(text, time_ms=1000):
@@ -38,13 +42,13 @@ def test_verdicts(target, copy, partition, end_offset, verdicts):
     for each in records(partition):
         plan.compare(each)
     plan.on_compared(end_offset)
-    assert [plan.verdict(each).name for each in records(copy)] == verdicts.split()
+    assert [plan.status(each).name for each in records(copy)] == verdicts.split()
 
 
-@pytest.mark.parametrize(("keeps_timestamps", "verdict"), [(True, "MISSING"), (False, "PRESENT")])
-def test_another_timestamp_is_another_record_unless_the_broker_sets_it(keeps_timestamps, verdict):
-    plan = RestorePlan(Target(keeps_timestamps=keeps_timestamps), fork_offset=5)
+@pytest.mark.parametrize(("keeps_timestamps", "status"), [(True, "MISSING"), (False, "PRESENT")])
+def test_another_timestamp_is_another_record_unless_the_broker_sets_it(keeps_timestamps, status):
+    plan = RestorePlan(RestoreTarget(keeps_timestamps=keeps_timestamps), fork_offset=5)
     (own,), (other,) = records("5:a=1"), records("5:a=1", time_ms=2000)
     plan.add(own)
     plan.compare(other)
-    assert plan.verdict(own).name == verdict
+    assert plan.status(own).name == status

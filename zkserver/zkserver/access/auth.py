@@ -1,9 +1,9 @@
 """Client identities and ACL checks.
 
-Owns the authentication schemes (world, auth, digest, ip, x509, sasl, super): how a credential
-becomes an identity, which ids an ACL may name, which identity matches an ACL entry, and which
-schemes the server requires. It stores no credentials: only the digest of a super user and a hash
-for a SASL user.
+This module owns the authentication schemes (world, auth, digest, ip, x509, sasl, super): how a
+credential becomes an identity, which ids an ACL may name, which identity matches an ACL entry, and
+which schemes the server requires. It stores no passwords, only the digest of each super user and a
+hash for each SASL user.
 
 An identity is (scheme, id). A connection has a tuple of identities: `ip` and `x509` from the start,
 others after AUTH and SASL requests. The tuple has no duplicates and has the order in which Apache

@@ -9,9 +9,9 @@
 An invalid token ends the exchange in FAILED. FAILED is final, so the identity of a
 connection never changes. A recorded response is useless, because each exchange has its own nonce.
 
-Owns the grammar, the computation and the comparison. It stores no passwords, only the hash that the
-computation starts with. An unknown user takes the same time as a wrong password. The mechanism is
-obsolete (RFC 6331) and MD5 is weak: use it inside TLS only.
+This module owns the grammar, the computation and the comparison. It stores no passwords, only the
+hash that the computation starts with. An unknown user takes the same time as a wrong password. The
+mechanism is obsolete (RFC 6331) and MD5 is weak: use it inside TLS only.
 
 Source: RFC 2831; Java's `DigestMD5Server`, ZooKeeper `SaslServerCallbackHandler`. Apache ZooKeeper
 3.8.0 differs in these points:

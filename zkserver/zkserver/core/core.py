@@ -1,9 +1,10 @@
-"""The core of the coordination server: a state machine without I/O.
+"""The core of zkserver: processes the requests of clients, as a state machine without I/O.
 
-It assigns zxids, keeps the Txns that are logged and not yet applied, and orders the replies of each
-connection. Three rules always hold:
+The server passes events to `ZkCore`, such as received requests, and performs the effects that it
+returns, such as an append to the log. The core assigns zxids, keeps the transactions (Txns) that
+are logged and not yet applied, and orders the replies of each connection. Three rules always hold:
 
-- A Txn is applied only after a `Durable` event has covered it.
+- A Txn is applied to the tree only after a `Durable` event has reported that it is on disk.
 - A write is answered only after it is applied.
 - A connection gets the watch events of a change before any reply that contains that change.
 

@@ -1,4 +1,4 @@
-"""Authentication requests, and the rejection of clients that had to authenticate and did not.
+"""Handles AUTH and SASL requests, and rejects clients that skip a required authentication.
 
 New identities apply from the moment the request is read, as in ZooKeeper; the reply waits for the
 replies to earlier requests. This module changes the identities of connections; `access.auth`

@@ -1,12 +1,14 @@
-"""The core of an ensemble member: `ZkCore` extended with the roles of leader and learner.
+"""Processes client requests on a member of an ensemble: `ZkCore` as leader or learner.
+
+A learner is a follower or an observer. The arrows are the methods that change the role:
 
     not serving ── lead ────────────► leader     prepares and logs requests, also for learners
       ▲   ├────── follow ──────────► learner    forwards writes, applies what is committed
       │   └────── serve_read_only ─► read-only  serves reads from the local state, without a leader
       └────────── end_term ─────────────┘
 
-A leader applies its own Txns when a `Durable` event reports that they are committed. Everything
-else in the log arrives as `Committed` events, also while this server does not serve.
+A leader applies its own transactions (Txns) when a `Durable` event reports that they are committed.
+Everything else in the log arrives as `Committed` events, also while this server does not serve.
 
 Two rules hold in addition to those of `ZkCore`: a session expires only by a Txn of the leader, and
 a sync is answered only after a quorum has confirmed the leader.

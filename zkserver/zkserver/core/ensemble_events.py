@@ -1,6 +1,7 @@
-"""Events and effects of the core that exist only in an ensemble, in addition to `events`.
+"""Inputs (events) and outputs (effects) of the request processor that exist only in an ensemble.
 
-`link` is the connection to a learner. The core does not use it, except as a key.
+Those of a standalone server are in `events`. A field `link` identifies the connection to a follower
+or observer. The request processor only uses it as a key, and never calls it.
 """
 
 from __future__ import annotations

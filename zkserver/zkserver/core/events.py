@@ -1,8 +1,9 @@
-"""Events that the core processes, and effects that it returns.
+"""Inputs (events) and outputs (effects) of `ZkCore`, the state machine that processes requests.
 
-The shell must perform the effects in order. Each object carries a batch, so that its cost is per
-read of a socket and not per request. The classes have slots and are never changed after
-construction; frozen dataclasses would be slower.
+`ZkCore` does no I/O. It returns effects, such as "send these bytes", which the caller must perform
+in order. Each object carries a batch, so that its cost arises once per read of a socket and not per
+request. The classes have slots and are never changed after construction; frozen dataclasses would
+be slower.
 """
 
 from __future__ import annotations

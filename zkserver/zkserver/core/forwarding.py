@@ -1,12 +1,13 @@
-"""Forwards requests of a learner's clients to the leader, and answers them when they are applied.
+"""Forwards writes from the clients of a follower or observer to the leader, and answers them.
 
     forward ──► Requests or LongRequest ──► leader ──► Answers: a zxid for each request
                                                  └──► Proposal, Commit ──► apply ──► reply
 
-Each forwarded request has a number. The leader answers with the zxid of its Txn. A request without
-a Txn (a sync, a session that reconnects, a refusal) gets the zxid after which it must be answered.
-The leader sends the answer before it proposes that zxid, so a learner always recognizes its own
-Txns.
+Each forwarded request has a number. The leader answers with the zxid of the request's transaction,
+and this server replies to its client once it has applied that zxid. A request without a transaction
+(a sync, a session that reconnects, a refusal) gets the zxid after which the reply is due. The
+leader sends its answer before it proposes that zxid, so this server always knows which proposals
+belong to its own clients.
 
 A request that is too large to forward is refused at once, and the amount of unanswered requests is
 limited, so that no client can overload the link to the leader.

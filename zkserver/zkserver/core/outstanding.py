@@ -1,6 +1,6 @@
-"""The tree as it will be after all logged Txns are applied.
+"""The tree as it will be after all outstanding transactions are applied.
 
-The core logs a Txn by passing it on to be written. The Txn is then outstanding until it is durable
+A transaction (Txn) is outstanding from the moment when it is queued for the log until it is durable
 and applied to the tree. New requests are validated against this view, so they need not wait for
 outstanding Txns. The view is an overlay: it stores only the nodes that may differ from the tree,
 and never changes replicated state.

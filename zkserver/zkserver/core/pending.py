@@ -1,4 +1,4 @@
-"""Txns that are logged and not yet applied, and the encoding of the replies to writes."""
+"""A write whose transaction is logged but not yet applied, and the encoding of its reply."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Validates write requests and turns them into Txns, like ZooKeeper's `PrepRequestProcessor`.
+"""Validates write requests and turns them into transactions (Txns).
+
+This is the counterpart of ZooKeeper's `PrepRequestProcessor`.
 
 Requests are validated against the tree plus all outstanding Txns. The order of the checks decides
 which error a client gets, and follows ZooKeeper. This module changes no replicated state.

@@ -1,7 +1,7 @@
-"""Assigns zxids, and keeps the Txns that are logged and not yet applied.
+"""Assigns zxids to new transactions, and keeps those that are logged and not yet applied.
 
-Each zxid is one more than the last, or has counter 0 of the next epoch. On a standalone server each
-logged Txn counts as proposed.
+Each zxid is one more than the last, or has counter 0 of the next epoch. A standalone server has no
+followers to propose to, so a transaction counts as proposed as soon as it is logged.
 """
 
 from __future__ import annotations

@@ -47,7 +47,7 @@ class Reads:
     ) -> None:
         self._config = config
         self._state = state
-        self._find_node = state.tree.nodes.get
+        self._nodes = state.tree.nodes
         self._watches = watches
         self._history = history
         self.max_backlog_bytes = config.max_reply_backlog_bytes
@@ -88,7 +88,7 @@ class Reads:
         `forced`, the limit is `max_unread_reply_bytes`. Most batches contain only reads, and the
         separate checks for each request in `serve` would take as long as the answer.
         """
-        find_node = self._find_node
+        find_node = self._nodes.get
         append_data, out = connection.codec.append_data, connection.out
         zxid = self._state.last_applied_zxid
         served = 0
@@ -176,7 +176,7 @@ class Reads:
     def _exists(self, connection: Connection, correlation_id: int, message: Any) -> None:
         """A Stat needs the READ permission, as since ZooKeeper 3.8.4 and 3.9.2."""
         path, watch = message
-        node = self._find_node(path)
+        node = self._nodes.get(path)
         if node is not None and not node.perms & READ:
             self._readable(path, connection)
         if watch:

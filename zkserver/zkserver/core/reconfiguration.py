@@ -1,7 +1,7 @@
 """Validates requests to change the members of the ensemble.
 
-A quorum of the new members must already have everything that is proposed. Source: ZooKeeper
-`PrepRequestProcessor` (reconfig).
+A change is refused unless a quorum of the new voters already has all proposals of the leader.
+Source: ZooKeeper `PrepRequestProcessor` (reconfig).
 """
 
 from __future__ import annotations

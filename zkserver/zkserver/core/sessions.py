@@ -6,8 +6,8 @@
                                      connection is closed
     disk full                        the record is undone: the session stays as it was
 
-The previous connection of a session is not touched before the password is checked. The session
-tracker keeps the time of the last activity. Source: ZooKeeper
+A reconnect closes the previous connection of the session only after the session's password has been
+checked. `tree.session_tracker` keeps the time of the last activity. Source: ZooKeeper
 `ZooKeeperServer.processConnectRequest`, `reopenSession`, `SessionTrackerImpl`.
 """
 

@@ -1,4 +1,4 @@
-"""Counters of the core and of the ensemble member, for metrics, four-letter words and tests."""
+"""The current counters and role of a server, for metrics, four-letter words and tests."""
 
 from __future__ import annotations
 

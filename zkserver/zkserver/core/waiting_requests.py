@@ -6,7 +6,9 @@ as a CloseSession, is a barrier: it waits for everything before it, and later wr
 
     waiting = (ordinal, run of reads | request)*    served once `completed` reaches the ordinal
 
-Consecutive reads that wait for the same write are stored and answered as one run.
+The ordinal is the number of the connection's writes that must be answered first, and `completed`
+counts the answered ones. Consecutive reads that wait for the same write are stored and answered
+together, as one run.
 """
 
 from __future__ import annotations

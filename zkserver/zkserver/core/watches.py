@@ -1,7 +1,8 @@
 """Stores the watches of all connections, and finds those that a change fires.
 
 There are one-shot data and child watches, persistent ones, and persistent recursive ones. Source:
-ZooKeeper `WatchManager`, and `PathParentIterator` for recursive watches.
+ZooKeeper `WatchManager`, and `PathParentIterator` for recursive watches. The table shows which
+watches a change of the path p fires, and with which event:
 
     created p    data(p), persistent(p), recursive(p and above): CREATED p; then the parent's
     deleted p    data(p), child(p), persistent(p), recursive(p and above): DELETED p; then the

@@ -1,7 +1,8 @@
-"""Prepares and logs the writes of clients.
+"""Turns the write requests of clients into transactions, and queues these for the log.
 
-A write that fails is logged as an error Txn, as in ZooKeeper. `UnloggedError` means that the write
-must not be logged.
+A write that fails, for example with NoNode, still takes a zxid and is logged as an error
+transaction, as in ZooKeeper. Only a write that raises `UnloggedError`, because it exceeds a limit
+or is not supported, is answered without a log entry.
 """
 
 from __future__ import annotations

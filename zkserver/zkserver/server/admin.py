@@ -3,10 +3,13 @@
 This module checks what is allowed and routes requests. The answers are in `four_letter_words`,
 `commands` and `metrics`.
 
-Only the command `snapshot` authenticates its client. Therefore HTTP listens on a loopback address
-unless --insecure is given, headers that a proxy may add are ignored (CVE-2024-51504), web pages may
-not use commands that change something, and `max_listed` limits the size and cost of each answer
-(CVE-2017-5637).
+Only the command `snapshot` authenticates its client. The other commands are protected in these
+ways:
+
+- HTTP listens on a loopback address, unless --insecure is given.
+- Headers that a proxy may add are ignored (CVE-2024-51504).
+- Requests from web pages may not use commands that change something.
+- The setting `max_listed` limits the size and cost of each answer (CVE-2017-5637).
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """Accepts client connections and enforces their limits.
 
-Each read of a socket becomes one event with all its requests, which goes to the engine. If a client
-begins a TLS handshake, a TLS layer is inserted below its link. A connection is *unknown* until the
-core has attached a session to it. A connection above the limits gets a reserved place, which
-serves only four-letter words, brokers and the command `duolog`: clients cannot keep those out.
+Each read of a socket becomes one event with all its requests, which goes to the request processor.
+If a client begins a TLS handshake, a TLS layer is inserted between its socket and its `Link`. A
+connection counts as *unknown* until it has a session.
+
+A few connections are reserved beyond the limits. They serve only four-letter words, brokers and the
+command `duolog`, so that ordinary clients cannot lock those out by taking all connections.
 """
 
 from __future__ import annotations

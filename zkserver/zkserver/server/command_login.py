@@ -1,7 +1,7 @@
-"""Checks the login of an HTTP command against the ACL of the root.
+"""Authenticates the caller of an AdminServer command, and checks its permissions on the znode `/`.
 
 The header is ZooKeeper's: `Authorization: digest USER:PASSWORD`, or `Authorization: ip`.
-Source: ZooKeeper 3.9 `Commands.runCommand`; CVE-2025-58457 (each permission is checked by itself).
+Source: ZooKeeper 3.9 `Commands.runCommand`; CVE-2025-58457 (each permission is checked separately).
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """The answers to `/commands/<name>`, with the names and JSON keys of ZooKeeper's AdminServer.
 
 `max_listed` limits all lists; an incomplete answer contains `"truncated": true`. The expensive
-command `snapshot` needs a setting of its own, and all permissions on the root. No command streams,
-restores or changes data. Source: Apache ZooKeeper 3.8.0, whose answers were compared; `snapshot` as
-in 3.9, without its stream.
+command `snapshot` must be enabled by a setting, and its caller needs all permissions on the znode
+`/`. No command streams, restores or changes data. Source: Apache ZooKeeper 3.8.0, whose answers
+were compared; `snapshot` as in 3.9, without its stream.
 """
 
 from __future__ import annotations

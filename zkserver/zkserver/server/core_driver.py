@@ -1,8 +1,8 @@
-"""Base class that passes events to a core and performs its effects.
+"""Base class that passes events to the request processor `ZkCore` and performs its I/O.
 
-It processes one event at a time, with all its effects; events that arrive meanwhile wait. An
-exception in the core or a disk error stops the server. Subclasses implement the log and decide when
-to take a snapshot.
+It processes one event at a time, with all resulting effects; events that arrive meanwhile wait. An
+exception in `ZkCore` or a disk error stops the server. The subclasses, one for a standalone server
+and one for a member of an ensemble, write the log and decide when to take a snapshot.
 """
 
 from __future__ import annotations
@@ -242,9 +242,9 @@ class CoreDriver:
         of_the_disk = isinstance(error, OSError | StorageError) and not out_of_means
         if not self.halted and of_the_disk:
             try:
-                self._data.mark_failed_sync()
-            except OSError as unmarked:
-                self._log.error("failed_sync_not_marked", reason=str(unmarked))
+                self._data.record_failed_sync()
+            except OSError as failure:
+                self._log.error("failed_sync_not_marked", reason=str(failure))
         self.halt(reason)
 
     def _on_written(self, group: WrittenGroup) -> None:

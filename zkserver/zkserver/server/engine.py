@@ -1,16 +1,17 @@
-"""Drives a standalone server: passes events to the core and writes its log.
+"""Drives a standalone server: passes events to the request processor (core) and writes its log.
 
     event ──► core ──► Append ──► queue ──► group: append and sync ──► Durable ──► core
-                 └──► Send, Close, PauseReading, ResumeReading ──► shell
+                 └──► Send, Close, PauseReading, ResumeReading ──► client connections
 
 Group commit: while one group is being written, new records are queued, and the next group takes all
 of them. A group starts at the end of the first loop turn in which no client sent anything, but at
 most a millisecond later, so that all requests that are waiting in the sockets share one sync. A
-single write starts immediately. After the last group of a burst, a mark is written that tells
-recovery that the group is complete.
+single write starts immediately. After the last group of a burst, the server writes a trailer, from
+which recovery can tell that this group was complete.
 
-Groups are normally written by the disk thread. If the disk is fast, this thread writes the group
-itself and the core applies it during the sync. The effects are performed after the sync.
+Groups are normally written by the disk thread. If the disk is fast, the event loop's thread writes
+the group itself, and the core applies it to the tree while the sync runs. Replies and watch events
+are sent only after the sync.
 
 This class has no event loop, socket or thread. They are passed in, so the simulator runs the same
 code.
@@ -80,8 +81,8 @@ class Engine(CoreDriver):
         """Number of records in the queue."""
         self._queued_since_ms = 0
         self._writing = False
-        self._needs_mark = False
-        """Whether no mark follows the last group in the log."""
+        self._needs_trailer = False
+        """Whether no trailer follows the last group in the log."""
         self._recent_sync_ms = FAST_SYNC_MS + 1
         """Recent duration of syncs. A slow sync still counts for several later ones. Initially
         assumed to be slow."""
@@ -89,7 +90,7 @@ class Engine(CoreDriver):
         """Whether `_recent_sync_ms` is at most `FAST_SYNC_MS`."""
         self._armed_for_ms: int | None = None
         """Deadline that `_arm` last passed to the shell. If it is None, no timer will write the
-        mark."""
+        trailer."""
         self._turn_scheduled = False
         self._turn_reads = 0
         """Number of reads from clients in this loop turn."""
@@ -142,7 +143,7 @@ class Engine(CoreDriver):
         """Process the core's deadline."""
         self.step(TimerFired(self._clock.wall_ms()))
         if self.idle and not self.halted:
-            self._mark_log()  # no write is outstanding
+            self._write_trailer()  # no write is outstanding
 
     def begin_snapshot(self) -> int | None:
         """Start a snapshot. Returns its zxid, or None if a snapshot is already being taken."""
@@ -221,7 +222,7 @@ class Engine(CoreDriver):
             self._schedule_write()
         sync = partial(self._sync_log, group, self._clock.now_ms() - begun_ms)
         self._run(Durable(group.last_zxid), before_effects=sync)
-        self._mark_if_no_timer()
+        self._write_trailer_if_no_timer()
 
     def _sync_log(self, group: _Group, append_ms: int) -> None:
         """Sync the log. `append_ms` is added to the duration; the time that the core took is
@@ -293,15 +294,15 @@ class Engine(CoreDriver):
         if not self.halted:
             self._on_group_result(group, sync_ms, error)
         self._arm()
-        self._mark_if_no_timer()
+        self._write_trailer_if_no_timer()
 
     def _arm(self) -> None:
         self._armed_for_ms = self.deadline_ms()
         self._shell.arm(self._armed_for_ms)
 
-    def _mark_if_no_timer(self) -> None:
+    def _write_trailer_if_no_timer(self) -> None:
         if self._armed_for_ms is None and self.idle and not self.halted:
-            self._mark_log()
+            self._write_trailer()
 
     def _on_group_result(
         self, group: _Group, sync_ms: int | None, error: BaseException | None
@@ -328,19 +329,19 @@ class Engine(CoreDriver):
             return
         self._recent_sync_ms = max(sync_ms, self._recent_sync_ms // 2)
         self._is_disk_fast = self._recent_sync_ms <= FAST_SYNC_MS
-        self._needs_mark = True
+        self._needs_trailer = True
         self._record_times(group, sync_ms)
         self._snapshots.count(group.records)
         self._snapshots.maybe_begin()
 
-    def _mark_log(self) -> None:
-        """Write the mark after the last group, because no other group will follow soon."""
-        if self._needs_mark:
-            self._needs_mark = False
+    def _write_trailer(self) -> None:
+        """Write the trailer after the last group, because no other group will follow soon."""
+        if self._needs_trailer:
+            self._needs_trailer = False
             with suppress(DiskClosedError, DiskQueueFullError):  # then `close` writes it
-                self._disk.submit(self._data.log.mark, self._marked)
+                self._disk.submit(self._data.log.write_trailer, self._trailer_written)
 
-    def _marked(self, _: None, error: BaseException | None) -> None:
+    def _trailer_written(self, _: None, error: BaseException | None) -> None:
         if error is not None and not self.halted and not isinstance(error, DiskClosedError):
             self._halt_for_disk(f"the transaction log cannot be written: {error}", error)
 

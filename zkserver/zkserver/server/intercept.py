@@ -1,4 +1,7 @@
-"""The one place where an embedding program can watch, delay or refuse the requests of clients."""
+"""The hook with which a program that embeds the server can watch, delay or refuse requests.
+
+The test fixtures use it to inject faults.
+"""
 
 from __future__ import annotations
 

@@ -1,13 +1,13 @@
-"""Sends one learner the part of the history that is on the leader's disk: a snapshot, then the log.
+"""Brings one follower or observer up to date from the leader's disk: a snapshot, then the log.
 
-    chunks of a snapshot    the next one is sent once the last one is stored
-    parts of the log        at most two are sent ahead, until everything durable is sent
+    chunks of a snapshot    the next chunk is sent once the learner has stored the previous one
+    parts of the log        at most two parts are unacknowledged, until all durable records are sent
 
-So neither server needs much memory, whatever the length of the history. Each part is at least twice
-as large as what was logged since the previous one, so a learner that stores data at that speed
-catches up.
+So neither server needs much memory, however far the learner is behind. Each part is at least twice
+as large as what the leader has logged since the previous part. A learner that can store data at
+that speed therefore catches up even while clients write.
 
-Parts are read in the disk thread, one job each. All other methods belong to the event loop.
+Parts are read in the disk thread, one job each. All other methods run in the event loop.
 """
 
 from __future__ import annotations

@@ -4,10 +4,10 @@
     LEARNER    a learner opens a connection to its leader; both sides send messages
 
 One port accepts both kinds. This module limits the number of connections, the time for connecting
-and for the first message, and the amount of unsent data. It does not interpret messages, and the
-peer decides whether a silent learner is still connected. Callbacks come from the event loop, never
-during a call of the owner, and never after `close`. Source: ZooKeeper `QuorumCnxManager`,
-`LearnerHandler`, which use two ports.
+and for the first message, and the amount of unsent data. It does not interpret messages. The
+replication state machine (`Peer`) decides when a silent learner counts as disconnected. Callbacks
+come from the event loop, never during a call of the owner, and never after `close`. Source:
+ZooKeeper `QuorumCnxManager`, `LearnerHandler`, which use two ports.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""Performs the disk work of one ensemble member: effects of its `Peer` in, events back to it.
+"""Does the disk writes that the replication state machine (`Peer`) of an ensemble member requests.
+
+`Peer` requests each job with an effect, and learns the result from an event:
 
     put(effect) ──► queue ──► one job ──► EpochAccepted, EpochAdopted, Logged, Truncated
                                      └──► LogRefused: the queued jobs are dropped
 
-Jobs run one at a time, in order. Consecutive appends share one group and one sync. If the disk is
+Jobs run one at a time, in order. Consecutive appends share one write and one sync. If the disk is
 full, appends and the jobs after them fail with a single event, but writes of epoch files are
 repeated until there is space. All other errors stop the server.
 
@@ -135,8 +137,8 @@ class PeerDisk:
         self._builder = builder
         self._now_ms = now_ms
         self._on_written = on_written
-        self._needs_mark = False
-        """Whether no mark follows the last group in the log."""
+        self._needs_trailer = False
+        """Whether no trailer follows the last group in the log."""
         self._writer: SnapshotWriter | None = None
         """The snapshot that is being received. Used only in the disk executor."""
         self._written = [0, 0]
@@ -213,14 +215,14 @@ class PeerDisk:
         for link in list(self._histories):
             self.forget(link)
 
-    def mark_if_idle(self) -> None:
-        """Write the mark that shows recovery that the last group is complete, if no other group
+    def write_trailer_if_idle(self) -> None:
+        """Write the trailer that shows recovery that the last group is complete, if no other group
         will follow soon."""
-        if self._needs_mark and self.idle and not self._halted:
-            self._needs_mark = False
-            self._start(self._data.log.mark, self._marked)
+        if self._needs_trailer and self.idle and not self._halted:
+            self._needs_trailer = False
+            self._start(self._data.log.write_trailer, self._trailer_written)
 
-    def _marked(self, _: None, error: BaseException | None) -> None:
+    def _trailer_written(self, _: None, error: BaseException | None) -> None:
         if error is None:
             self._finish(None)
         else:
@@ -324,7 +326,7 @@ class PeerDisk:
     ) -> None:
         if error is None:
             assert sync_ms is not None
-            self._needs_mark = True
+            self._needs_trailer = True
             waiting = count + sum(
                 len(each.records) for each in self._queue if isinstance(each, AppendRecords)
             )

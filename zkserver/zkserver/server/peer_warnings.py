@@ -1,7 +1,7 @@
-"""Logs problems between servers, with a limited rate.
+"""Logs problems on the connections between servers, with a limited rate.
 
-The limit applies to each kind of problem and each server. The text of the reason alone cannot be
-used for it, because an unknown client may choose parts of that text.
+The rate is limited separately for each kind of problem and each server. It is not limited by the
+text of the message, because an unknown client can influence that text and so evade the limit.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Drives one member of an ensemble: connects its peer, its core, its disk and the other servers.
+"""Drives one member of an ensemble: connects its state machines to its disk and its sockets.
+
+`Peer` is the state machine for elections and replication (ZAB), and `EnsembleCore` the one that
+processes the requests of clients.
 
     other servers ── PeerConnections ──► Peer ──► PeerDisk ──► log
                            ▲              │ ApplyUpTo, Serve, StopServing
@@ -383,7 +386,7 @@ class Replica(CoreDriver):
         peer_ms = self.peer.deadline_ms()
         if peer_ms is not None and peer_ms <= now_ms:
             self.step(PeerTimerFired())
-            self._peer_disk.mark_if_idle()
+            self._peer_disk.write_trailer_if_idle()
             if self.mode == "leader":
                 self.step(MembersListed(self.peer.listed_members()))
         read_only_ms = self._read_only_ms()

@@ -4,9 +4,9 @@
              disk full, or replaced by a leader's snapshot: abandon the snapshot
              any other error: halt
 
-The core executes new writes meanwhile. The snapshot does not contain them, because the tree saves
+The server executes new writes meanwhile. The snapshot does not contain them, because the tree saves
 the old fields of a node before it changes the node (`tree.snapshot`). The event loop produces one
-slice at a time and the disk thread writes it between two groups of the log, so that neither is
+slice at a time and the disk thread writes it between two appends to the log, so that neither is
 blocked for long. Old files are deleted only after the new snapshot was read back successfully
 (ZOOKEEPER-3231).
 """

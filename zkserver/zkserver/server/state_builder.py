@@ -1,6 +1,7 @@
-"""Builds a new state when the log was truncated or a leader's snapshot was received.
+"""Rebuilds the tree and the sessions after a truncation of the log or a snapshot from the leader.
 
-The state is built in the disk thread. The event loop takes it when it learns of the change.
+The new state is built in the disk thread. The event loop switches to it when it processes the event
+that reports the truncation or the installed snapshot.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Statistics for operators: requests, latencies and disk times.
 
-Counters are updated once per batch: a read of a connection or a group of log records. Averages and
+Counters are updated in batches: once per read of a socket, or per append to the log. Averages and
 quantiles are calculated on request. The names are those of ZooKeeper's `ServerStats`,
 `ServerMetrics` and `ServerCnxn`.
 

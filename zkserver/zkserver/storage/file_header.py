@@ -1,9 +1,9 @@
 """The common header of all files in a data directory.
 
-Owns its fields: magic (the kind of file), format version, server id, ensemble id, a number (a zxid
-or an epoch, depending on the kind) and the marker of the file's groups. Reading a file starts with
-this header. A file of another version, server or ensemble is rejected, never reinterpreted.
-FORMAT.md has the layout and example bytes.
+This module owns its fields: magic (the kind of file), format version, server id, ensemble id, a
+number (a zxid or an epoch, depending on the kind) and the random marker with which each append to a
+log file begins. Reading a file starts with this header. A file of another version, server or
+ensemble is rejected, never reinterpreted. FORMAT.md has the layout and example bytes.
 """
 
 from __future__ import annotations

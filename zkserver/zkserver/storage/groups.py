@@ -1,13 +1,15 @@
-"""Groups of log records. One append to the log writes one group.
+"""The unit of zkserver's transaction log on disk: a group, which has the records of one append.
 
     group = marker crc body_length count previous_zxid last_zxid synced_position lengths records
 
-Owns the encoding of a group and the reading of one file's groups. `marker` is eight random bytes,
-chosen for each file. No client knows them, so data inside a record cannot imitate a group.
+This module owns the encoding of a group and the reading of one file's groups. `marker` is eight
+random bytes, chosen for each file. No client knows them, so data inside a record cannot imitate a
+group.
 
-`synced_position` distinguishes a torn tail from damage: everything before that position was durable
-when the group was written (FORMAT.md, "Torn tail or damage"). A group without records is called a
-mark. It contains only this position, and the next group overwrites it.
+`synced_position` lets recovery distinguish a torn tail (a last write that a power loss has
+interrupted) from damage: everything before that position was durable when the group was written
+(FORMAT.md, "Torn tail or damage"). A group without records is called a trailer. An idle server
+writes one after the last group. It contains only this position, and the next group overwrites it.
 """
 
 from __future__ import annotations
@@ -73,7 +75,7 @@ class Group:
         self._body = body
 
     @property
-    def is_mark(self) -> bool:
+    def is_trailer(self) -> bool:
         """Whether the group has no records."""
         return self._count == 0
 
@@ -125,11 +127,11 @@ class GroupReader:
         self._window_start = 0
 
     def groups(self, previous_zxid: int, position: int = HEADER_BYTES) -> Iterator[Group]:
-        """Yield the groups from `position` to the first mark or invalid group.
+        """Yield the groups from `position` to the first trailer or invalid group.
 
         Raises CorruptRecordError if a valid group does not continue the previous one.
         """
-        while (group := self.at(position)) is not None and not group.is_mark:
+        while (group := self.at(position)) is not None and not group.is_trailer:
             if group.previous_zxid != previous_zxid:
                 raise CorruptRecordError(
                     self._file.path,
@@ -154,6 +156,22 @@ class GroupReader:
         if crc32c(header[_CHECKED_START:] + body) != crc:
             return None
         return Group(position, (body_bytes, count, previous_zxid, last_zxid, synced), body)
+
+    def check_tail(self, end: int) -> None:
+        """Raise CorruptRecordError if the invalid bytes at `end` are damage, not a torn write."""
+        proof = self.later_proof(end)
+        if proof is not None:
+            raise CorruptRecordError(
+                self._file.path,
+                end,
+                f"this group is invalid, but the group at byte {proof.position} states that "
+                f"everything before byte {proof.synced} was durable",
+            )
+
+    def ends_cleanly(self, end: int) -> bool:
+        """Return whether the file has nothing after `end` except a trailer and zeros."""
+        trailer = self.at(end)
+        return self.is_blank(end if trailer is None else trailer.end)
 
     def later_proof(self, position: int) -> Group | None:
         """Find a later group that proves that the byte at `position` was durable.

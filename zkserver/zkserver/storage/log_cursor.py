@@ -1,8 +1,8 @@
 """Reads the durable records of a log in order while the log grows.
 
-Owns the position in the log and one open file. Use it on the thread that writes the log (that of
-the disk executor), between appends. It never reads a record that is not durable. If a durable
-record cannot be read, the log is damaged.
+This module owns the position in the log and one open file. Use it on the thread that writes the log
+(that of the disk executor), between appends. It never reads a record that is not durable. So a
+record that it cannot read means that the log is damaged, not that a write is in progress.
 """
 
 from __future__ import annotations

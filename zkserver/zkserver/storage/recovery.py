@@ -1,9 +1,9 @@
 """Opens a data directory and recovers the state that it contains.
 
-Owns the order in which a directory is created and the order in which it is read: lock, identity,
-epochs, newest valid snapshot, log. It repairs only a torn tail of the log and files that a crash
-left incomplete; all other damage is an error. Source: ZOOKEEPER-2325 (logs without a snapshot),
-ZOOKEEPER-2354.
+This module owns the order in which a directory is created and the order in which it is read: lock,
+identity, epochs, newest valid snapshot, log. It repairs only an interrupted last write of the log
+(a torn tail) and files that a crash left incomplete; all other damage is an error. Source:
+ZOOKEEPER-2325 (logs without a snapshot), ZOOKEEPER-2354.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ class DataDirectory:
             self.log = TxnLog(files, self.path, self.identity, rng, log_options)
             self._check_reach()
         except OSError as error:
-            self._mark_if_failed(error)
+            self._record_if_sync_failed(error)
             self.close()
             raise
         except BaseException:
@@ -124,7 +124,7 @@ class DataDirectory:
         try:
             yield from self.log.recover(self.snapshot_zxid)
         except OSError as error:
-            self._mark_if_failed(error)
+            self._record_if_sync_failed(error)
             raise
         last = self.log.last_zxid
         epochs = self.epochs
@@ -289,7 +289,7 @@ class DataDirectory:
                     file.close()
         return size
 
-    def mark_failed_sync(self) -> None:
+    def record_failed_sync(self) -> None:
         """Create the file that makes the next start fail. Raises OSError.
 
         After a failed sync the page cache can contain data that is not on the disk, and another
@@ -298,10 +298,10 @@ class DataDirectory:
         """
         self.files.open(f"{self.path}/{FAILED_SYNC_FILE}", create=True).close()
 
-    def _mark_if_failed(self, error: OSError) -> None:
+    def _record_if_sync_failed(self, error: OSError) -> None:
         if error.errno == errno.EIO:
             with contextlib.suppress(OSError):  # the caller reports the original error
-                self.mark_failed_sync()
+                self.record_failed_sync()
 
     def _refuse_after_failed_sync(self) -> None:
         if self.files.exists(f"{self.path}/{FAILED_SYNC_FILE}"):
@@ -318,7 +318,7 @@ class DataDirectory:
             log.close()
             if was_healthy and log.offline:
                 with contextlib.suppress(OSError):
-                    self.mark_failed_sync()
+                    self.record_failed_sync()
         lock, self._lock = self._lock, None
         if lock is not None:
             lock.close()

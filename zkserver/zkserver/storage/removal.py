@@ -1,9 +1,10 @@
 """The only module of zkserver that deletes, shortens or replaces a file.
 
-Every removal names its reason. A leader's word is no reason to delete: after several servers have
-lost their disks, the leader lacks acknowledged writes, and a learner has their last copy. So those
-files are set aside, in folders `set-aside.<zxid>.<n>` of the data directory, until the operator
-deletes them. The callers sync the data directory after a removal.
+Every call states the reason why the data is no longer needed. Records that a leader truncates or
+replaces are never deleted: if several servers have lost their disks, the leader can lack
+acknowledged writes, and this server may have their last copy. Those records are moved to folders
+`set-aside.<zxid>.<n>` of the data directory, and stay until the operator deletes them. The callers
+sync the data directory after a removal.
 """
 
 from __future__ import annotations

@@ -2,10 +2,10 @@
 
     file = header chunk... footer
 
-Owns the files `snapshot.<zxid>`. A file gets this name only when it is complete and durable, so a
-truncated file counts as damaged like any other. This module does not decode the chunks. Source:
-ZooKeeper `FileSnap`, whose snapshots are not exact (fuzzy); ZOOKEEPER-2872 for the order of sync
-and rename.
+This module owns the files `snapshot.<zxid>`. A file gets this name only when it is complete and
+durable, so a truncated file counts as damaged like any other. This module does not decode the
+chunks. Source: ZooKeeper `FileSnap`, whose snapshots are not exact (fuzzy); ZOOKEEPER-2872 for the
+order of sync and rename.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
-"""The transaction log: all records in zxid order, in files that consist of groups.
+"""The transaction log: all records in zxid order. Each append writes one group of records.
 
-Owns the files `log.<zxid>` of a data directory, where <zxid> is the last zxid *before* the file.
-The first eight bytes of a record are its zxid; this module does not decode the rest. A failed sync
-is never retried. Damage that a power loss cannot explain is an error, never repaired. Source:
-ZooKeeper `FileTxnLog`; Protocol-Aware Recovery (FAST'18) for the difference between a torn tail
-and damage. FORMAT.md describes the file format.
+This module owns the files `log.<zxid>` of a data directory, where <zxid> is the last zxid *before*
+the file. The first eight bytes of a record are its zxid; this module does not decode the rest. A
+failed sync is never retried. Damage that a power loss cannot explain is an error, never repaired.
+Source: ZooKeeper `FileTxnLog`; Protocol-Aware Recovery (FAST'18) for the difference between damage
+and a last write that a power loss has interrupted (a torn tail). FORMAT.md describes the file
+format.
 
-    recover -> open -> append_durably (or append and sync) ... mark, while idle ... -> close
+    recover -> open -> append_durably (or append and sync) ... write_trailer, if idle ... -> close
                  |-> offline   permanent, after a failed write, truncation or sync
 
 All methods block. Only one thread at a time may call them: that of the disk executor, or that of
@@ -32,7 +33,7 @@ from .file_header import (
     encode_header,
     read_header,
 )
-from .groups import GROUP_HEADER_BYTES, Group, GroupReader, encode_group, group_bytes
+from .groups import GROUP_HEADER_BYTES, GroupReader, encode_group, group_bytes
 from .removal import Reason, delete, folder_for, open_temporary, publish, set_aside, shorten
 
 LOG_MAGIC: Final = b"DUOZKLOG"
@@ -85,6 +86,44 @@ def has_records(files: Files, path: str) -> bool:
         file.close()
 
 
+def open_log(
+    files: Files, path: str, identity: Identity | None, base: int | None
+) -> tuple[File, int, bytes]:
+    """Open a log file. Return it with the zxid before its first record, and its marker.
+
+    The header must have this `identity`, and the zxid `base` of the file's name; None accepts any.
+    Raises CorruptRecordError, DataDirectoryError, OSError.
+    """
+    file = files.open(path)
+    try:
+        _, number, marker = read_header(file, LOG_MAGIC, identity)
+        if base is not None and number != base:
+            text = f"its name has the zxid {base:#x}, but its header has {number:#x}"
+            raise CorruptRecordError(path, 0, text)
+    except BaseException:
+        file.close()
+        raise
+    return file, number, marker
+
+
+def check_no_gap(path: str, end: int, last_zxid: int, next_base: int) -> None:
+    """Raise CorruptRecordError unless a file's records end where those of the next file begin."""
+    if last_zxid != next_base:
+        raise CorruptRecordError(
+            path,
+            end,
+            f"the records from here to zxid {next_base:#x}, where the next file begins, "
+            "are damaged or missing",
+        )
+
+
+def check_reaches(path: str, end: int, last_zxid: int, durable_zxid: int) -> None:
+    """Raise CorruptRecordError if the log ends before a zxid that is known to be durable."""
+    if last_zxid < durable_zxid:
+        text = f"the log ends at zxid {last_zxid:#x}, but it was durable up to {durable_zxid:#x}"
+        raise CorruptRecordError(path, end, text)
+
+
 def _set_log_aside(files: Files, directory: str, base: int, zxid: int) -> None:
     path = f"{directory}/{log_name(base)}"
     if has_records(files, path):
@@ -124,10 +163,10 @@ class TxnLog:
         """End of the last group in the newest file; the next group is written here."""
         self._synced_position = 0
         """The newest file is durable up to this position; at most `_position`."""
-        self._marked_position = 0
-        """Position of the last mark, written or skipped for lack of space; 0 once overwritten."""
+        self._trailer_position = 0
+        """Position of the last trailer, even if a full disk refused it; 0 once overwritten."""
         self._allocated = 0
-        """Size of the newest file. After `_position` it has only zeros, or a mark and zeros."""
+        """Size of the newest file. After `_position` it has only zeros, or a trailer and zeros."""
         self._is_reserved = False
         """Whether the disk space for `_allocated` is reserved, so that a sync cannot run out."""
         self.last_zxid = self._bases[-1]
@@ -176,23 +215,12 @@ class TxnLog:
                 for group in reader.groups(last):
                     end, last = group.end, group.last_zxid
                     yield from _after(group.records(file.path), after_zxid)
-                if last != self._bases[index + 1]:
-                    raise CorruptRecordError(
-                        file.path,
-                        end,
-                        f"the records from here to zxid {self._bases[index + 1]:#x}, "
-                        "where the next file begins, are damaged or missing",
-                    )
+                check_no_gap(file.path, end, last, self._bases[index + 1])
             finally:
                 file.close()
         yield from self._recover_last(after_zxid)
-        if self.last_zxid < after_zxid:
-            raise CorruptRecordError(
-                f"{self._directory}/{log_name(self._bases[-1])}",
-                self._position,
-                f"the log ends at zxid {self.last_zxid:#x}, but it was durable up to "
-                f"{after_zxid:#x}",
-            )
+        newest = f"{self._directory}/{log_name(self._bases[-1])}"
+        check_reaches(newest, self._position, self.last_zxid, after_zxid)
 
     def has_space_for(self, size_bytes: int) -> bool:
         """Return whether the reserved disk space is enough for a group of this size.
@@ -241,7 +269,7 @@ class TxnLog:
             self._marker, records, self.last_zxid, last_zxid, self._synced_position
         )
         end = self._position + size_bytes
-        self._marked_position = 0  # the group overwrites the mark
+        self._trailer_position = 0  # the group overwrites the trailer
         try:
             if end + GROUP_HEADER_BYTES > self._allocated:
                 self._reserve(file, end + GROUP_HEADER_BYTES)
@@ -271,28 +299,28 @@ class TxnLog:
         self._synced_position = self._position
         self.durable_zxid = self.last_zxid
 
-    def mark(self) -> None:
-        """Write a mark after the last group: it states that everything before it is durable.
+    def write_trailer(self) -> None:
+        """Write a trailer after the last group: it states that everything before it is durable.
 
-        With the mark, recovery can distinguish later damage to the last group from a torn write.
+        With the trailer, recovery can distinguish later damage to the last group from a torn write.
         Earlier groups need none, because each group states the same about the groups before it.
-        The mark is not synced, since it matters only for damage that occurs later. Does nothing
-        if the mark exists or the reserved space is too small. Raises LogOfflineError.
+        The trailer is not synced, since it matters only for damage that occurs later. Does nothing
+        if the trailer exists or the reserved space is too small. Raises LogOfflineError.
         """
         file, position = self._file, self._position
         if file is None:
-            return  # `close` has written the mark
+            return  # `close` has written the trailer
         self._check_usable()
         assert self._synced_position == position, (self._synced_position, position)
-        if position == self._marked_position or position + GROUP_HEADER_BYTES > self._allocated:
+        if position == self._trailer_position or position + GROUP_HEADER_BYTES > self._allocated:
             return
-        mark = encode_group(self._marker, (), self.last_zxid, self.last_zxid, position)
+        trailer = encode_group(self._marker, (), self.last_zxid, self.last_zxid, position)
         try:
-            file.pwrite(b"".join(mark), position)
+            file.pwrite(b"".join(trailer), position)
         except OSError as error:
             if error.errno not in NO_SPACE:
                 raise self._fail("cannot write", file.path, error) from error
-        self._marked_position = position
+        self._trailer_position = position
 
     def roll(self) -> None:
         """Start a new log file, unless the newest one has no records.
@@ -417,7 +445,7 @@ class TxnLog:
         return removed
 
     def close(self) -> None:
-        """Write a durable mark after the last group if all records are durable, then close.
+        """Write a durable trailer after the last group if all records are durable, then close.
 
         Records that were appended but not synced do not become durable. Idempotent.
         """
@@ -426,7 +454,7 @@ class TxnLog:
             return
         try:
             if not self.offline and self._synced_position == self._position:
-                self.mark()
+                self.write_trailer()
                 file.sync()
         except OSError as error:
             self._fail("cannot sync", file.path, error)
@@ -452,15 +480,7 @@ class TxnLog:
 
     def _open(self, base: int) -> tuple[File, bytes]:
         path = f"{self._directory}/{log_name(base)}"
-        file = self._files.open(path)
-        try:
-            _, number, marker = read_header(file, LOG_MAGIC, self._identity)
-            if number != base:
-                text = f"its name has the zxid {base:#x}, but its header has {number:#x}"
-                raise CorruptRecordError(path, 0, text)
-        except BaseException:
-            file.close()
-            raise
+        file, _, marker = open_log(self._files, path, self._identity, base)
         return file, marker
 
     def _recover_last(self, after_zxid: int) -> Iterator[bytes]:
@@ -473,15 +493,8 @@ class TxnLog:
             for group in reader.groups(base):
                 end, last_zxid = group.end, group.last_zxid
                 yield from _after(group.records(file.path), after_zxid)
-            proof = reader.later_proof(end)
-            if proof is not None:
-                raise CorruptRecordError(
-                    file.path,
-                    end,
-                    f"this group is invalid, but the group at byte {proof.position} states that "
-                    f"everything before byte {proof.synced} was durable",
-                )
-            if not _is_clean(reader, end):
+            reader.check_tail(end)
+            if not reader.ends_cleanly(end):
                 shorten(file, end, Reason.UNACKNOWLEDGED)
             # Some records may be only in the page cache. Make them durable before clients see them.
             file.sync()
@@ -490,13 +503,13 @@ class TxnLog:
             raise
         self.last_zxid = self.durable_zxid = last_zxid
         self._start_at(file, marker, end)
-        self.mark()
+        self.write_trailer()
 
     def _start_at(self, file: File, marker: bytes, position: int) -> None:
         self._file = file
         self._marker = marker
         self._position = self._synced_position = position
-        self._marked_position = 0
+        self._trailer_position = 0
         self._allocated = file.size()
         self._is_reserved = file.is_allocated()
 
@@ -612,9 +625,3 @@ def _after(records: list[bytes], zxid: int) -> list[bytes]:
     if zxid_of(records[0]) > zxid:
         return records
     return [record for record in records if zxid_of(record) > zxid]
-
-
-def _is_clean(reader: GroupReader, end: int) -> bool:
-    """Return whether the file has nothing after `end` except a mark and zeros."""
-    found: Group | None = reader.at(end)
-    return reader.is_blank(end if found is None else found.end)

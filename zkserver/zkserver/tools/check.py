@@ -1,9 +1,9 @@
 """`zkserver check DIR`: verifies a data directory and suggests how to repair it.
 
-Owns the checks, their order and the text of the report. It changes nothing. It checks more than a
-start does: it loads every snapshot, reads every log file to its end, and replays the log from its
-oldest record. At the zxid of each snapshot, the replayed state must equal the snapshot byte for
-byte.
+This module owns the checks, their order and the text of the report. It changes nothing. It checks
+more than a start does: it loads every snapshot, reads every log file to its end, and replays the
+log from its oldest record. At the zxid of each snapshot, the replayed state must equal the snapshot
+byte for byte.
 """
 
 from __future__ import annotations

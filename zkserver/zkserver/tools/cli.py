@@ -5,8 +5,9 @@
     zkserver snapshot dump FILE|DIR        zkserver export DIR --json
     zkserver snapshot take DIR             zkserver set-aside list|delete DIR
 
-Owns flags, messages and exit codes: 0 for success, 1 for damaged data, 2 for wrong use (unknown
-command, missing directory, directory in use by a server). Results go to stdout, messages to stderr.
+This module owns flags, messages and exit codes: 0 for success, 1 for damaged data, 2 for wrong use
+(unknown command, missing directory, directory in use by a server). Results go to stdout, messages
+to stderr.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Prints transactions and snapshots, for `zkserver log dump` and `zkserver snapshot dump`.
 
-Owns the text format of transactions and trees. It changes nothing. A damaged log is printed up to
-the damage, which then raises an error.
+This module owns the text format of transactions and trees. It changes nothing. A damaged log is
+printed up to the damage, which then raises an error.
 """
 
 from __future__ import annotations

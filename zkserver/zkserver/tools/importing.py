@@ -3,8 +3,8 @@
     zkserver import --from ZK_DIR|zoo.cfg [--from-logs ZK_LOG_DIR] --data DIR
     zkserver import --from-json FILE --data DIR
 
-Owns the order of the steps: read and check the whole source, write the new directory, then read it
-again to verify it. The source is never changed.
+This module owns the order of the steps: read and check the whole source, write the new directory,
+then read it again to verify it. The source is never changed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Reads a transaction log without changing it, and reports how it ends.
 
-Owns the read-only counterpart of `TxnLog.recover`. It reads the same groups and distinguishes a
-torn tail from damage by the same rules (FORMAT.md), but never truncates, syncs or appends. The
-offline tools use it, also to read a damaged log up to the damage.
+This is the read-only counterpart of `TxnLog.recover`: it calls the same checks to tell an
+incomplete last write from damage, but never truncates, syncs or appends. It can also read while a
+server appends. The offline tools use it, also to read a damaged log up to the damage.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from duolog_protocol.errors import CorruptRecordError
 from duolog_protocol.zk.txns import zxid_of
 from duolog_runtime.files import Files
 
-from ..storage.file_header import HEADER_BYTES, Identity, read_header
+from ..storage.file_header import HEADER_BYTES, Identity
 from ..storage.groups import Group, GroupReader
-from ..storage.txnlog import LOG_MAGIC, log_files, log_name
+from ..storage.txnlog import check_no_gap, check_reaches, log_files, log_name, open_log
 
 _MAX_REREADS: Final = 100
 
@@ -41,15 +41,7 @@ class LogScan:
         """
         self.path = path
         self._live = live
-        self._file = files.open(path)
-        try:
-            _, self.base, self._marker = read_header(self._file, LOG_MAGIC, identity)
-            if base is not None and self.base != base:
-                text = f"its name has the zxid {base:#x}, but its header has {self.base:#x}"
-                raise CorruptRecordError(path, 0, text)
-        except BaseException:
-            self._file.close()
-            raise
+        self._file, self.base, self._marker = open_log(files, path, identity, base)
         self.last_zxid = self.base
         """Last zxid of the groups read so far."""
         self.end = HEADER_BYTES
@@ -67,21 +59,17 @@ class LogScan:
             for _ in range(_MAX_REREADS):
                 yield from self._run()
                 reader = GroupReader(self._file, self._marker)
-                mark = reader.at(self.end)
-                if self._live and mark is not None and not mark.is_mark:
+                following = reader.at(self.end)
+                if self._live and following is not None and not following.is_trailer:
                     continue  # the server has written this group since `_run` ended
-                self.is_torn = not reader.is_blank(self.end if mark is None else mark.end)
-                proof = reader.later_proof(self.end)
-                if proof is None:
-                    return
-                if self._live and reader.at(self.end) is not None:
-                    continue
-                raise CorruptRecordError(
-                    self.path,
-                    self.end,
-                    f"this group is invalid, but the group at byte {proof.position} states that "
-                    f"everything before byte {proof.synced} was durable",
-                )
+                self.is_torn = not reader.ends_cleanly(self.end)
+                try:
+                    reader.check_tail(self.end)
+                except CorruptRecordError:
+                    if self._live and reader.at(self.end) is not None:
+                        continue
+                    raise
+                return
         finally:
             self._file.close()
 
@@ -118,16 +106,6 @@ def read_records(
                     if zxid_of(record) > after_zxid:
                         yield record
         last = scan.last_zxid
-        if index + 1 < len(bases) and last != bases[index + 1]:
-            raise CorruptRecordError(
-                scan.path,
-                scan.end,
-                f"the records from here to zxid {bases[index + 1]:#x}, where the next file "
-                "begins, are damaged or missing",
-            )
-    if last < after_zxid:
-        raise CorruptRecordError(
-            f"{directory}/{log_name(bases[-1])}",
-            0,
-            f"the log ends at zxid {last:#x}, but it was durable up to {after_zxid:#x}",
-        )
+        if index + 1 < len(bases):
+            check_no_gap(scan.path, scan.end, last, bases[index + 1])
+    check_reaches(f"{directory}/{log_name(bases[-1])}", 0, last, after_zxid)

@@ -1,11 +1,11 @@
-"""Converts a state to lines of JSON and back. Pure.
+"""Converts the znodes and sessions of a server to lines of JSON and back, for export and import.
 
     {"format": "zkserver-export", "version": 1, "zxid": ..., "sessions": n, "nodes": n}
     {"session": ..., "timeout_ms": ...}                              n times
     {"path": ..., "data": ..., "acl": [...], "stat": {...}, ...}     n times, parents first
     {"end": true, "sessions": n, "nodes": n}
 
-Owns the fields of every line and their checks; `docs/operate/zkserver-tools.md` documents them.
+This module owns the fields of every line and their checks; `storage/FORMAT.md` documents them.
 Zxids and session ids are hexadecimal strings, because many JSON parsers convert numbers to doubles.
 """
 

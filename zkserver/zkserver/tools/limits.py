@@ -1,6 +1,6 @@
-"""Limits for imported znodes. Pure.
+"""The maximum sizes of znodes that `zkserver import` accepts.
 
-Owns the limits of the file formats and the wire protocol. They apply to all settings of the server.
+These are the limits of zkserver's file formats and wire protocol, so no setting can raise them.
 """
 
 from __future__ import annotations

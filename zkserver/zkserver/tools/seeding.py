@@ -2,9 +2,9 @@
 
     lock, snapshot.<zxid>, log.<zxid>, accepted_epoch, current_epoch, identity
 
-Owns the order of the files. `identity` is written last, as in every new directory. After a crash
-that leaves a snapshot without `identity`, complete or not, no server starts on the directory. It
-must be deleted before the state is imported again.
+This module owns the order of the files. The file `identity` is written last, as in every new
+directory. If the import crashes before that, the directory has a snapshot without `identity`, and
+no server starts on it. The operator must delete such a directory and import again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""`zkserver set-aside list|delete`: the records that a leader has replaced."""
+"""`zkserver set-aside list|delete`: manage the records that the server has kept as a precaution.
+
+When a leader truncates or replaces a server's log, the server moves those records to a folder
+`set-aside.*` instead of deleting them.
+"""
 
 from __future__ import annotations
 

@@ -4,9 +4,10 @@
     log    = "ZKLG" version dbid frame* zeros
     frame  = adler32 i64, length i32, record, "B"
 
-Owns the selection of files, decompression, and the rules for the end of a log. It never writes. The
-files are untrusted: memory use is limited by the size of the files, and by one block for compressed
-files. Source: `FileTxnSnapLog`, `FileTxnLog`, `SnapStream`, snappy-java's `SnappyOutputStream`.
+This module owns the selection of files, decompression, and the rules for the end of a log. It never
+writes. The files are untrusted: memory use is limited by the size of the files, and by one block
+for compressed files. Source: `FileTxnSnapLog`, `FileTxnLog`, `SnapStream`, snappy-java's
+`SnappyOutputStream`.
 """
 
 from __future__ import annotations

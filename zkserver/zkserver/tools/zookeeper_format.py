@@ -3,10 +3,10 @@
     snapshot = "ZKSN" version dbid sessions acls (path node)* "/" seal [digest seal] [zxid seal]
     record   = session_id cxid zxid time kind body [digest]
 
-Owns the binary formats only; it opens no files and builds no tree. Every length is checked before
-it is used. Invalid data raises CorruptRecordError with file and position. A seal is a checksum
-followed by the string "/". Source: `zookeeper.jute`, `SerializeUtils`, `DataTree.serialize`,
-`SnapStream`; versions 3.4 to 3.9.
+This module owns the binary formats only; it opens no files and builds no tree. Every length is
+checked before it is used. Invalid data raises CorruptRecordError with file and position. A seal is
+a checksum followed by the string "/". Source: `zookeeper.jute`, `SerializeUtils`,
+`DataTree.serialize`, `SnapStream`; versions 3.4 to 3.9.
 """
 
 from __future__ import annotations

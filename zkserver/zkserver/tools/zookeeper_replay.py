@@ -1,4 +1,4 @@
-"""Builds a zkserver state from a ZooKeeper snapshot and the transactions after it. Pure.
+"""Builds a zkserver state from a ZooKeeper snapshot and the transactions after it.
 
 ZooKeeper writes its snapshots while it processes requests. Each node in such a fuzzy snapshot may
 already have changes that are later than the snapshot's zxid, and the log is replayed over them. So

@@ -1,8 +1,8 @@
 """The tree of znodes.
 
-Owns the nodes, their exact Stat and the total size of the tree. Validates nothing: `prepare` has
-validated every change, and every change is durable before it is applied here. Source: ZooKeeper
-`DataTree`, `DataNode`.
+This module owns the nodes, their exact Stat and the total size of the tree. It validates nothing:
+`core.prepare` has validated every change, and every change is durable before it is applied here.
+Source: ZooKeeper `DataTree`, `DataNode`.
 
 Both dicts, `nodes` and each node's `children`, are in order of creation. That order depends only on
 the transaction log, survives a snapshot, and puts every parent before its children. `children`
@@ -12,13 +12,10 @@ million znodes.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, Perms, Stat
 from duolog_protocol.zk.paths import parent_of
-
-if TYPE_CHECKING:
-    from .snapshot import Snapshot
 
 READ: Final = int(Perms.READ)
 WRITE: Final = int(Perms.WRITE)
@@ -89,6 +86,13 @@ class AclTable:
         return {acl: entry[1] for acl, entry in self._counts.items()}
 
 
+class RunningSnapshot(Protocol):
+    """The part of `snapshot.Snapshot` that the tree calls for copy-on-write."""
+
+    def save(self, node: Node) -> None:
+        """Save the fields of a node that the tree is about to change."""
+
+
 class Node:
     """One znode."""
 
@@ -146,7 +150,7 @@ class Node:
         self.encoded_stat: bytes | None = None
         self.jute_body: bytes | None = None
         """Caches of the codecs, cleared by every change of the node."""
-        self.saved_by: Snapshot | None = None
+        self.saved_by: RunningSnapshot | None = None
         """The running snapshot that already holds this node's fields."""
 
     def child_count(self) -> int:
@@ -192,7 +196,7 @@ class DataTree:
         """Containers and TTL nodes, which the server itself may delete."""
         self.data_bytes = 0
         """Total size of all nodes: the characters of their paths plus the bytes of their data."""
-        self.snapshot: Snapshot | None = None
+        self.snapshot: RunningSnapshot | None = None
         """The running snapshot. It saves a node before each change of that node."""
 
     def add_system_nodes(self) -> None:

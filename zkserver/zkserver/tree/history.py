@@ -1,9 +1,9 @@
 """The most recent changes of the tree, from which a client resumes its watches.
 
-ZooKeeper loses the events of a persistent watch while the client is disconnected. Here a native
-client sends the last zxid that it has seen and receives every later event in order, or the error
-`compacted` if the history no longer reaches back that far. Owns a bounded list of changes, which
-replay of the log at start-up fills as well.
+ZooKeeper loses the events of a persistent watch while the client is disconnected. Here a client
+with duolog's own (native) protocol sends the last zxid that it has seen and receives every later
+event in order, or the error `compacted` if the history no longer reaches back that far. This module
+owns a bounded list of changes, which replay of the log at start-up fills as well.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Quotas: the limits of a subtree and its current usage.
 
 A quota on `/a` is the znode `/zookeeper/quota/a/zookeeper_limits`, written by a client. The server
-keeps the usage of the subtree in `/zookeeper/quota/a/zookeeper_stats`. Owns the text format of both
-znodes and the arithmetic; the znodes belong to the tree. Source: ZooKeeper `Quotas`, `StatsTrack`,
-`DataTree.updateQuotaStat`.
+keeps the usage of the subtree in `/zookeeper/quota/a/zookeeper_stats`. This module owns the text
+format of both znodes and the arithmetic; the znodes belong to the tree. Source: ZooKeeper `Quotas`,
+`StatsTrack`, `DataTree.updateQuotaStat`.
 
 `ReplicatedState.apply` updates the usage, so it depends only on the log and is equal on all
 servers; in ZooKeeper each server counts for itself. If several quotas cover a path, the deepest one

@@ -1,8 +1,8 @@
 """Sessions and their expiry.
 
-The replicated state holds the sessions; the time at which a session was last active is local to
-one server and owned here. Deadlines are rounded up to the next tick: touching a session is then one
-comparison, and expiry reads one bucket instead of a heap (ZooKeeper `SessionTrackerImpl`,
+The sessions themselves are replicated. This module keeps the time at which each was last active,
+which is local to one server. Deadlines are rounded up to the next tick: touching a session is then
+one comparison, and expiry reads one bucket instead of a heap (ZooKeeper `SessionTrackerImpl`,
 `ExpiryQueue`).
 
 A session never expires because the server itself was stopped or overloaded. The server calls

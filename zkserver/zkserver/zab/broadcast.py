@@ -1,9 +1,10 @@
-"""The proposals of a leader: which servers have them on disk, and which are committed (ZAB phase
-3).
+"""Tracks a leader's proposals: which servers have synced them, and which are committed.
 
 Commits follow the order of the zxids. Acknowledgements are counted only for proposals of the
 leader's own epoch. The records of older epochs are committed together, when a quorum adopts the
 leader's history. An acknowledgement covers all earlier zxids, because logs are written in order.
+
+Source: Zab (DSN 2011), phase 3.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""The log and the epochs of one server: what is durable, committed and applied.
+"""Tracks how far one server's log is durable, committed and applied, and its two epochs.
 
-The roles request disk work here. The ledger keeps it in order and checks these invariants:
+The leader and follower roles request their disk writes through this ledger. It keeps the writes in
+order and checks these invariants:
 
 - `accepted_epoch` >= `current_epoch`, and neither decreases.
 - `current_epoch` >= the epoch of every record in the log. The only exception is a learner that was

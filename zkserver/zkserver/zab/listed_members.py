@@ -1,9 +1,12 @@
-"""Decides when the members in the servers' settings replace those in the log.
+"""Decides when a changed list of servers in the settings changes the members of the ensemble.
 
-The log is the only source of who votes. A list in the settings is a request. The leader carries it
-out with joint consensus, once a quorum of the old voters and a quorum of the new ones have the same
-ids and roles in their settings. Such a change keeps the version 0. A `reconfig` of a client sets
-another version, and from then on the settings do not count.
+The members are stored in the replicated log, and only that list decides who votes. A different list
+in the settings files is a request for a change. The leader carries it out with joint consensus,
+once a quorum of the old voters and a quorum of the new voters have that same list in their
+settings.
+
+Such a change leaves the configuration's version at 0. A `reconfig` of a client sets another
+version, and from then on the lists in the settings are ignored.
 """
 
 from __future__ import annotations

@@ -8,7 +8,8 @@ one leader.
 An election ends with a decision when one of these is true:
 
 - A quorum has the same vote as this server, and no better vote arrives within `finalize_wait_ms`.
-- All voters have the same vote as this server, and outsiders are not accepted.
+- All voters have the same vote as this server, and votes for outsiders (see below) are not
+  accepted.
 - A quorum follows an established leader, and that leader confirms it.
 - The candidate of this server leads, or a server leads in an epoch that is new to this one.
 

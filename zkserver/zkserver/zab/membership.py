@@ -1,4 +1,6 @@
-"""The members of the ensemble and its feature level, according to the log.
+"""The members of the ensemble and its feature level, as the records of the log define them.
+
+A change of the members takes two MEMBERS records:
 
     MEMBERS joint   from its append on, a quorum of the old and one of the new voters are needed
     MEMBERS final   logged once the joint record is committed; from its append on, only the new
@@ -11,8 +13,8 @@ exist. Without a MEMBERS record, the settings count.
 A server that the final record removes may still have to lead, as long as that record is not known
 to be committed: perhaps no other server has the record (Ongaro, Raft dissertation, section 4.2.2).
 
-A LEVEL record means that all members support the Txns of a feature level, which may be logged from
-then on.
+A LEVEL record means that all members support the kinds of transactions of a newer release (a
+feature level). Only after that record may the leader log such transactions.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""Events that a `Peer` processes, and effects that it returns.
+"""Inputs (events) and outputs (effects) of `Peer`, the state machine of ZAB.
 
-The shell does disk work in the order of the effects. Each job ends with the event named in its
-docstring. Errors other than a full disk stop the server. A link is one connection. The peer only
-compares links by identity, and gets no event of a link after `LinkLost`.
+`Peer` does no I/O. The caller performs the disk effects in their order, and reports the end of each
+with the event that the effect's docstring names. Disk errors other than a full disk stop the
+server.
+
+A link is one connection to another server. `Peer` only compares links by identity, and gets no
+event of a link after `LinkLost`.
 """
 
 from __future__ import annotations

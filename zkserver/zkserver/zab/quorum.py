@@ -1,4 +1,4 @@
-"""Majority arithmetic.
+"""Decides whether a set of servers is a quorum, and up to which zxid a quorum has acknowledged.
 
 Source: ZooKeeper `QuorumMaj`, and `SyncedLearnerTracker` for the two configurations of a
 reconfiguration.

@@ -1,4 +1,4 @@
-"""Shared by the roles of an ensemble member."""
+"""Definitions that the roles of an ensemble member (looking, leader, follower) share."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Keeps the records that are logged, or about to be, and not yet applied."""
+"""Keeps in memory the records that are logged or queued for the log, until they are applied."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""`duolog aside`: the records that brokers have set aside instead of deleting them."""
+"""`duolog aside`: list, read, restore and delete set-aside records.
+
+These are records that a broker has removed from a log, for example after an unclean election, and
+has kept in a separate directory instead of deleting them.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ from duolog_runtime.clocks import RealClock
 from ...operations.cluster_state import counted, read_state
 from ...operations.record_lines import line_of
 from ...operations.restore import Restore
-from ...operations.restore_plan import Verdict
+from ...operations.restore_plan import RecordStatus
 from ...operations.set_aside import delete_copy, list_copies, read_copy
 from ..common import add_bootstrap, parser, run_async, sentence, table
 from ..common.credentials import client_arguments
@@ -146,11 +150,11 @@ async def _restore(options: argparse.Namespace) -> None:
         )
         await restore.run(RealClock().wall_ms(), executes=options.execute)
     counts = restore.counts
-    missing = counted(counts.pop(Verdict.MISSING, 0), "record")
+    missing = counted(counts.pop(RecordStatus.MISSING, 0), "record")
     verb = "restored" if options.execute else "would restore"
     print(f"{verb} {missing} in {copy.topic}-{copy.partition}")
-    for verdict, count in (+counts).items():
-        print(f"{counted(count, 'record')} {verdict.value}")
+    for status, count in (+counts).items():
+        print(f"{counted(count, 'record')} {status.value}")
     if restore.uncommitted_count:
         print(f"batches of transactions without a commit, left out: {restore.uncommitted_count}")
     if restore.notes:

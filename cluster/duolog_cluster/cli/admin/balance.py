@@ -1,4 +1,4 @@
-"""`duolog cluster balance`: show the skew of a cluster, and the plan that removes it.
+"""`duolog cluster balance`: show how unevenly replicas are spread, and plan their moves.
 
 The command stores nothing. Each run plans from the present layout, so a second run continues an
 interrupted one.
@@ -24,7 +24,7 @@ from ..common.credentials import client_arguments
 from ..common.notices import notice, say
 from ..common.waiting import connected
 from .balance_moves import Mover, copies
-from .layout import Disks, Layout, read_disks, read_layout, retried
+from .layout import Disks, ReplicaLayout, read_disks, read_layout, retried
 from .reassign import broker_ids
 from .reassignment_plan import Plan, balanced
 
@@ -70,7 +70,7 @@ async def _balance(options: argparse.Namespace) -> int:
     )
     async with connected(admin, servers):
 
-        async def read() -> tuple[Layout, Disks, list[int]]:
+        async def read() -> tuple[ReplicaLayout, Disks, list[int]]:
             return await read_layout(admin), await read_disks(admin), await throttled_brokers(admin)
 
         with notice(f"waiting for the answer of the brokers at {servers}"):
@@ -94,7 +94,7 @@ async def _balance(options: argparse.Namespace) -> int:
     return 0
 
 
-def _targets(layout: Layout, drained: set[int]) -> dict[int, str | None]:
+def _targets(layout: ReplicaLayout, drained: set[int]) -> dict[int, str | None]:
     """Return the brokers that get replicas, with their racks. Raises Error if no plan can work."""
     assigned = {broker for replicas in layout.replicas.values() for broker in replicas}
     if unknown := drained - assigned - layout.racks.keys():
@@ -122,7 +122,7 @@ def _targets(layout: Layout, drained: set[int]) -> dict[int, str | None]:
     return targets
 
 
-def _check_visible(layout: Layout, disks: Disks, drained: set[int]) -> None:
+def _check_visible(layout: ReplicaLayout, disks: Disks, drained: set[int]) -> None:
     """Raise Error if a drained broker would keep a replica that the plan does not contain."""
     for key, broker_id in disks.replica_bytes:
         if broker_id in drained and key not in layout.replicas:
@@ -133,7 +133,7 @@ def _check_visible(layout: Layout, disks: Disks, drained: set[int]) -> None:
             )
 
 
-def _check_space(layout: Layout, plan: Plan, disks: Disks) -> None:
+def _check_space(layout: ReplicaLayout, plan: Plan, disks: Disks) -> None:
     sizes = disks.partition_bytes()
     needed: Counter[int] = Counter()
     for key, broker_id in copies(layout, plan):
@@ -158,7 +158,7 @@ def _amounts(
 
 
 def _show(
-    layout: Layout,
+    layout: ReplicaLayout,
     plan: Plan,
     sizes: Mapping[TopicPartition, int],
     has_throttle: bool,
@@ -196,7 +196,7 @@ def _show(
 
 
 def _work(
-    layout: Layout, plan: Plan, sizes: Mapping[TopicPartition, int], has_throttle: bool
+    layout: ReplicaLayout, plan: Plan, sizes: Mapping[TopicPartition, int], has_throttle: bool
 ) -> Iterator[str]:
     """Yield a line for each thing that --execute does."""
     if layout.moving:

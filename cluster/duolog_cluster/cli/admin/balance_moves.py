@@ -1,4 +1,7 @@
-"""Execute the plan of `duolog cluster balance`: throttle, move, remove the throttle, elect.
+"""Executes the plan of `duolog cluster balance`.
+
+The steps are: set the replication throttle, reassign the partitions, remove the throttle, and elect
+the preferred leaders.
 
 Each step can be repeated, so the failure of a broker or of the controller only delays it.
 """
@@ -17,7 +20,7 @@ from duolog_protocol.errors import Error
 from ...operations.cluster_state import counted
 from ...operations.throttles import remove_throttle, set_throttle
 from ..common.notices import say
-from .layout import POLL_SECONDS, Layout, read_disks, read_layout, retried
+from .layout import POLL_SECONDS, ReplicaLayout, read_disks, read_layout, retried
 from .reassignment_plan import Plan
 
 _REPORT_SECONDS: Final = 5.0
@@ -25,7 +28,7 @@ _LAG_SECONDS: Final = 10.0
 """Time for which a broker may describe a partition as it was before its move."""
 
 
-def copies(layout: Layout, plan: Plan) -> list[tuple[TopicPartition, int]]:
+def copies(layout: ReplicaLayout, plan: Plan) -> list[tuple[TopicPartition, int]]:
     """Return the partition and the broker of each replica that the plan creates."""
     return [(key, each) for key in plan for each in plan[key] if each not in layout.replicas[key]]
 
@@ -36,7 +39,7 @@ class Mover:
     def __init__(
         self,
         admin: Admin,
-        layout: Layout,
+        layout: ReplicaLayout,
         plan: Plan,
         sizes: Mapping[TopicPartition, int],
         timeout: float,
@@ -61,7 +64,7 @@ class Mover:
         async def throttle() -> None:
             await set_throttle(self._admin, topics & {*await self._admin.list_topics()}, rate)
 
-        async def unthrottle() -> Layout:
+        async def unthrottle() -> ReplicaLayout:
             layout = await read_layout(self._admin)
             # The broker that describes the settings may not know this run's throttle yet.
             own = topics & {key.topic for key in layout.replicas}
@@ -89,7 +92,7 @@ class Mover:
                 raise Error(f"broker {min(kept)} got the new partition {key.topic}-{key.partition}")
         await retried(self._elect, self._timeout)
 
-    def _deviation(self, layout: Layout) -> TopicPartition | None:
+    def _deviation(self, layout: ReplicaLayout) -> TopicPartition | None:
         """Return a partition that is moving, or is not where the plan has it."""
         for key, replicas in layout.replicas.items():
             if key in layout.moving or replicas != self._plan.get(key, replicas):

@@ -19,7 +19,7 @@ T = TypeVar("T")
 POLL_SECONDS: Final = 0.2
 
 
-class Layout(NamedTuple):
+class ReplicaLayout(NamedTuple):
     """The partitions of a cluster, as they will be when the running reassignments are complete."""
 
     racks: dict[int, str | None]
@@ -47,7 +47,7 @@ class Disks(NamedTuple):
         return sizes
 
 
-async def read_layout(admin: Admin) -> Layout:
+async def read_layout(admin: Admin) -> ReplicaLayout:
     """Read the layout. Raises Error."""
     names = await admin.list_topics()
     # A moving partition has its old and its new replicas. Without its reassignment, it would seem
@@ -61,7 +61,7 @@ async def read_layout(admin: Admin) -> Layout:
         removed = moving[key].removing_replicas
         replicas[key] = tuple([each for each in moving[key].replicas if each not in removed])
     settings = await admin.describe_configs(names)
-    return Layout(
+    return ReplicaLayout(
         {each.node_id: each.rack for each in (await admin.describe_cluster()).brokers},
         replicas,
         {key: each.leader_id for key, each in states.items()},

@@ -1,4 +1,7 @@
-"""A group's offsets as lines `TOPIC,PARTITION,OFFSET`, the form of `kafka-consumer-groups`."""
+"""Reads and writes a group's offsets as lines `TOPIC,PARTITION,OFFSET`.
+
+This is the CSV format of `kafka-consumer-groups --export` and `--from-file`.
+"""
 
 from __future__ import annotations
 

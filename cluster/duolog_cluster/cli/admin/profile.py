@@ -1,4 +1,4 @@
-"""`duolog profile set|list|use|delete`: store the options of clusters under names."""
+"""`duolog profile set|list|use|delete`: store the addresses and login of a cluster under a name."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Commands that can do a part of their work say which part, and end with the status 1."""
+"""Reports a command that has succeeded only in part, for example for some of several topics.
+
+The command prints what has succeeded and what has failed, and exits with status 1.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Profiles: the options for one cluster, stored under a name.
+"""Profiles: the addresses and login options of one cluster, stored under a name.
 
 A profile that `--profile` names fills all options that no flag gives. The default profile applies
-only if nothing else names a server, so that its credentials never go to another cluster.
+only if no flag or environment variable names a server, so that its credentials never go to another
+cluster.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The usage line of a command, and the messages about a wrong word."""
+"""The usage line of a command, and the error messages for an unknown subcommand or option."""
 
 from __future__ import annotations
 

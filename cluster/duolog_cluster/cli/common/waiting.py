@@ -1,4 +1,4 @@
-"""No command waits silently: after a second it says on stderr what it waits for.
+"""Prints on stderr what a command is waiting for, once it has waited for a second.
 
 A command gives up after a few seconds if nothing listens at the address of its server.
 """

@@ -1,1 +1,4 @@
-"""Kafka's everyday scripts, with their flags and their output, on top of the other commands."""
+"""Replacements for Kafka's scripts, such as `kafka-topics`, with the same flags and output.
+
+They are built on the code of the `duolog` subcommands.
+"""

@@ -1,4 +1,4 @@
-"""The flags that Kafka's scripts share, and the refusal of those that ours lack."""
+"""Parses the flags that Kafka's scripts share, and refuses those that our replacements lack."""
 
 from __future__ import annotations
 

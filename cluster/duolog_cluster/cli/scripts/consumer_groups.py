@@ -1,4 +1,7 @@
-"""`kafka-consumer-groups`. As in Kafka, a missing or busy group does not change the exit status."""
+"""The replacement for Kafka's script `kafka-consumer-groups`.
+
+As in Kafka, it exits with status 0 even if a group does not exist or still has members.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kafka-topics`."""
+"""The replacement for Kafka's script `kafka-topics`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`duolog console`: run the web console. Its package builds on this one, and is loaded by name."""
+"""`duolog console`: run the web console.
+
+The package `duolog_console` depends on this package, so this module imports it only at run time.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Serves the orders of `--faults`: on a Unix socket for `duolog fault`, and by HTTP.
+"""Accepts fault commands for a cluster that was started with `--faults`.
 
-`POST URL/VERB` runs `duolog fault VERB` with the words of the body, and spares a test the start of
-Python. The URL has a random path, so other users and web pages cannot give orders.
+`duolog fault` sends them over a Unix socket. A test can also use HTTP, which is faster than
+starting a Python process: `POST URL/VERB` runs `duolog fault VERB` with the arguments in the body.
+The URL has a random path, so other users and web pages cannot inject faults.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Kafka's and ZooKeeper's scripts in the image. `deploy/kafka-tool` calls this module."""
+"""Runs the replacements for Kafka's and ZooKeeper's scripts in duolog's container image.
+
+In the image, `deploy/kafka-tool` has the names of those scripts, and calls this module.
+"""
 
 from __future__ import annotations
 

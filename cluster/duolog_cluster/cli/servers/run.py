@@ -1,7 +1,7 @@
-"""`duolog run`: run a command with a cluster.
+"""`duolog run`: run a command, such as a test suite, with a temporary cluster.
 
-A shell outlives this process, even after SIGKILL, to end the command's process group and to delete
-the temporary data.
+A helper shell waits for the end of this process. Even after SIGKILL, that shell ends the command's
+process group and deletes the temporary data.
 """
 
 from __future__ import annotations

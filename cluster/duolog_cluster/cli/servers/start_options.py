@@ -1,4 +1,4 @@
-"""Topics and settings with which `up`, `run` and `server` start."""
+"""The options of `duolog up`, `run` and `server` that create topics and override settings."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """`duolog zk COMMAND`: read and change znodes, show the state of an ensemble.
 
-This module owns the arguments of the subcommands and the format of their errors; `zk_verbs`,
-`zk_quota` and `zk_status` implement them. With `--json`, stdout contains only JSON: one value, or
+This module owns the arguments of the subcommands and the format of their errors; `verbs`, `quota`,
+`status` and `subtree_copy` implement them. With `--json`, stdout contains only JSON: one value, or
 one per line for a stream such as `watch`. An error is then a JSON object on stderr.
 """
 

@@ -1,4 +1,4 @@
-"""Run a command only while a lock is held, and stop everything that it started with it.
+"""Runs a command while a ZooKeeper lock is held, and ends all its processes if the lock is lost.
 
 The command runs in its own session and process group, so that a signal to the group also reaches
 its grandchildren. The terminal no longer signals such a group, so this module forwards the signals

@@ -37,7 +37,7 @@ _VOTING_ROLES: Final = ("leader", "follower", "standalone")
 Address = tuple[str, int]
 
 
-class Members(NamedTuple):
+class EnsembleMembers(NamedTuple):
     """The members of an ensemble. `version` is the zxid of the change that set them."""
 
     members: tuple[Member, ...]
@@ -55,7 +55,7 @@ class Server(NamedTuple):
 class Ensemble:
     """The states of all servers that were queried."""
 
-    def __init__(self, servers: Sequence[Server], members: Members | None) -> None:
+    def __init__(self, servers: Sequence[Server], members: EnsembleMembers | None) -> None:
         self.servers = servers
         self.members = members
         """None if no server reported the members."""
@@ -169,7 +169,7 @@ async def _resolved(address: Address) -> set[tuple[Any, ...]]:
     return {address}
 
 
-async def _members(address: Address, options: argparse.Namespace) -> Members | None:
+async def _members(address: Address, options: argparse.Namespace) -> EnsembleMembers | None:
     """Read the members from a server; None if it does not report them."""
     host, port = address
     with contextlib.suppress(OSError):
@@ -187,9 +187,9 @@ async def _members(address: Address, options: argparse.Namespace) -> Members | N
     return None
 
 
-def _parsed(data: bytes) -> Members | None:
+def _parsed(data: bytes) -> EnsembleMembers | None:
     try:
-        return Members(*parse_config(data))
+        return EnsembleMembers(*parse_config(data))
     except ValueError:
         return None
 

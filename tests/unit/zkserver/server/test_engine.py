@@ -319,19 +319,19 @@ def test_group_waits_for_more_requests_for_at_most_one_millisecond() -> None:
     assert life.acknowledged == [1, 2, 3, 4, 5, 6, 7]
 
 
-def test_mark_is_written_when_no_group_is_being_written() -> None:
+def test_trailer_is_written_when_no_group_is_being_written() -> None:
     life = Life(new_disk(), 1)
     life.settle()
     log = life.data.log
 
-    def is_marked() -> bool:
-        return log._marked_position == log._position
+    def has_trailer() -> bool:
+        return log._trailer_position == log._position
 
-    assert is_marked(), "without sessions there is no timer, so it is written immediately"
+    assert has_trailer(), "without sessions there is no timer, so it is written immediately"
     life.core.deadline = 10_000
     life.write(1)
     life.settle()
-    assert not is_marked()
+    assert not has_trailer()
     life.sync_ms = FAST_SYNC_MS + 1
     life.write(2)
     life.settle()
@@ -339,10 +339,10 @@ def test_mark_is_written_when_no_group_is_being_written() -> None:
     life.on_turn_end()
     life.engine.fire_timer()
     life.settle()
-    assert not is_marked(), "the disk was busy"
+    assert not has_trailer(), "the disk was busy"
     life.engine.fire_timer()
     life.settle()
-    assert is_marked() and life.halted == ""
+    assert has_trailer() and life.halted == ""
     life.write(3)
     life.settle()
     log.offline = "gone"
@@ -371,7 +371,7 @@ def test_replies_are_delayed_only_while_the_disk_is_fast() -> None:
     assert held == [False]
 
 
-def test_only_one_mark_is_queued_and_a_full_disk_queue_stops_the_server() -> None:
+def test_only_one_trailer_is_queued_and_a_full_disk_queue_stops_the_server() -> None:
     life = Life(new_disk(), 1)
     life.core.deadline = 10_000
     life.write(1)

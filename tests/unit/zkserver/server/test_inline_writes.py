@@ -47,9 +47,11 @@ def test_event_loop_writes_a_group_and_replies_after_the_sync(
     write(life, *numbers)
     assert seen == [([1, 2, *numbers], [1, 2], True)], "applied during the sync, but not answered"
     assert life.acknowledged == [1, 2, *numbers] and life.engine.idle
-    assert log.durable_zxid == log.last_zxid and log._marked_position < log._position
+    assert log.durable_zxid == log.last_zxid and log._trailer_position < log._position
     life.disk.run_pending()
-    assert log._marked_position == log._position, "without a timer the mark is written immediately"
+    assert log._trailer_position == log._position, (
+        "without a timer the trailer is written immediately"
+    )
 
 
 def test_single_write_starts_immediately_and_several_are_grouped() -> None:
@@ -126,7 +128,7 @@ def test_slow_write_counts_as_a_slow_disk_but_a_slow_core_does_not() -> None:
 @pytest.mark.parametrize("excess", [0, 1], ids=["at the limit", "one record more"])
 def test_disk_thread_writes_a_large_group(excess: int) -> None:
     life = quick_life(reserved_bytes=2 * MAX_INLINE_BYTES)
-    life.core.deadline = 10_000  # the timer writes the mark
+    life.core.deadline = 10_000  # the timer writes the trailer
     with_one = group_bytes([bytes(16)])
     count = 1 + (MAX_INLINE_BYTES - with_one) // (group_bytes([bytes(16)] * 2) - with_one) + excess
     requests = [(1, 50, None)] * count  # the number determines the length of the record
@@ -185,7 +187,7 @@ def test_exception_in_a_write_stops_the_server(monkeypatch: pytest.MonkeyPatch) 
 def test_disk_thread_reserves_space() -> None:
     """The event loop does not wait for it, and no applied change must be reverted."""
     life = quick_life()
-    life.core.deadline = 10_000  # the timer writes the mark
+    life.core.deadline = 10_000  # the timer writes the trailer
     log = life.data.log
     allocated = log._allocated
     number = 3

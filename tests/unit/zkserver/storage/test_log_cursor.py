@@ -43,13 +43,13 @@ def test_every_record_is_returned_once_and_in_order(seed: int) -> None:
     cursor = LogCursor(data.log, zxid(after))
     found: list[bytes] = []
     for _ in range(200):
-        match rng.choice(("write", "read", "read", "mark", "roll")):
+        match rng.choice(("write", "read", "read", "trailer", "roll")):
             case "write":
                 count = rng.randint(1, 9)
                 write(data, written + 1, written + count)
                 written += count
-            case "mark":
-                data.log.mark()
+            case "trailer":
+                data.log.write_trailer()
             case "roll":
                 data.log.roll()
             case "read":

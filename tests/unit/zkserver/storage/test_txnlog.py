@@ -38,7 +38,7 @@ def written(groups: list[int], options: LogOptions = ONE_FILE) -> tuple[MemoryFi
     files = MemoryFiles()
     data, _ = open_directory(files, options=options)
     records = fill(data, groups)
-    data.log.mark()
+    data.log.write_trailer()
     return files.copy(), records
 
 
@@ -60,7 +60,7 @@ def test_synced_records_survive_a_kill_and_a_normal_stop() -> None:
 
 
 def test_log_truncated_at_any_byte_keeps_all_complete_groups() -> None:
-    """The truncation also removes the mark, so recovery treats it as a torn tail."""
+    """The truncation also removes the trailer, so recovery treats it as a torn tail."""
     files, records = written([1, 2, 3])
     whole = bytes(files.nodes[FIRST].data)
     ends = [HEADER_BYTES]
@@ -86,8 +86,8 @@ def test_incomplete_header_is_an_error() -> None:
             open_directory(cut, options=ONE_FILE)
 
 
-def test_any_damaged_byte_before_the_mark_is_an_error() -> None:
-    """The mark states that everything before it was durable."""
+def test_any_damaged_byte_before_the_trailer_is_an_error() -> None:
+    """The trailer states that everything before it was durable."""
     files, records = written([2, 1, 2])
     end = HEADER_BYTES + 3 * GROUP_HEADER_BYTES + sum(len(r) + 4 for r in records)
     for position in range(end):
@@ -105,8 +105,8 @@ def _flip(data: bytearray, position: int, bit: int) -> None:
     data[position] ^= 1 << bit
 
 
-def test_without_the_mark_only_damage_to_the_last_group_counts_as_torn() -> None:
-    """A power loss right after a sync can lose the mark; later groups protect the earlier ones."""
+def test_without_the_trailer_only_damage_to_the_last_group_counts_as_torn() -> None:
+    """A power loss right after a sync can lose the trailer; later groups protect earlier ones."""
     files, records = written([2, 1, 2])
     sizes = [GROUP_HEADER_BYTES + sum(len(records[i]) + 4 for i in g) for g in ([0, 1], [2], [3])]
     last_group = HEADER_BYTES + sizes[0] + sizes[1]
@@ -351,7 +351,7 @@ def test_recovery_makes_unsynced_records_of_a_killed_process_durable() -> None:
         assert open_directory(survived, options=ONE_FILE)[1] == records + unsynced
 
 
-def test_each_group_protects_the_previous_ones_and_the_mark_the_last() -> None:
+def test_each_group_protects_the_previous_ones_and_the_trailer_the_last() -> None:
     files = MemoryFiles()
     data, _ = open_directory(files, options=ONE_FILE)
     data.epochs.advance(1)
@@ -372,17 +372,17 @@ def test_each_group_protects_the_previous_ones_and_the_mark_the_last() -> None:
 
     last_group = end - GROUP_HEADER_BYTES - 4 - len(records[-1])
     assert is_refused(last_group - 1), "the last group must protect the previous ones"
-    assert not is_refused(end - 1), "without a mark nothing protects the last group"
+    assert not is_refused(end - 1), "without a trailer nothing protects the last group"
     before = files.sync_count
-    data.log.mark()
+    data.log.write_trailer()
     assert is_refused(end - 1) and files.sync_count == before
     written = bytes(files.nodes[FIRST].data)
-    data.log.mark()
+    data.log.write_trailer()
     assert bytes(files.nodes[FIRST].data) == written
     data.log.append_durably([record(make_zxid(1, 4))], make_zxid(1, 4))
     data.close()
     end = len(bytes(files.nodes[FIRST].data).rstrip(b"\0"))
-    assert is_refused(end - GROUP_HEADER_BYTES - 1), "`close` must write a mark"
+    assert is_refused(end - GROUP_HEADER_BYTES - 1), "`close` must write a trailer"
 
 
 def test_durable_append_to_a_full_disk_leaves_the_log_unchanged() -> None:
@@ -414,7 +414,7 @@ def test_failed_durable_append_takes_the_log_offline_permanently() -> None:
     with pytest.raises(LogOfflineError):
         data.log.append_durably([record(make_zxid(1, 1))], make_zxid(1, 1))
     with pytest.raises(LogOfflineError):
-        data.log.mark()
+        data.log.write_trailer()
     assert data.log.durable_zxid == 0
     data.close()
 
@@ -440,11 +440,11 @@ def test_group_is_removed_if_its_sync_finds_the_disk_full(
     assert open_directory(files.copy(), options=ONE_FILE)[1] == records
 
 
-def test_mark_after_close_writes_nothing() -> None:
+def test_trailer_after_close_writes_nothing() -> None:
     files = MemoryFiles()
     data, _ = open_directory(files, options=ONE_FILE)
     fill(data, [1])
     data.close()
     written = bytes(files.nodes[FIRST].data)
-    data.log.mark()
+    data.log.write_trailer()
     assert bytes(files.nodes[FIRST].data) == written

@@ -238,7 +238,7 @@ def test_incomplete_files_after_a_crash_are_not_damage(directory: Path) -> None:
     (directory / "snapshot.00000001000000aa.tmp").write_bytes(b"half")
     end = len(raw.rstrip(b"\0"))
     marker = raw[32:40]
-    end = raw.rfind(marker)  # the mark after the last group
+    end = raw.rfind(marker)  # the trailer after the last group
     torn = raw[:end] + marker + bytes(8) + b"half a group"
     maker_log.write_bytes(torn)
     code, out, _ = run("check", directory)
