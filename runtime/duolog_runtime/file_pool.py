@@ -160,7 +160,7 @@ class FilePool:
             if file._held:
                 return file._held
             opened = self._with_room(lambda: self._files.open(file.path))
-            if file._marks and {*file._marks}.isdisjoint(opened.marks()):
+            if file._fingerprints and {*file._fingerprints}.isdisjoint(opened.fingerprints()):
                 opened.close()
                 raise OSError(errno.ESTALE, "another file has taken its place", file.path)
             return self._admit(file, opened)
@@ -186,7 +186,7 @@ class FilePool:
             del self._open[oldest]
             if oldest._held:
                 with suppress(OSError):
-                    oldest._marks = oldest._held.file.marks()
+                    oldest._fingerprints = oldest._held.file.fingerprints()
             oldest._held = None
 
     def with_space(self, path: str, write: Callable[[], T]) -> T:
@@ -216,13 +216,13 @@ class PooledFile:
     The local variable `held` keeps the descriptor open during a call.
     """
 
-    __slots__ = ("_held", "_marks", "_pool", "_sync_errno", "_sync_lock", "path")
+    __slots__ = ("_fingerprints", "_held", "_pool", "_sync_errno", "_sync_lock", "path")
 
     def __init__(self, pool: FilePool, path: str) -> None:
         self.path = path
         self._pool = pool
         self._held: _Descriptor | None = None
-        self._marks: tuple[object, ...] = ()
+        self._fingerprints: tuple[object, ...] = ()
         """Those of the file when it last lost its descriptor."""
         self._sync_lock = threading.Lock()
         self._sync_errno = 0
@@ -278,9 +278,9 @@ class PooledFile:
         held = self._hold()
         return held.file.size()
 
-    def marks(self) -> tuple[object, ...]:
+    def fingerprints(self) -> tuple[object, ...]:
         held = self._hold()
-        return held.file.marks()
+        return held.file.fingerprints()
 
     def sync(self) -> None:
         """See `File`. After one failure all syncs fail: the system reports it only once."""

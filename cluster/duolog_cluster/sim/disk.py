@@ -549,7 +549,7 @@ class SimFile:
         self._check()
         return self.node.image.size_bytes
 
-    def marks(self) -> tuple[object, ...]:
+    def fingerprints(self) -> tuple[object, ...]:
         return (self.node,)
 
     def sync(self) -> None:

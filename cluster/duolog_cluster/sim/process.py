@@ -201,6 +201,15 @@ class SimProcess:
 
     # ---- connections ----------------------------------------------------------------------------
 
+    @property
+    def ip(self) -> str:
+        """The IP address of this process's machine."""
+        return self.machine.ip
+
+    def resolve(self, host: str) -> str:
+        """Return the IP address of a simulated machine. Raises OSError."""
+        return self.world.machine_at(host).ip
+
     def listen(self, factory: Callable[[], asyncio.BaseProtocol], port: int) -> SimListener:
         """Listen on a port; 0 means any free port. Raises OSError."""
         port = port or self._new_port()

@@ -10,15 +10,27 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from typing import Any, Final, NamedTuple, Protocol, cast
 
 from .network import Link
 
-if TYPE_CHECKING:
-    from .process import SimProcess
-
 SOCKET_BYTES: Final = 256 * 1024
 """Unread bytes that the two sockets buffer together; the transport buffers the rest."""
+
+
+class SocketOwner(Protocol):
+    """The part of `process.SimProcess` that its listeners and transports use."""
+
+    listeners: dict[int, SimListener]
+    transports: dict[Link, SimTransport]
+
+    @property
+    def ip(self) -> str: ...
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop: ...
+
+    def post(self, callback: Callable[..., object], *args: Any) -> None: ...
 
 
 class Open(NamedTuple):
@@ -36,7 +48,7 @@ class SimListener:
     """A listening port. Implements the interface of `asyncio.Server`."""
 
     def __init__(
-        self, process: SimProcess, factory: Callable[[], asyncio.BaseProtocol], port: int
+        self, process: SocketOwner, factory: Callable[[], asyncio.BaseProtocol], port: int
     ) -> None:
         self._process = process
         self.factory = factory
@@ -46,7 +58,7 @@ class SimListener:
     @property
     def sockets(self) -> tuple[_Socket, ...]:
         """A socket with the listener's address while the port is open."""
-        return (_Socket(self._process.machine.ip, self.port),) if self.is_open else ()
+        return (_Socket(self._process.ip, self.port),) if self.is_open else ()
 
     @property
     def is_open(self) -> bool:
@@ -97,7 +109,7 @@ class SimTransport(asyncio.Transport):
 
     def __init__(
         self,
-        process: SimProcess,
+        process: SocketOwner,
         link: Link,
         protocol: asyncio.BaseProtocol,
         own: tuple[str, int],
@@ -121,7 +133,7 @@ class SimTransport(asyncio.Transport):
     def start(self) -> None:
         """Connect the two transports and call `connection_made` of the protocol."""
         other = self._link.other
-        peer_process = cast("SimProcess", other.endpoint)
+        peer_process = cast("SocketOwner", other.endpoint)
         found = peer_process.transports.get(other)
         if found is not None:
             self._other, found._other = found, self

@@ -169,7 +169,7 @@ class MemoryFile:
     def size(self) -> int:
         return len(self._node.data)
 
-    def marks(self) -> tuple[object, ...]:
+    def fingerprints(self) -> tuple[object, ...]:
         return (id(self._node),)
 
     def sync(self) -> None:
