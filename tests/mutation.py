@@ -26,7 +26,7 @@ import pytest
 UNIT = "tests/unit/kbroker"
 FEEDING = [f"{UNIT}/server/replication/test_unassigned_logs.py"]
 TESTS = {
-    "kbroker.controller.orders": [f"{UNIT}/controller/test_orders.py"],
+    "kbroker.controller.deletion_orders": [f"{UNIT}/controller/test_deletion_orders.py"],
     "kbroker.storage.set_aside_rules": [f"{UNIT}/storage/test_set_aside_rules.py"],
     "kbroker.storage.identity": [f"{UNIT}/server/logs/test_directory_owner.py"],
     "kbroker.server.logs.directory_owner": [f"{UNIT}/server/logs/test_directory_owner.py"],

@@ -67,11 +67,12 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
         "transactions": {"coordinator_common"},
         "controller": {"partitions"},
         "storage": set(),
-        "settings": {"config", "access", "partitions", "controller", "groups", "oauth"},
+        "security": {"access"},
+        "settings": {"config", "security", "access", "partitions", "controller", "groups", "oauth"},
         "server": {
             *("partitions", "groups", "transactions", "controller", "coordinator_common"),
             *("shares", "storage"),
-            *("access", "config", "settings", "oauth"),
+            *("access", "config", "security", "settings", "oauth"),
         },
     },
 }

@@ -20,7 +20,7 @@ from duolog_runtime.text_files import encoding_of
 
 from .access.sasl import LoggedIn, LoginError
 from .config import BrokerConfig
-from .settings.security_config import split
+from .security.settings import split
 
 _SETTING: Final = "sasl_oauthbearer_jwks_endpoint_url"
 _ALGORITHMS: Final = {

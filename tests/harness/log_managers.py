@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import random
+from types import SimpleNamespace
 from typing import Any
 
 from kbroker.server.logs.log_manager import LogManager
 
 
-def log_manager(*arguments: Any, **options: Any) -> LogManager:
+def log_manager(
+    *arguments: Any, halt, defer=lambda callback: callback(), retry_later=None, **options: Any
+) -> LogManager:
     """Create a `LogManager` with small limits, which runs deferred calls at once."""
     defaults = {
-        "defer": lambda callback: callback(),
+        "listener": SimpleNamespace(on_failed=halt, on_space_changed=lambda: None),
+        "scheduler": SimpleNamespace(defer=defer, retry_later=retry_later or defer),
         "rng": random.Random(1),
         "memory_tail_bytes": 10_000,
         "memory_tails_bytes": 100_000,

@@ -24,8 +24,8 @@ from duolog_runtime.given import HIDDEN
 from duolog_runtime.logs import DaemonLogs, Logger
 from duolog_runtime.problems import Problems
 from kbroker.config import BrokerConfig, listener_security
+from kbroker.security.settings import KafkaSecrets
 from kbroker.settings.kafka_config import KafkaSettings
-from kbroker.settings.security_config import KafkaSecrets
 from kbroker.storage.reserve import release_if_full
 from zkserver.__main__ import serve as serve_zkserver
 from zkserver.config import ServerConfig

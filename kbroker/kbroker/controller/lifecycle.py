@@ -41,7 +41,7 @@ class BrokerStage(Enum):
 
 
 class Registered(NamedTuple):
-    """The broker has created its registration, after a comparison of its marks."""
+    """The broker has created its registration, after a comparison of its generations."""
 
     broker_epoch: int
 
@@ -86,7 +86,7 @@ class BrokerLifecycle(NamedTuple):
     refusal: str | None = "the broker has not registered yet"
     """Reason to refuse records; None in SERVING and SESSION_LOST."""
     must_compare: bool = False
-    """The broker must compare its marks before it believes the metadata."""
+    """The broker must compare its generations before it believes the metadata."""
 
     @property
     def is_registered(self) -> bool:

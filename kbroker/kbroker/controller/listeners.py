@@ -16,7 +16,7 @@ ALL_INTERFACES: Final = ("0.0.0.0", "::")
 _LISTENER: Final = re.compile(r"([\w-]+)://\[?([\w.:%-]*)\]?:(\d{1,5})", re.ASCII)
 
 
-class Listener(NamedTuple):
+class NamedListener(NamedTuple):
     """A named address of a broker."""
 
     name: str
@@ -28,17 +28,17 @@ class Listener(NamedTuple):
         return f"{self.name}://{host}:{self.port}"
 
 
-def parse_listener(text: str) -> Listener | None:
+def parse_listener(text: str) -> NamedListener | None:
     """Return the listener, None if the text is invalid. An empty host means all interfaces."""
     found = _LISTENER.fullmatch(text.strip())
     if found is None or int(found[3]) > 65_535:
         return None
-    return Listener(found[1].upper(), found[2] or ALL_INTERFACES[0], int(found[3]))
+    return NamedListener(found[1].upper(), found[2] or ALL_INTERFACES[0], int(found[3]))
 
 
-def parse_listeners(setting: str, text: str) -> dict[str, Listener]:
+def parse_listeners(setting: str, text: str) -> dict[str, NamedListener]:
     """Return the comma-separated listeners of a setting by name. Raises ConfigError."""
-    listeners: dict[str, Listener] = {}
+    listeners: dict[str, NamedListener] = {}
     for part in filter(str.strip, text.split(",")):
         listener = parse_listener(part)
         if listener is None:

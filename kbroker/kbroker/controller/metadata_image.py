@@ -14,7 +14,7 @@ from typing import Final
 from duolog_protocol.tuples import NamedTuple
 
 from .features import NO_FEATURES, Features
-from .listeners import Listener
+from .listeners import NamedListener
 
 NO_LEADER: Final = -1
 THIS_EPOCH: Final = 0
@@ -68,7 +68,7 @@ class BrokerInfo(NamedTuple):
 
     Records that were not synced to disk are lost then.
     """
-    listeners: tuple[Listener, ...] = ()
+    listeners: tuple[NamedListener, ...] = ()
     """Addresses for clients."""
     lost_logs: Mapping[tuple[str, int], int] = MappingProxyType({})
     """Replaces `directory_epoch` for the partitions whose directory was missing at a start."""
@@ -212,7 +212,7 @@ class TopicImage(NamedTuple):
     """False if the znode with the settings is missing, or is that of another topic."""
 
 
-class Order(NamedTuple):
+class DeletionOrder(NamedTuple):
     """The controller's permission for one broker to delete logs; `orders` has the rules."""
 
     topic_id: str
@@ -240,7 +240,7 @@ class MetadataImage(NamedTuple):
     """mzxid of the znode with the levels; -1 if there is none."""
     group_configs: Mapping[str, Mapping[str, str]] = MappingProxyType({})
     """Valid settings of each group that has any, by group id and Kafka's names."""
-    orders: tuple[Order, ...] = ()
+    orders: tuple[DeletionOrder, ...] = ()
     """The orders for this broker. Only the image that its replicas get has them."""
 
     @property

@@ -16,8 +16,8 @@ from .metadata_image import NO_LEADER, MetadataImage, PartitionImage, TopicImage
 from .planning import (
     DEFAULT_RULES,
     NO_STATE,
+    AdminRefusal,
     ElectionRules,
-    Refusal,
     StateChange,
     racks_of,
     replication_problem,
@@ -39,16 +39,16 @@ def plan_partitions(
     topic: TopicImage,
     image: MetadataImage,
     max_count: int = MAX_NEW_PARTITIONS,
-) -> dict[int, tuple[int, ...]] | Refusal:
+) -> dict[int, tuple[int, ...]] | AdminRefusal:
     """Return the replicas of each partition that a CreatePartitions request adds."""
     if topic.name in INTERNAL_TOPICS:
         text = f"{topic.name} cannot get more partitions: coordinators would not find their records"
-        return Refusal(KafkaErrorCode.INVALID_REQUEST, text)
+        return AdminRefusal(KafkaErrorCode.INVALID_REQUEST, text)
     count = len(topic.partitions)
     added = request.partition_count - count
     max_count = min(max_count, count + MAX_NEW_PARTITIONS)
     if added <= 0 or request.partition_count > max_count:
-        return Refusal(
+        return AdminRefusal(
             KafkaErrorCode.INVALID_PARTITIONS,
             f"Topic currently has {count} partitions: the new number must be higher and at most "
             f"{max_count}, not {request.partition_count}.",
@@ -65,7 +65,7 @@ def plan_partitions(
     replicas = [each.replicas for each in request.assignments]
     wrong = _assignment_problem(replicas, added, len(first), image)
     if wrong is not None:
-        return Refusal(KafkaErrorCode.INVALID_REPLICA_ASSIGNMENT, wrong)
+        return AdminRefusal(KafkaErrorCode.INVALID_REPLICA_ASSIGNMENT, wrong)
     return dict(zip(numbers, replicas, strict=True))
 
 
@@ -107,12 +107,12 @@ def requested_election(
     election_type: int,
     controller_epoch: int,
     defaults: ElectionRules = DEFAULT_RULES,
-) -> StateChange | Refusal:
+) -> StateChange | AdminRefusal:
     """Return the state change for an ElectLeaders request, or the reason to refuse it."""
     partition = image.partition(topic, number)
     if partition is None:
         code = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-        return Refusal(code, "The partition does not exist.")
+        return AdminRefusal(code, "The partition does not exist.")
     rules = defaults.of(image.topics[topic])
     if election_type == ElectionType.PREFERRED:
         preferred = partition.replicas[0]
@@ -138,9 +138,9 @@ def requested_election(
         if brokers.keys() & partition.replicas:
             text = "no broker has reported an open log yet: see `duolog cluster health`, and repeat"
     if not is_needed:
-        return Refusal(KafkaErrorCode.ELECTION_NOT_NEEDED, "Leader election not needed.")
+        return AdminRefusal(KafkaErrorCode.ELECTION_NOT_NEEDED, "Leader election not needed.")
     if election.leader_id == NO_LEADER or partition.partition_epoch == NO_STATE:
-        return Refusal(code, text)
+        return AdminRefusal(code, text)
     return state_change(topic, number, partition, election, image, controller_epoch, rules)
 
 

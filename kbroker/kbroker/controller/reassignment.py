@@ -20,7 +20,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from . import znodes
 from .leader_election import Election, isr_with_current_epoch
 from .metadata_image import NO_LEADER, Assignment, MetadataImage
-from .planning import NO_STATE, ElectionRules, Refusal, StateChange, racks_of, state_change
+from .planning import NO_STATE, AdminRefusal, ElectionRules, StateChange, racks_of, state_change
 from .replica_placement import place_replicas
 
 
@@ -31,28 +31,30 @@ def requested_reassignment(
     target: tuple[int, ...] | None,
     controller_epoch: int,
     defaults: ElectionRules,
-) -> StateChange | Refusal | None:
+) -> StateChange | AdminRefusal | None:
     """Return the change that begins a reassignment, or cancels it if `target` is None.
 
     A new target replaces that of a reassignment in progress. Returns None if nothing changes.
     """
     partition = image.partition(topic, number)
     if partition is None or partition.partition_epoch == NO_STATE:
-        return Refusal(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "the partition does not exist")
+        return AdminRefusal(
+            KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "the partition does not exist"
+        )
     invalid = KafkaErrorCode.INVALID_REPLICA_ASSIGNMENT
     original = partition.assignment.original
     if target is None:
         if not partition.assignment.is_in_progress:
             code = KafkaErrorCode.NO_REASSIGNMENT_IN_PROGRESS
-            return Refusal(code, "the partition has no reassignment in progress")
+            return AdminRefusal(code, "the partition has no reassignment in progress")
         target = original
     if not target or len(set(target)) < len(target):
-        return Refusal(
+        return AdminRefusal(
             invalid, f"replicas {list(target[:20])} must be one or more different brokers"
         )
     for each in target:
         if each not in image.brokers and each not in partition.replicas:
-            return Refusal(
+            return AdminRefusal(
                 invalid, f"broker {each} is not running: choose from {sorted(image.brokers)}"
             )
     adding = tuple([each for each in target if each not in original])
@@ -60,7 +62,7 @@ def requested_reassignment(
     assignment = Assignment(target + removing, adding, removing)
     if assignment == partition.assignment:
         return None
-    return _step(image, topic, number, assignment, controller_epoch, defaults) or Refusal(
+    return _step(image, topic, number, assignment, controller_epoch, defaults) or AdminRefusal(
         invalid,
         f"none of the replicas {list(assignment.replicas)} is in sync, so records would be lost: "
         "start their brokers and retry",
@@ -74,7 +76,7 @@ def missing_replicas(
 
     `factors` has the wanted numbers by topic. Partitions that were ever reassigned are skipped.
     """
-    changes: list[StateChange | Refusal | None] = []
+    changes: list[StateChange | AdminRefusal | None] = []
     for name, factor in factors.items():
         if name not in image.topics or factor > len(image.brokers):
             continue

@@ -20,7 +20,7 @@ from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import Stat
 
 from .features import NO_FEATURES, Features
-from .listeners import PLAINTEXT, Listener, parse_listener
+from .listeners import PLAINTEXT, NamedListener, parse_listener
 from .metadata_image import (
     NO_LEADER,
     THIS_EPOCH,
@@ -91,7 +91,7 @@ def broker_path(broker_id: int) -> str:
 
 
 def run_path(broker_id: int) -> str:
-    """Path of the last mark that a broker has written to its directory."""
+    """Path of the last generation that a broker has written to its directory."""
     return f"{BROKER_RUNS}/{broker_id}"
 
 
@@ -148,7 +148,7 @@ def encode_broker(
     timestamp_ms: int,
     *,
     is_stopping: bool = False,
-    listeners: tuple[Listener, ...] = (),
+    listeners: tuple[NamedListener, ...] = (),
     log_epochs: tuple[int, int] | None = None,
     lost_logs: Mapping[tuple[str, int], int] | None = None,
     protocols: Mapping[str, str] | None = None,
@@ -168,7 +168,7 @@ def encode_broker(
     `log_epochs` has the directory epoch and the crash epoch. Kafka has no fields for them, for
     `lost_logs`, `is_stopping` and the arguments from `holds_features` on.
     """
-    listeners = listeners or (Listener(PLAINTEXT, host, port),)
+    listeners = listeners or (NamedListener(PLAINTEXT, host, port),)
     value: dict[str, Any] = {
         "version": 5,
         "host": host,
@@ -283,9 +283,9 @@ def _log_ends(path: str, topics: Mapping[str, Any]) -> LogEnds:
     return found
 
 
-def encode_mark(mark: tuple[int, int], directory_id: str = "") -> bytes:
-    """Encode the mark of a broker's directory, version 1: a broker epoch and a counter."""
-    value = {"version": 1, "broker_epoch": mark[0], "count": mark[1]}
+def encode_generation(generation: tuple[int, int], directory_id: str = "") -> bytes:
+    """Encode the generation of a broker's directory, version 1: a broker epoch and a counter."""
+    value = {"version": 1, "broker_epoch": generation[0], "count": generation[1]}
     return _encode(value | {"directory_id": directory_id})
 
 
@@ -326,8 +326,8 @@ def decode_deleted_records(
     return _field(path, value, "leader_epoch", int), _field(path, value, "deleted_before", int)
 
 
-def decode_mark(broker_id: int, data: bytes | None) -> tuple[int, int]:
-    """Decode the mark of a broker's directory."""
+def decode_generation(broker_id: int, data: bytes | None) -> tuple[int, int]:
+    """Decode the generation of a broker's directory."""
     path = run_path(broker_id)
     value = _decode(path, data)
     return _field(path, value, "broker_epoch", int), _field(path, value, "count", int)

@@ -28,7 +28,7 @@ from .offsets_topic_records import (
 )
 
 if TYPE_CHECKING:
-    from .committed_offsets import PartitionName, TopicIds
+    from .partition_names import PartitionName, TopicIds
 
 POSITION: Final = Struct(">qi")
 """Offset and leader epoch, as requests and records have them."""

@@ -19,11 +19,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 
 from .commits import Commit
 from .offsets_topic_records import NO_LEADER_EPOCH, NO_TOPIC_ID, OffsetValue
-
-PartitionName = tuple[str, int]
-"""A topic and the number of a partition."""
-TopicIds = Callable[[str], bytes | None]
-"""Returns the id of a topic: None if it does not exist, `NO_TOPIC_ID` if the id is unknown."""
+from .partition_names import PartitionName, TopicIds
 
 
 class CommittedOffsets:

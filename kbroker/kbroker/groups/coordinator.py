@@ -56,9 +56,10 @@ from .classic.members import ClientIdentity, JoinReply, SyncReply
 from .classic.membership import GroupState
 from .classic.subscriptions import CONSUMER_PROTOCOL_TYPE
 from .commits import Commit, prepare_commit
-from .committed_offsets import PartitionName, TopicIds, is_orphan, no_offset
+from .committed_offsets import is_orphan, no_offset
 from .consumers import heartbeats
 from .consumers.group import ConsumerGroup
+from .context import GroupContext
 from .group import Group
 from .hashing import utf16_length
 from .kinds import KINDS, Kind
@@ -72,11 +73,11 @@ from .offsets_topic_records import (
     Record,
     encode_record,
 )
+from .partition_names import PartitionName, TopicIds
 from .pending_values import PendingValues
 from .repeated_commit import RepeatedCommit
 from .settings import GroupSettings
 from .shares.group import ShareGroup
-from .surroundings import Surroundings
 
 MAX_NAME_BYTES: Final = 0x7FFF
 """Maximum size of names that clients choose: a string of a stored record."""
@@ -108,7 +109,7 @@ class PartitionCoordinator:
         self.writer = RecordWriter(self.apply, on_decided, encode_record)
         self._in_transactions: PendingValues[OffsetKey, OffsetValue] = PendingValues()
         self.arrivals = Arrivals(clock)
-        self._around = Surroundings(
+        self._context = GroupContext(
             settings, self.writer, timers, clock, new_uuid, self.arrivals, log, image
         )
         self._id_of = id_of
@@ -192,7 +193,7 @@ class PartitionCoordinator:
             group.offsets.remove_pending([partition])
 
     def _create(self, group_id: str) -> Group:
-        group = self.groups[group_id] = Group(group_id, self._around)
+        group = self.groups[group_id] = Group(group_id, self._context)
         return group
 
     @property
@@ -274,7 +275,7 @@ class PartitionCoordinator:
     def _consumer_group(self, group_id: str, may_create: bool) -> ConsumerGroup:
         group = self.groups.get(group_id)
         if group is None or group.kind is None:
-            if not self._around.image().features.group_version:
+            if not self._context.image().features.group_version:
                 raise BrokerError(
                     "the consumer protocol needs the feature group.version 1: upgrade all brokers, "
                     "or use group.protocol=classic",
@@ -292,7 +293,7 @@ class PartitionCoordinator:
 
     def join(self, request: JoinGroupRequest, client: ClientIdentity, reply: JoinReply) -> None:
         """Add a member to a group. The first member creates the group."""
-        settings = self._around.settings
+        settings = self._context.settings
         group = self.groups.get(request.group_id)
         lowest, highest = (
             settings.group_min_session_timeout_ms,
@@ -397,7 +398,7 @@ class PartitionCoordinator:
         if problem is not OK or not accepted:
             reply(self._committed(request, problem))
             return
-        now_ms = self._around.clock.wall_ms()
+        now_ms = self._context.clock.wall_ms()
         expire_ms = NO_TIMESTAMP if request.retention_ms < 0 else now_ms + request.retention_ms
         offsets = group.offsets
 
@@ -426,7 +427,7 @@ class PartitionCoordinator:
             offsets.add_pending(commit.layout.distinct_names)
 
     def _has_valid_metadata(self, partition: OffsetCommitPartition) -> bool:
-        limit, metadata = self._around.settings.offset_metadata_max_bytes, partition.metadata
+        limit, metadata = self._context.settings.offset_metadata_max_bytes, partition.metadata
         # A string has at most twice as many UTF-16 units as characters.
         return not metadata or 2 * len(metadata) <= limit or utf16_length(metadata) <= limit
 
@@ -544,7 +545,7 @@ class PartitionCoordinator:
 
         group = self.groups.get(group_id)
         if group is not None and isinstance(group.kind, ShareGroup) and not deleted_topics:
-            group.kind.progress.clean_up(self._around.image())
+            group.kind.progress.clean_up(self._context.image())
         if group is None or not isinstance(group.kind, ConsumerGroup | None) or self._is_abandoned:
             return
         if group.kind is not None and group.is_empty and not (group.offsets or deleted_topics):
@@ -552,12 +553,12 @@ class PartitionCoordinator:
             group.remove_kind()  # offsets that are committed meanwhile must stay
             group.store.when_stored(lambda _: self._forget_if_unused(group))
             return
-        retention_ms = self._around.settings.offsets_retention_ms
-        partitions = group.expired_partitions(self._around.clock.wall_ms(), retention_ms)
+        retention_ms = self._context.settings.offsets_retention_ms
+        partitions = group.expired_partitions(self._context.clock.wall_ms(), retention_ms)
         if gone := group.offsets.select(is_gone):
             # The topic may have lost its znode. Its operator then needs them.
             offsets = {f"{t}-{n}": x.offset for t, n in gone if (x := group.offsets.get((t, n)))}
-            self._around.log.info("offsets_of_missing_topic", group=group_id, offsets=offsets)
+            self._context.log.info("offsets_of_missing_topic", group=group_id, offsets=offsets)
         partitions = list(dict.fromkeys(partitions + gone))
         if partitions or (group.is_empty and not group.offsets):
             # After a failure, the next call tries again.

@@ -12,10 +12,11 @@ from duolog_protocol.error_codes import KafkaErrorCode
 
 from .classic.membership import GroupState, Membership
 from .classic.subscriptions import CONSUMER_PROTOCOL_TYPE
-from .committed_offsets import CommittedOffsets, PartitionName
+from .committed_offsets import CommittedOffsets
 from .consumers import migration
 from .consumers.classic_members import ClassicMembers
 from .consumers.group import ConsumerGroup
+from .context import GroupContext
 from .group_store import GroupStore
 from .kinds import KINDS, Kind
 from .offsets_topic_records import (
@@ -26,23 +27,23 @@ from .offsets_topic_records import (
     Record,
     encode_group_key,
 )
-from .surroundings import Surroundings
+from .partition_names import PartitionName
 
 
 class Group:
     """One group id: its offsets, and the members of the kind that has the id now."""
 
-    __slots__ = ("_around", "group_id", "kind", "membership", "offsets", "store")
+    __slots__ = ("_context", "group_id", "kind", "membership", "offsets", "store")
 
-    def __init__(self, group_id: str, around: Surroundings) -> None:
+    def __init__(self, group_id: str, context: GroupContext) -> None:
         self.group_id = group_id
         self.offsets = CommittedOffsets()
-        self.membership = Membership(group_id, around)
+        self.membership = Membership(group_id, context)
         """The classic group. It is unused while `kind` is set."""
         self.kind: Kind | None = None
         self.store: GroupStore | None = None
         """Set once the group had a `kind`."""
-        self._around = around
+        self._context = context
 
     @property
     def group_type(self) -> str:
@@ -66,8 +67,8 @@ class Group:
 
     def add_kind(self, group_type: str) -> Kind:
         """Set an empty `kind`."""
-        self.store = self.store or GroupStore(self._around)
-        self.kind = KINDS[group_type].new(self.group_id, self._around, self.store)
+        self.store = self.store or GroupStore(self._context)
+        self.kind = KINDS[group_type].new(self.group_id, self._context, self.store)
         if isinstance(self.kind, ConsumerGroup):
             self.kind.on_removed = self._downgrade_if_possible
         return self.kind
@@ -81,18 +82,18 @@ class Group:
 
     def upgrade(self) -> None:
         """Convert a classic group with members to a consumer group. Raises BrokerError."""
-        migrants = migration.migrants_of(self.membership, self._around.settings)
+        migrants = migration.migrants_of(self.membership, self._context.settings)
         kind = self.add_kind("consumer")
         assert isinstance(kind, ConsumerGroup)
         migration.upgrade(kind, migrants, self.membership.generation_id)
         self.remove_classic()
-        self._around.log.info("group_converted", group_id=self.group_id, group_type="consumer")
+        self._context.log.info("group_converted", group_id=self.group_id, group_type="consumer")
 
     def _downgrade_if_possible(self) -> None:
         if isinstance(self.kind, ConsumerGroup) and migration.can_downgrade(self.kind):
             migration.downgrade(self.kind, self.membership)
             self.remove_kind()
-            self._around.log.info("group_converted", group_id=self.group_id, group_type="classic")
+            self._context.log.info("group_converted", group_id=self.group_id, group_type="classic")
 
     def remove_kind(self) -> None:
         """Delete `kind` with its records. The offsets stay."""
@@ -108,7 +109,7 @@ class Group:
         if self.membership.generation_id:
             self.store.add([(encode_group_key(self.group_id), None)])
         self.membership.abandon(KafkaErrorCode.REBALANCE_IN_PROGRESS)
-        self.membership = Membership(self.group_id, self._around)
+        self.membership = Membership(self.group_id, self._context)
 
     def start(self) -> None:
         """Start the sessions of the members, after the replay."""

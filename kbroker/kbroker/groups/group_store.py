@@ -16,8 +16,8 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from ..coordinator_common.append_errors import commit_error
 from ..coordinator_common.record_batches import record_ends
 from ..coordinator_common.timers import Timer
+from .context import GroupContext
 from .offsets_topic_records import KindKey, decode_key
-from .surroundings import Surroundings
 
 APPEND_BYTES: Final = 256 * 1024
 """Maximum size of an append with more than one record."""
@@ -31,12 +31,12 @@ OnStored = Callable[[KafkaErrorCode], None]
 class GroupStore:
     """The records of one group that the log has not acknowledged yet."""
 
-    def __init__(self, around: Surroundings) -> None:
+    def __init__(self, context: GroupContext) -> None:
         self.error = KafkaErrorCode.NONE
         """Result of the last append. After a failure, requests should not add further records."""
         self.on_too_large: Callable[[KindKey], None] | None = None
         """If set, a record that the log refuses for its size is dropped and reported here."""
-        self._around = around
+        self._context = context
         self._append_bytes = APPEND_BYTES
         self._keys: deque[bytes] = deque()
         self._ends: deque[bytes] = deque()
@@ -58,7 +58,7 @@ class GroupStore:
         self._keys += [key for key, _ in records]
         self._ends += record_ends(records)
         if self._ends and not self._is_writing and self._timer.deadline_ms is None:
-            self._around.timers.arm(self._timer, 0)
+            self._context.timers.arm(self._timer, 0)
 
     def when_stored(self, on_stored: OnStored) -> None:
         """Call `on_stored` once all queued records are acknowledged, or with a client's error."""
@@ -70,14 +70,14 @@ class GroupStore:
 
     def abandon(self) -> None:
         """Refuse the waiting requests with NOT_COORDINATOR, and write nothing more."""
-        self._around.timers.discard(self._timer)
+        self._context.timers.discard(self._timer)
         self._is_writing = self._is_abandoned = True
         self._fail(KafkaErrorCode.NOT_COORDINATOR)
 
     def _write(self) -> None:
         if self._is_writing or not self._ends:
             return
-        self._around.timers.cancel(self._timer)
+        self._context.timers.cancel(self._timer)
         ends: list[bytes] = []
         size_bytes = 0
         for each in self._ends:
@@ -86,7 +86,7 @@ class GroupStore:
                 break
             ends.append(each)
         self._is_writing = True
-        self._around.writer.write_encoded(ends, (), lambda code: self._on_written(len(ends), code))
+        self._context.writer.write_encoded(ends, (), lambda code: self._on_written(len(ends), code))
 
     def _on_written(self, count: int, error_code: KafkaErrorCode) -> None:
         if self._is_abandoned:
@@ -97,7 +97,7 @@ class GroupStore:
             self._write()
             return
         if error_code is not KafkaErrorCode.NONE:
-            self._around.timers.arm(self._timer, RETRY_MS)
+            self._context.timers.arm(self._timer, RETRY_MS)
             if error_code is KafkaErrorCode.MESSAGE_TOO_LARGE and self.on_too_large is not None:
                 self._ends.popleft()
                 if isinstance(key := decode_key(self._keys.popleft()), KindKey):

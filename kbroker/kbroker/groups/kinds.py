@@ -13,11 +13,11 @@ from duolog_protocol.tuples import NamedTuple
 
 from .consumers.group import ConsumerGroup
 from .consumers.records import Key as ConsumerKey
+from .context import GroupContext
 from .group_store import GroupStore
 from .offsets_topic_records import KindKey
 from .shares.group import ShareGroup
 from .shares.records import KEY_VERSIONS as SHARE_KEYS
-from .surroundings import Surroundings
 
 
 class Kind(Protocol):
@@ -60,7 +60,7 @@ class KindOfGroup(NamedTuple):
 
     key_versions: frozenset[int]
     """The versions of the keys of its records."""
-    new: Callable[[str, Surroundings, GroupStore], Kind]
+    new: Callable[[str, GroupContext, GroupStore], Kind]
     """Creates an empty group with this id."""
 
 

@@ -50,7 +50,7 @@ def next_sequence(sequence: int, count: int = 1) -> int:
     return (sequence + count) % SEQUENCE_MODULUS
 
 
-class _Batch:
+class _RecentBatch:
     __slots__ = ("first_sequence", "last_offset", "last_sequence", "offset_delta", "timestamp_ms")
 
     def __init__(
@@ -78,7 +78,7 @@ class _Producer:
 
     def __init__(self, epoch: int) -> None:
         self.epoch = epoch
-        self.batches: list[_Batch] = []
+        self.batches: list[_RecentBatch] = []
         """The last five batches of this epoch, oldest first."""
         self.coordinator_epoch = -1
         """That of the last marker."""
@@ -231,7 +231,9 @@ class ProducerStates:
         sequence, delta = header.base_sequence, header.last_offset_delta
         if sequence != NO_SEQUENCE:
             last_offset = header.base_offset + delta
-            producer.batches.append(_Batch(sequence, last_offset, delta, header.max_timestamp))
+            producer.batches.append(
+                _RecentBatch(sequence, last_offset, delta, header.max_timestamp)
+            )
             if len(producer.batches) > REMEMBERED_BATCHES:
                 del producer.batches[0]
         if len(producers) > self.max_producer_ids:
@@ -387,7 +389,9 @@ class ProducerStates:
             producer.coordinator_epoch, producer.current_txn_first_offset = rest
             if last_sequence != NO_SEQUENCE:
                 first_sequence = (last_sequence - delta) % SEQUENCE_MODULUS
-                producer.batches.append(_Batch(first_sequence, last_offset, delta, timestamp_ms))
+                producer.batches.append(
+                    _RecentBatch(first_sequence, last_offset, delta, timestamp_ms)
+                )
                 del producer.batches[:-REMEMBERED_BATCHES]
         firsts = {each.current_txn_first_offset for each in self._producers.values()}
         self._open = dict.fromkeys(sorted(firsts - {NO_OFFSET}))

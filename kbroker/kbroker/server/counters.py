@@ -18,13 +18,13 @@ _BITS: Final = 64
 class Durations:
     """Number of durations by magnitude, and their sum."""
 
-    __slots__ = ("_marks", "counts", "total_us")
+    __slots__ = ("_snapshots", "counts", "total_us")
 
     def __init__(self) -> None:
         self.counts = [0] * _BITS
         """Item n is the number of durations of less than 2**n us, but not of less than 2**(n-1)."""
         self.total_us = 0
-        self._marks = ((0, self.counts[:]), (0, self.counts[:]))
+        self._snapshots = ((0, self.counts[:]), (0, self.counts[:]))
         """Time in monotonic ms and `counts`, at the start of the previous and the last window."""
 
     def add(self, us: int) -> None:
@@ -43,9 +43,11 @@ class Durations:
 
         Starts a new window if the last one is over.
         """
-        if now_ms - self._marks[1][0] >= WINDOW_MS:
-            self._marks = (self._marks[1], (now_ms, self.counts[:]))
-        return [now - before for now, before in zip(self.counts, self._marks[0][1], strict=True)]
+        if now_ms - self._snapshots[1][0] >= WINDOW_MS:
+            self._snapshots = (self._snapshots[1], (now_ms, self.counts[:]))
+        return [
+            now - before for now, before in zip(self.counts, self._snapshots[0][1], strict=True)
+        ]
 
 
 def quantile_us(counts: list[int], quantile: float) -> float:

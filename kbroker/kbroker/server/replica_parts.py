@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from duolog_protocol.errors import (
     StorageError,
@@ -30,14 +30,11 @@ from .replication.replica_manager import ReplicaManager
 from .replication.replica_table import ReplicaTable
 from .timers import DeadlineTimer
 
-if TYPE_CHECKING:
-    pass
-
 SYNC_RETRY_SECONDS: Final = 0.1
 
 
-class Surroundings(NamedTuple):
-    """What the owner of a broker gives to all its parts."""
+class BrokerContext(NamedTuple):
+    """The settings and services that all parts of a broker share."""
 
     config: BrokerConfig
     disk: DiskExecutor
@@ -48,12 +45,39 @@ class Surroundings(NamedTuple):
     is_daemon: bool
 
 
+class _LoopScheduler:
+    """The `Scheduler` of a broker that runs on an event loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+
+    def defer(self, callback: Callable[[], None]) -> None:
+        self._loop.call_soon(callback)
+
+    def retry_later(self, callback: Callable[[], None]) -> None:
+        self._loop.call_later(SYNC_RETRY_SECONDS, callback)
+
+
+class _LogDirectoryEvents:
+    """The `LogDirectoryListener`: stops the broker, or has the control task report a full disk."""
+
+    def __init__(self, halt: Callable[[StorageError], None], wakeup: Wakeup) -> None:
+        self._halt = halt
+        self._wakeup = wakeup
+
+    def on_failed(self, error: StorageError) -> None:
+        self._halt(error)
+
+    def on_space_changed(self) -> None:
+        self._wakeup.for_round()
+
+
 class ReplicaParts:
     """The logs, the replicas, and what waits for them. Creating them touches no file."""
 
     def __init__(
         self,
-        given: Surroundings,
+        given: BrokerContext,
         files: Files,
         *,
         compaction: DiskExecutor,
@@ -64,10 +88,7 @@ class ReplicaParts:
     ) -> None:
         config, clock, log = given.config, given.clock, given.log
         loop = asyncio.get_running_loop()
-
-        def defer(callback: Callable[[], None]) -> None:
-            loop.call_soon(callback)
-
+        scheduler = _LoopScheduler(loop)
         self.wakeup = Wakeup()
         self.purgatory = Purgatory(config.max_delayed_operations)
         self.timer = DeadlineTimer(self.purgatory.deadline_ms, self.purgatory.expire, clock)
@@ -77,20 +98,18 @@ class ReplicaParts:
             files,
             config.data,
             given.disk,
-            defer=defer,
+            listener=_LogDirectoryEvents(halt, self.wakeup),
+            scheduler=scheduler,
             clock=clock,
             rng=given.rng,
             log=log,
             memory_tail_bytes=config.memory_tail_bytes,
             memory_tails_bytes=config.memory_tails_bytes,
             max_producer_ids=config.max_producer_ids_per_partition,
-            halt=halt,
             new_worker=new_worker,
-            retry_later=lambda call: loop.call_later(SYNC_RETRY_SECONDS, call),
             journal_bytes=config.log_journal_bytes,
             max_open_files=config.log_max_open_files,
             reserve_bytes=config.log_reserve_bytes,
-            on_space_changed=self.wakeup.for_round,
         )
         table = ReplicaTable()
         self.links = ReplicationLinks(
@@ -115,7 +134,7 @@ class ReplicaParts:
             config.topic_defaults(),
             clock=clock,
             log=log,
-            defer=defer,
+            defer=scheduler.defer,
             max_lag_ms=config.replica_lag_time_max_ms,
             table=table,
             replication=self.links,

@@ -15,7 +15,7 @@ from duolog_runtime.jaas import FILE_SETTING, LoginModule, users_of
 from duolog_runtime.problems import Problems
 
 from ..config import BrokerConfig, listener_security
-from .security_config import KafkaSecrets
+from ..security.settings import KafkaSecrets
 
 PLAIN_MODULE: Final = "org.apache.kafka.common.security.plain.PlainLoginModule"
 _MODULES: Final = (

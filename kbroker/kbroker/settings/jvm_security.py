@@ -10,7 +10,7 @@ from duolog_runtime.problems import Problems
 from duolog_runtime.properties import may_protect
 
 from ..config import listener_security
-from .security_config import split
+from ..security.settings import split
 
 if TYPE_CHECKING:
     from ..config import BrokerConfig
@@ -53,7 +53,7 @@ def _trusts_the_system(config: BrokerConfig) -> bool:
     """Return whether the broker opens a TLS connection for which it has no authorities."""
     listeners = listener_security(config)
     if (own := listeners.get(config.inter_broker_listener())) and own.has_tls:
-        from .security_files import tls_files
+        from ..security.files import tls_files
 
         if not tls_files(config.kafka_secrets, own).has_authorities:
             return True

@@ -9,7 +9,7 @@ from typing import Final
 from duolog_protocol.tuples import NamedTuple
 
 from ..config import field_of
-from .security_config import split
+from ..security.settings import split
 
 SECURE_PROTOCOLS: Final = frozenset({"SSL", "SASL_SSL", "SASL_PLAINTEXT"})
 

@@ -51,7 +51,7 @@ _EVENTS: Final = {
 _start_of: Final = attrgetter("start")
 
 
-class Limits(NamedTuple):
+class WindowLimits(NamedTuple):
     """The settings of a group that apply to its records."""
 
     lock_duration_ms: int
@@ -83,7 +83,7 @@ class Range:
 class Window:
     """The state of the offsets [start_offset, end_offset). Later offsets were never delivered."""
 
-    def __init__(self, progress: ShareProgress, limits: Limits, events: Counter[str]) -> None:
+    def __init__(self, progress: ShareProgress, limits: WindowLimits, events: Counter[str]) -> None:
         """`events` counts records by what happened to them."""
         self.limits = limits
         self.start_offset = self.end_offset = progress.start_offset

@@ -2,7 +2,7 @@
 
 The log creates a `FlushTarget` in its own thread, another thread calls `sync`, and the log then
 takes the target back and updates `durable_end_offset`. A target covers only what was appended
-before it was created. Small appends to a segment with a ticket can go to the journal instead.
+before it was created. Small appends to a segment with a token file can go to the journal instead.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final
 
 from duolog_runtime.files import Buffer, File, Files
 from kbroker.storage.checkpoints import PARTITION_METADATA_FILE
-from kbroker.storage.journal import ENTRY, Ticket
+from kbroker.storage.journal import ENTRY, TokenFile
 from kbroker.storage.log_types import NO_ROOM
 from kbroker.storage.segment import Segment
 
@@ -36,7 +36,7 @@ class Unsynced:
         "is_new",
         "lock",
         "paths",
-        "ticket",
+        "token_file",
     )
 
     def __init__(self, files: Files, directory: str) -> None:
@@ -48,8 +48,8 @@ class Unsynced:
         """The directory and its files may be in the page cache only."""
         self.paths: dict[str, object] = {}
         """Written files other than segments. The value identifies the last write."""
-        self.ticket: Ticket | None = None
-        """The ticket that is durable in the directory."""
+        self.token_file: TokenFile | None = None
+        """The token file that is durable in the directory."""
         self.lock = threading.Lock()
         """Held during a sync, so that no thread uses the directory after `close`."""
         self.is_closed = False
@@ -74,20 +74,20 @@ class Unsynced:
         """Whether the journal can take the appends since the last sync began."""
         return self._entry is not None
 
-    def take_entry(self, active: Segment, entries: list[Buffer]) -> Ticket | None:
+    def take_entry(self, active: Segment, entries: list[Buffer]) -> TokenFile | None:
         """Add any new bytes to `entries`. Returns None if the log needs a `target` instead.
 
         The previous entry or target must have succeeded.
         """
-        ticket, entry = self.ticket, self._entry
-        if entry is None or ticket is None or ticket.segment is not active or self.paths:
+        token_file, entry = self.token_file, self._entry
+        if entry is None or token_file is None or token_file.segment is not active or self.paths:
             return None
         position = self._entry_position
         assert position + len(entry) == active.size_bytes, (position, len(entry), active.path)
         if entry:
-            entries += (ENTRY.pack(ticket.token, position, len(entry)), entry)
+            entries += (ENTRY.pack(token_file.token, position, len(entry)), entry)
             self._entry, self._entry_position = bytearray(), active.size_bytes
-        return ticket
+        return token_file
 
     def require_target(self) -> None:
         """Refuse entries until the next `target`, because the previous one may have failed."""
@@ -96,7 +96,7 @@ class Unsynced:
     def target(
         self, segments: Sequence[Segment], durable_end_offset: int, token: int | None
     ) -> FlushTarget | None:
-        """Return the files to sync, or None. With a `token`, the log may get a ticket."""
+        """Return the files to sync, or None. With a `token`, the log may get a token file."""
         active = segments[-1]
         if self.is_new and active.end_offset == segments[0].base_offset:
             return None  # if a power failure destroys an empty log, the next start creates it again
@@ -110,11 +110,11 @@ class Unsynced:
             return None
         target = FlushTarget(self, active.end_offset, dirty)
         is_small = active.size_bytes - active.synced_bytes <= MAX_ENTRY_BYTES
-        if self.ticket is not None and self.ticket.segment is active:
-            target.ticket = self.ticket
+        if self.token_file is not None and self.token_file.segment is active:
+            target.token_file = self.token_file
         elif token is not None and is_small and not target.has_new_names:
-            target.ticket = Ticket(self.directory, active, token)
-        self._entry = None if target.ticket is None else bytearray()
+            target.token_file = TokenFile(self.directory, active, token)
+        self._entry = None if target.token_file is None else bytearray()
         self._entry_position = active.size_bytes
         return target
 
@@ -127,24 +127,24 @@ class Unsynced:
             if self.paths.get(path) is write:
                 del self.paths[path]
         self.is_new = False
-        self.ticket = target.ticket
+        self.token_file = target.token_file
 
-    def write_back(self, ticket: Ticket) -> None:
+    def write_back(self, token_file: TokenFile) -> None:
         """Sync a segment, so that the journal may overwrite its entries. Raises OSError."""
         with self.lock:
-            # A log gives up a ticket only after it has synced the segment.
-            if ticket is self.ticket and not self.is_closed:
-                _sync_segment(ticket.segment, None)
+            # A log gives up a token file only after it has synced the segment.
+            if token_file is self.token_file and not self.is_closed:
+                _sync_segment(token_file.segment, None)
 
     def leave_journal(self) -> None:
         """Make the entries of this log unnecessary, then invalid; blocking. Raises OSError."""
-        ticket = self.ticket
-        if ticket is not None:
-            self.write_back(ticket)
+        token_file = self.token_file
+        if token_file is not None:
+            self.write_back(token_file)
             with suppress(FileNotFoundError):
-                self.files.unlink(ticket.path)
+                self.files.unlink(token_file.path)
             self.files.sync_dir(self.directory)
-        self.ticket = self._entry = None
+        self.token_file = self._entry = None
 
     def close(self) -> None:
         """Wait for a running sync, and skip all later ones."""
@@ -157,7 +157,7 @@ class FlushTarget:
 
     __slots__ = (
         "_is_new",
-        "_old_ticket",
+        "_old_token_file",
         "_unsynced",
         "end_offset",
         "generation",
@@ -165,13 +165,13 @@ class FlushTarget:
         "is_synced",
         "paths",
         "segments",
-        "ticket",
+        "token_file",
     )
 
     def __init__(self, unsynced: Unsynced, end_offset: int, segments: Sequence[Segment]) -> None:
         self._unsynced = unsynced
         self._is_new = unsynced.is_new
-        self._old_ticket = unsynced.ticket
+        self._old_token_file = unsynced.token_file
         self.end_offset = end_offset
         self.generation = unsynced.generation
         self.segments = [(each, each.file, each.size_bytes) for each in segments]
@@ -179,8 +179,8 @@ class FlushTarget:
         if self._is_new:
             self.paths[f"{unsynced.directory}/{PARTITION_METADATA_FILE}"] = object()
         self.has_new_names = bool(self.paths) or not all(each.name_synced for each in segments)
-        self.ticket: Ticket | None = None
-        """The ticket of the log after the sync."""
+        self.token_file: TokenFile | None = None
+        """The token file of the log after the sync."""
         self.is_synced = False
 
     def sync(self, synced_parents: set[str] | None = None) -> None:
@@ -201,24 +201,24 @@ class FlushTarget:
             if self._is_new and parent not in synced:
                 files.sync_dir(parent)
                 synced.add(parent)
-            if self._replace_ticket(files) or self.has_new_names:
+            if self._replace_token_file(files) or self.has_new_names:
                 files.sync_dir(unsynced.directory)
         self.is_synced = True
 
-    def _replace_ticket(self, files: Files) -> bool:
-        """Delete the ticket of a sealed segment, and create the new one. False if it stays."""
-        if self.ticket is self._old_ticket:
+    def _replace_token_file(self, files: Files) -> bool:
+        """Delete the token file of a sealed segment, and create the new one. False if it stays."""
+        if self.token_file is self._old_token_file:
             return False
-        if self._old_ticket is not None:
+        if self._old_token_file is not None:
             with suppress(FileNotFoundError):
-                files.unlink(self._old_ticket.path)
-        if self.ticket is not None:
+                files.unlink(self._old_token_file.path)
+        if self.token_file is not None:
             try:
-                files.open(self.ticket.path, create=True).close()
+                files.open(self.token_file.path, create=True).close()
             except OSError as error:
                 if error.errno not in NO_ROOM:
                     raise
-                self.ticket = None
+                self.token_file = None
         return True
 
 

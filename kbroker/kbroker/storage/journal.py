@@ -3,9 +3,10 @@
 Every batch is written to its segment at once. The journal has a durable copy until the segment is
 synced; `replay` writes the copies into the segments at the next start.
 
-An entry names its segment by the token of a `Ticket`, an empty file beside the segment. A log
-deletes the ticket before it changes bytes that it has written. So each entry with a ticket is
-correct, whatever its age, and the two files of the journal are overwritten without being cleared.
+An entry names its segment by the token of a `TokenFile`, an empty file beside the segment. A log
+deletes the token file before it changes bytes that it has written. So each entry with a token file
+is correct, whatever its age, and the two files of the journal are overwritten without being
+cleared.
 
 Source: the journal of Apache BookKeeper. FORMAT.md has the bytes.
 """
@@ -27,19 +28,19 @@ ENTRY: Final = Struct(">QII")
 """Token, position in the segment, size of the data that follows."""
 _FRAME: Final = Struct(">II")
 """Size and CRC-32C of the entries that follow."""
-_TICKET_NAME: Final = re.compile(r"(\d{20})\.([0-9a-f]{16})\.journal\.tmp")
+_TOKEN_FILE_NAME: Final = re.compile(r"(\d{20})\.([0-9a-f]{16})\.journal\.tmp")
 _GROWTH_STEPS: Final = 64
 _SHORT_BYTES: Final = 256 * 1024
 
 
-class Ticket:
+class TokenFile:
     """Lets entries of the journal refer to one segment. Recovery deletes all `.tmp` files."""
 
     __slots__ = ("path", "segment", "token")
 
     def __init__(self, directory: str, segment: Segment, token: int) -> None:
         self.segment = segment
-        # With a fixed seed, the token can be that of a ticket which an earlier process has left.
+        # With a fixed seed, an earlier process can have left a file with the same token.
         self.token = token = token ^ crc32c(segment.path.encode())
         self.path = f"{directory}/{file_name(segment.base_offset, f'.{token:016x}.journal.tmp')}"
 
@@ -105,7 +106,7 @@ def replay(files: Files, directory: str, log_directories: Iterable[str]) -> int:
                     runs.append((position, bytearray(data)))
     restored_bytes = 0
     for each in log_directories if entries else ():
-        for token, path in _tickets(files, each):
+        for token, path in _token_files(files, each):
             if token in entries and files.exists(path):  # else retention has deleted the segment
                 with closing(files.open(path)) as file:
                     restored_bytes += _restore(file, entries[token])
@@ -141,11 +142,11 @@ def _decode(content: bytes) -> Iterator[tuple[int, int, memoryview]]:
             yield token, position, view[at - size_bytes : at]
 
 
-def _tickets(files: Files, directory: str) -> Iterator[tuple[int, str]]:
-    """Yield the token of each ticket in the directory of a log, and the path of its segment."""
+def _token_files(files: Files, directory: str) -> Iterator[tuple[int, str]]:
+    """Yield the token of each token file in the directory of a log, and the path of its segment."""
     with suppress(NotADirectoryError):
         for name in files.list(directory):
-            if found := _TICKET_NAME.fullmatch(name):
+            if found := _TOKEN_FILE_NAME.fullmatch(name):
                 yield int(found[2], 16), f"{directory}/{found[1]}{LOG_SUFFIX}"
 
 

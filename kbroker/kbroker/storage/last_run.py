@@ -1,8 +1,8 @@
 """The file `last-run`: how far the broker had come when it last wrote to this directory.
 
 A copy of a directory has every file of its original, so it cannot prove that it is current. The
-broker therefore writes a growing *mark* here and then to zkserver. The side with the lower mark was
-restored from an older copy.
+broker therefore writes a growing *generation* here and then to zkserver. The side with the lower
+generation was restored from an older copy.
 
 The file has two slots that are overwritten in turn, so a write needs no space on a full disk, and a
 torn write leaves the other slot. FORMAT.md has the bytes.
@@ -25,23 +25,23 @@ SLOT_BYTES: Final = 512
 _VERSION: Final = 1
 _SLOT: Final = Struct(">HQqqqqqI?")
 
-Mark = tuple[int, int]
-"""A broker epoch, and the number of earlier marks in that epoch."""
-NO_MARK: Final[Mark] = (-1, 0)
+DirectoryGeneration = tuple[int, int]
+"""A broker epoch, and the number of earlier generations in that epoch."""
+NO_GENERATION: Final[DirectoryGeneration] = (-1, 0)
 
 
 class Run(NamedTuple):
     """The content of the file."""
 
-    mark: Mark = NO_MARK
-    confirmed: Mark = NO_MARK
-    """The last mark that zkserver is known to have stored."""
+    generation: DirectoryGeneration = NO_GENERATION
+    confirmed: DirectoryGeneration = NO_GENERATION
+    """The last generation that zkserver is known to have stored."""
     kill_epoch: int = -1
     """See `BrokerInfo.kill_epoch`."""
     recovered_boot: int = 0
     """CRC-32C of the id of the machine's boot, if all logs were recovered in it; else 0."""
     has_stopped: bool = False
-    """The broker has stored no record after this mark."""
+    """The broker has stored no record after this generation."""
 
 
 class LastRun:
@@ -79,7 +79,7 @@ class LastRun:
 
 
 def _encode(count: int, run: Run) -> bytes:
-    fields = _SLOT.pack(_VERSION, count, *run.mark, *run.confirmed, *run[2:])
+    fields = _SLOT.pack(_VERSION, count, *run.generation, *run.confirmed, *run[2:])
     return (crc32c(fields).to_bytes(4) + fields).ljust(SLOT_BYTES, b"\0")
 
 

@@ -49,7 +49,7 @@ from kbroker.storage.log_types import (
     LogConfig,
     LogSlice,
     OutOfOrderAppendError,
-    ProducerStates,
+    ProducerTracker,
     split_batches,
 )
 from kbroker.storage.memory_tail import MemoryTail, TailBudget
@@ -78,7 +78,7 @@ class Log:
         *,
         config: LogConfig,
         checkpoints: PartitionCheckpoints,
-        producers: ProducerStates,
+        producers: ProducerTracker,
         aborted: AbortedIndex,
         epochs: EpochCache,
         segments: list[Segment],
@@ -257,7 +257,7 @@ class Log:
         self.tail.append(data, base_offset, end_offset)
         self.unsynced.on_appended(data)
         rolled = self.segments.active is not before
-        return tuple.__new__(AppendInfo, (base_offset, end_offset, size_bytes, rolled))
+        return AppendInfo(base_offset, end_offset, size_bytes, rolled)
 
     def append_one(self, batch: Buffer, header: BatchHeader, wall_ms: int) -> bool:
         """Do what `append` does, faster for a usual batch. Returns whether a segment was sealed."""
@@ -469,9 +469,9 @@ class Log:
     ) -> Compaction:
         """See `LogCompactor.start`. Raises LogOfflineError."""
         self.check_online()
-        ticket = self.unsynced.ticket
+        token_file = self.unsynced.token_file
         try:
-            if ticket is not None and ticket.segment.base_offset < plan.end_offset:
+            if token_file is not None and token_file.segment.base_offset < plan.end_offset:
                 self.unsynced.leave_journal()  # rare: the first sync after a roll does this too
             return self.compactor.start(
                 self._config, plan, memory_bytes=memory_bytes, wall_ms=wall_ms

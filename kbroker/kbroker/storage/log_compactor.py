@@ -15,7 +15,7 @@ from kbroker.storage.aborted_index import AbortedIndex
 from kbroker.storage.checkpoints import PartitionCheckpoints
 from kbroker.storage.compaction import Compaction, Slice, Source
 from kbroker.storage.compaction_plan import CompactionConfig, CompactionPlan, plan_compaction
-from kbroker.storage.log_types import NO_ROOM, DeletedSegment, LogConfig, ProducerStates
+from kbroker.storage.log_types import NO_ROOM, DeletedSegment, LogConfig, ProducerTracker
 from kbroker.storage.memory_tail import MemoryTail
 from kbroker.storage.offset_map import BYTES_PER_KEY
 from kbroker.storage.segment_list import SegmentList
@@ -33,7 +33,7 @@ class LogCompactor:
         segments: SegmentList,
         tail: MemoryTail,
         checkpoints: PartitionCheckpoints,
-        producers: ProducerStates,
+        producers: ProducerTracker,
         aborted: AbortedIndex,
     ) -> None:
         self._files = files

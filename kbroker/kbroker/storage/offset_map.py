@@ -19,7 +19,7 @@ BYTES_PER_KEY: Final = SLOT_BYTES * 3 // 2
 RECORD_COST_BYTES: Final = 200
 """Number of bytes whose copy takes as long as the lookup of one key."""
 _NO_KEY: Final[list[bytes | None]] = [bytes(LONG_KEY_BYTES + 1)]
-"""No walk lists a key of this length, so the table answers from its marks of offsets alone."""
+"""No walk lists a key of this length, so the table answers from its flags per offset alone."""
 
 
 class OffsetMap:

@@ -14,7 +14,7 @@ from duolog_runtime.files import Buffer, Files
 from duolog_runtime.steps import Steps, blocking
 from kbroker.storage import producer_snapshot
 from kbroker.storage.aborted_index import AbortedIndex
-from kbroker.storage.log_types import ProducerStates
+from kbroker.storage.log_types import ProducerTracker
 from kbroker.storage.scan import WALK_CHUNK_BYTES, scan_headers
 from kbroker.storage.segment import Segment
 
@@ -26,7 +26,7 @@ _Batch = tuple[int, BatchHeader, bytes | None]
 def restore_producers(
     files: Files,
     directory: str,
-    producers: ProducerStates,
+    producers: ProducerTracker,
     segments: Sequence[Segment],
     *,
     aborted: AbortedIndex,
@@ -78,7 +78,7 @@ def _next_step(batches: Iterator[_Batch]) -> list[_Batch]:
 
 
 def replay_control_batch(
-    producers: ProducerStates, aborted: AbortedIndex, batch: Buffer, header: BatchHeader
+    producers: ProducerTracker, aborted: AbortedIndex, batch: Buffer, header: BatchHeader
 ) -> None:
     """End the transaction of a control batch that is in the log. Raises CorruptBatchError."""
     marker = decode_marker(batch, 0, header)

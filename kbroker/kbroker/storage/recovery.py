@@ -35,7 +35,7 @@ from kbroker.storage.checkpoints import (
 from kbroker.storage.epoch_cache import EpochCache
 from kbroker.storage.index import MAX_RELATIVE_OFFSET
 from kbroker.storage.log import Log
-from kbroker.storage.log_types import NO_ROOM, LogConfig, ProducerStates
+from kbroker.storage.log_types import NO_ROOM, LogConfig, ProducerTracker
 from kbroker.storage.memory_tail import TailBudget
 from kbroker.storage.producer_restore import restore_producers
 from kbroker.storage.removal import DELETED_SUFFIX, Reason
@@ -52,7 +52,7 @@ from kbroker.storage.segment import (
 )
 from kbroker.storage.segment_swap import complete_swaps
 from kbroker.storage.set_aside import Cause, SetAside, Tail
-from kbroker.storage.truncation import MARK_SUFFIX, delete_batches
+from kbroker.storage.truncation import TRUNCATION_SUFFIX, delete_batches
 
 _SEARCHED_BYTES = 16 * 1024 * 1024
 _MAX_EPOCH = 1 << 30
@@ -81,7 +81,7 @@ def create_log(
     *,
     config: LogConfig,
     checkpoints: PartitionCheckpoints,
-    producers: ProducerStates,
+    producers: ProducerTracker,
     wall_ms: int,
     tail_budget: TailBudget | None = None,
     start_offset: int = 0,
@@ -126,7 +126,7 @@ def open_log(
     *,
     config: LogConfig,
     checkpoints: PartitionCheckpoints,
-    producers: ProducerStates,
+    producers: ProducerTracker,
     clean: bool,
     wall_ms: int,
     tail_budget: TailBudget | None = None,
@@ -218,7 +218,7 @@ class _Recovery:
         self.missing_from: int | None = None
         self.was_clean = False
 
-    def run(self, clean: bool, producers: ProducerStates) -> EpochCache:
+    def run(self, clean: bool, producers: ProducerTracker) -> EpochCache:
         self.was_clean = clean
         bases = self._check_start(self._segment_files())
         if not bases:
@@ -277,15 +277,17 @@ class _Recovery:
         if complete_swaps(self.files, self.directory, names):
             names = self.files.list(self.directory)
         bases = segment_bases(names)
-        marks = [int(name[:20]) for name in names if name.endswith(MARK_SUFFIX)]
-        if marks:
-            self._delete_files([each for each in bases if each >= marks[0]], Reason.UNACKNOWLEDGED)
-            bases = [each for each in bases if each < marks[0]]
+        cuts = [int(name[:20]) for name in names if name.endswith(TRUNCATION_SUFFIX)]
+        if cuts:
+            self._delete_files([each for each in bases if each >= cuts[0]], Reason.UNACKNOWLEDGED)
+            bases = [each for each in bases if each < cuts[0]]
             self.files.sync_dir(self.directory)
         for name in self.files.list(self.directory):
             self._delete_if_leftover(name, bases)
-        if marks:
-            self.files.sync_dir(self.directory)  # the mark must not apply to new segments
+        if cuts:
+            self.files.sync_dir(
+                self.directory
+            )  # the truncation file must not apply to new segments
         hidden = 0
         while hidden + 1 < len(bases) and bases[hidden + 1] <= self.log_start_offset:
             hidden += 1

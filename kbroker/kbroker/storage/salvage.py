@@ -28,7 +28,7 @@ _STEP_BYTES: Final = 4 * 1024 * 1024
 """Size of the batches that one step of a comparison reads."""
 
 
-class Batch(NamedTuple):
+class SalvagedBatch(NamedTuple):
     """A valid batch in a file."""
 
     header: BatchHeader
@@ -36,14 +36,14 @@ class Batch(NamedTuple):
     data: memoryview
 
 
-def valid_batches(file: File, position: int, start_offset: int) -> Iterator[Batch]:
+def valid_batches(file: File, position: int, start_offset: int) -> Iterator[SalvagedBatch]:
     """Yield the batches with a right checksum from `position` on, also those after damage."""
     size_bytes = file.size()
     found: int | None = position
     while found is not None:
         position = found
         for data, at, header in read_batches(file, position, size_bytes):
-            yield Batch(header, position, memoryview(data)[at : at + header.size_bytes])
+            yield SalvagedBatch(header, position, memoryview(data)[at : at + header.size_bytes])
             position += header.size_bytes
         found = _next_header(file, position, size_bytes, start_offset)
 
@@ -63,7 +63,9 @@ def _next_header(file: File, position: int, size_bytes: int, start_offset: int) 
     return None
 
 
-def batches_in(files: Files, directory: str, offset: int = 0) -> Generator[Batch, None, None]:
+def batches_in(
+    files: Files, directory: str, offset: int = 0
+) -> Generator[SalvagedBatch, None, None]:
     """Yield the valid batches of a directory that end after `offset`."""
     bases = segment_bases(files.list(directory))
     for base in bases[max(bisect_right(bases, offset) - 1, 0) :]:
@@ -178,7 +180,7 @@ class _Comparison:
         self._files = files
         self._copy = batches_in(files, directory, start_offset)
         self._log = log
-        self._batches: Iterator[Batch] | None = None
+        self._batches: Iterator[SalvagedBatch] | None = None
         self._current: BatchHeader | None = None
 
     def advance(self) -> bool:

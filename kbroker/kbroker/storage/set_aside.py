@@ -132,7 +132,7 @@ class SetAside:
                     found[name] = known[name] if is_known else self._read(name)
         self.copies = found
 
-    def move_log(self, name: str, cause: Cause) -> None:
+    def add_directory(self, name: str, cause: Cause) -> None:
         """Set the whole directory of a closed log aside, durably, under the name in its label."""
         label = read_label(self.files, self.path_of(name))
         new_name = self._unused_name(name if label is None else label.name, cause)

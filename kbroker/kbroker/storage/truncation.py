@@ -4,8 +4,8 @@ A truncation syncs several files, and may read the whole active segment to resto
 It therefore runs in steps (`duolog_runtime.steps`). Until the last one, `Log.is_truncating` is set:
 the log returns no records, and its owner must neither append nor start a leader epoch.
 
-A mark in the directory names the segments that a truncation deletes, so that recovery can tell an
-interrupted truncation from a lost segment.
+An empty file in the directory names the segments that a truncation deletes, so that recovery can
+tell an interrupted truncation from a lost segment.
 
 Source: Kafka `UnifiedLog.truncateTo`, `UnifiedLog.truncateFullyAndStartAt`.
 """
@@ -28,7 +28,7 @@ from kbroker.storage.scan import WALK_CHUNK_BYTES, scan_headers
 from kbroker.storage.segment import Segment, file_name
 from kbroker.storage.set_aside import Cause, SetAside, Tail
 
-MARK_SUFFIX: Final = ".truncation.tmp"
+TRUNCATION_SUFFIX: Final = ".truncation.tmp"
 """Suffix of an empty file: the segments from the offset in its name on are to be deleted."""
 
 T = TypeVar("T")
@@ -147,22 +147,22 @@ def delete_batches(
 
 def _delete_newest(log: Log, segments: list[Segment], reason: Reason) -> list[DeletedSegment]:
     """Rename the last segments of a log, so that a crash leaves all of them or none."""
-    files, mark = log.files, None
+    files, truncation_file = log.files, None
     if len(segments) > 1:
-        mark = f"{log.directory}/{file_name(segments[0].base_offset, MARK_SUFFIX)}"
+        truncation_file = f"{log.directory}/{file_name(segments[0].base_offset, TRUNCATION_SUFFIX)}"
         try:
-            files.open(mark, create=True).close()
+            files.open(truncation_file, create=True).close()
         except OSError as error:
             if error.errno not in NO_ROOM:
                 raise
-            mark = None  # after a crash, recovery would set the remaining segments aside
-    if mark is not None:
+            truncation_file = None  # after a crash, recovery would set the remaining segments aside
+    if truncation_file is not None:
         files.sync_dir(log.directory)
     deleted = log.segments.delete(segments[::-1], reason)
     if segments:
         files.sync_dir(log.directory)
-    if mark is not None:
-        files.unlink(mark)
+    if truncation_file is not None:
+        files.unlink(truncation_file)
         files.sync_dir(log.directory)
     return deleted
 

@@ -24,8 +24,8 @@ from duolog_runtime.logs import RecordingLogger
 from kbroker.controller.metadata_image import (
     EMPTY_IMAGE,
     BrokerInfo,
+    DeletionOrder,
     MetadataImage,
-    Order,
     PartitionImage,
     TopicImage,
 )
@@ -76,7 +76,7 @@ class BrokerLives(ABC):
         )
         self.clock = ManualClock()
         self.topics: dict[str, Topic] = {}
-        self.orders: list[Order] = []
+        self.orders: list[DeletionOrder] = []
         self.epoch = 0
         """The last leader epoch or broker epoch."""
         self.cleaner_memory_bytes = faults_rng.choice([120, 1_000_000])  # 120: five keys

@@ -24,7 +24,7 @@ from duolog_protocol.errors import DiskFullError, StorageError
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.steps import run_now
 from kbroker.config import BrokerConfig
-from kbroker.controller.metadata_image import Order
+from kbroker.controller.metadata_image import DeletionOrder
 from kbroker.server.apis.partition_logs import PartitionLogs
 from kbroker.server.control.every_broker.broker_settings import BrokerSettings
 from kbroker.storage.log import Log
@@ -129,7 +129,7 @@ class BrokerWorld(BrokerLives):
 
     async def _delete(self, name: str, topic: Topic) -> None:
         del self.topics[name]
-        self.orders.append(Order(topic.topic_id))
+        self.orders.append(DeletionOrder(topic.topic_id))
         for number in range(topic.partitions_count):
             del self.ledgers[TopicPartition(name, number)]
 

@@ -36,7 +36,7 @@ async def backup_of_last_leader(scene: Scene) -> None:
 
 @scenario
 async def copy_of_running_leader(scene: Scene) -> None:
-    """All brokers are killed, and the first to return has a copy with the last mark."""
+    """All brokers are killed, and the first to return has a copy with the last generation."""
     await scene.begin(2, 3, 1, min_isr=2)
     await scene.world.sleep(1)
     scene.disks.back_up(scene.brokers[2])

@@ -12,7 +12,7 @@ from kbroker.partitions.replica_health import Health
 from kbroker.server import running_broker
 from kbroker.server.control.active_controller import znode_writer
 from kbroker.server.control.active_controller.znode_writer import ZnodeWriter
-from kbroker.server.control.every_broker.directory_generations import DirectoryMarks
+from kbroker.server.control.every_broker.directory_generations import GenerationTracker
 from kbroker.server.control.every_broker.isr_writer import IsrWriter
 from kbroker.server.control.topic_changes import TopicChanges
 from kbroker.server.logs.log_manager import LogManager
@@ -226,7 +226,7 @@ _mutant(
     "changes_between_watches_lost",
     "A broker does not read the topics again after it had no watch.",
     scenarios.leader_loses_zkserver,
-    Edit(TopicChanges, "watch", "self.mark_all()", "pass"),
+    Edit(TopicChanges, "watch", "self.invalidate_all()", "pass"),
 )
 _mutant(
     "serves_without_session",
@@ -301,9 +301,9 @@ _mutant(
 
 _mutant(
     "older_directory_is_trusted",
-    "A broker does not notice that zkserver has a higher mark than its directory.",
+    "A broker does not notice that zkserver has a higher generation than its directory.",
     disk_scenarios.backup_of_last_leader,
-    Edit(DirectoryMarks, "compare", "stored > run.mark", "False"),
+    Edit(GenerationTracker, "compare", "stored > run.generation", "False"),
 )
 _mutant(
     "killed_replica_leads_alone",
@@ -337,7 +337,7 @@ _mutant(
 )
 _mutant(
     "damaged_leader_stays",
-    "A damaged leader does not give way to a sound replica.",
+    "A damaged leader does not give way to a healthy replica.",
     disk_scenarios.leader_has_flipped_bit,
     Edit(Health, "_on_seen", "and seen.has_other_in_sync", "and False"),
 )

@@ -4,7 +4,7 @@ import pytest
 
 from duolog import NewTopic, TopicPartition
 from duolog_cluster.operations.set_aside import list_copies, read_copy
-from kbroker.controller import orders
+from kbroker.controller import deletion_orders
 
 from .clients import CONNECTION
 from .disaster_world import TOPIC
@@ -53,7 +53,7 @@ def test_a_broker_that_was_away_finds_its_order_and_confirms_it(order):
 
 
 def test_the_oldest_orders_of_a_broker_that_stays_away_are_discarded(monkeypatch):
-    monkeypatch.setattr(orders, "MAX_ORDERS", 3)
+    monkeypatch.setattr(deletion_orders, "MAX_ORDERS", 3)
     story = Story()
 
     async def history():

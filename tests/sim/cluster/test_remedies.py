@@ -147,9 +147,9 @@ def test_a_follower_with_records_that_two_restored_brokers_lack(keeps_them):
             story.disks.back_up(member)
         await story.write(3)
         await story.world.sleep(0.6)
-        for each in (1, 2):  # the copies have the last marks
-            marks = story.brokers[each].machine.disk.contents()["/data/last-run"]
-            story.disks._copies[story.brokers[each]].files["/data/last-run"] = marks
+        for each in (1, 2):  # the copies have the last generations
+            last_run = story.brokers[each].machine.disk.contents()["/data/last-run"]
+            story.disks._copies[story.brokers[each]].files["/data/last-run"] = last_run
         for member in story.cluster.brokers:
             story.kill(member)
         for each in (1, 2):

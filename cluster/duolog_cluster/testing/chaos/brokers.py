@@ -12,8 +12,8 @@ from duolog_protocol.error_codes import KafkaErrorCode
 
 from ..faults.exchange import Exchange, Partition
 from ..observation.findings import Findings
-from .stage import Stage, now_s
-from .target import Target
+from .context import ChaosContext, now_s
+from .target import ChaosTarget
 
 SLOW_SECONDS: Final = 2.0
 _SLOW_FETCH_SECONDS: Final = 3.5
@@ -28,8 +28,8 @@ _OF_TRANSACTIONS: Final = (txn.ADD_PARTITIONS_TO_TXN.key, txn.END_TXN.key)
 class BrokerChaos:
     """Selects the fault of a request, and injects it if it is one of this module."""
 
-    def __init__(self, stage: Stage, cluster: Target, findings: Findings) -> None:
-        self._stage = stage
+    def __init__(self, context: ChaosContext, cluster: ChaosTarget, findings: Findings) -> None:
+        self._context = context
         self._cluster = cluster
         self._findings = findings
         self._is_back: Callable[[], bool] = lambda: True
@@ -38,8 +38,8 @@ class BrokerChaos:
         """Close the connection during an outage. The records of a `topic` can begin one."""
         if topic and self._is_back():
             subject = f"{topic} ({exchange.seen.api})"
-            if self._stage.inject(exchange, "outage", subject, {"outage"}):
-                self._is_back = self._stage.after(_OUTAGE_SECONDS)
+            if self._context.inject(exchange, "outage", subject, {"outage"}):
+                self._is_back = self._context.after(_OUTAGE_SECONDS)
         if self._is_back():
             return False
         self._findings.excuse_members()
@@ -78,16 +78,16 @@ class BrokerChaos:
             possible |= {"lost-response"} if exchange.has_response else set()
             possible |= set() if is_fetch else {"lost-connection"}
         brokers = self._cluster.brokers
-        if all(each.is_serving for each in brokers) and not self._stage.is_acting:
+        if all(each.is_serving for each in brokers) and not self._context.is_acting:
             if len(brokers) > 1:  # a restart of the only broker would be an outage
                 possible.add("restart")
             if partition is not None and (not is_fetch or is_replicated(exchange, partition)):
                 possible.add("leader-move")
         if keeps_coordinator:
             possible &= {*others, "slow"}
-        kind = self._stage.inject(exchange, moment, subject, possible)
+        kind = self._context.inject(exchange, moment, subject, possible)
         if kind == "slow":
-            exchange.may_answer = self._stage.after(
+            exchange.may_answer = self._context.after(
                 _SLOW_FETCH_SECONDS if is_fetch else SLOW_SECONDS
             )
         elif kind == "leader-move":
@@ -110,7 +110,7 @@ class BrokerChaos:
             await self._cluster.move_leader(*partition, timeout=_ACTION_SECONDS)
             self._findings.excuse_members()
 
-        return self._stage.act(move)
+        return self._context.act(move)
 
     def _move(self, exchange: Exchange, partition: Partition) -> None:
         if exchange.key not in (PRODUCE.key, FETCH.key):
@@ -134,7 +134,7 @@ class BrokerChaos:
                 for topic in cluster.images()[0].topics:
                     await cluster.wait_isr(topic, timeout=_ACTION_SECONDS)
 
-        self._stage.act(restart)
+        self._context.act(restart)
 
 
 def is_replicated(exchange: Exchange, partition: Partition) -> bool:

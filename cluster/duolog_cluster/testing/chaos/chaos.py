@@ -26,17 +26,17 @@ from duolog_runtime.logs import RecordingLogger
 from ..faults.exchange import Exchange
 from ..faults.zk_interceptor import ZkExchange
 from ..observation.findings import Findings
-from ..observation.members import Members
+from ..observation.members import ObservedConsumers
 from ..servers.workers import Workers
 from .brokers import BrokerChaos
 from .consumers import ConsumerChaos
+from .context import ChaosContext
 from .crashes import Crashes
 from .effects import EffectWatcher
 from .plan import Injected, Plan
 from .producers import ProducerChaos
-from .stage import Stage
 from .starts import StartChaos
-from .target import Target
+from .target import ChaosTarget
 from .verdicts import Effects
 from .zookeeper import ZkChaos
 
@@ -50,16 +50,16 @@ class Chaos:
     """The hooks run on the threads of the servers."""
 
     def __init__(
-        self, cluster: Target, findings: Findings, members: Members, workers: Workers
+        self, cluster: ChaosTarget, findings: Findings, members: ObservedConsumers, workers: Workers
     ) -> None:
         logs = [each.log for each in (*cluster.brokers, *cluster.zk_servers)]
-        self._stage = stage = Stage(logs[0] if logs else RecordingLogger())
-        crashes = Crashes(stage, cluster, workers, members)
-        self._brokers = BrokerChaos(stage, cluster, findings)
-        self._producers = ProducerChaos(stage, cluster, self._brokers, crashes, findings)
-        self._consumers = ConsumerChaos(stage, self._brokers, crashes, members, findings)
-        self._zk = ZkChaos(stage, cluster, crashes)
-        self._starts = StartChaos(stage, members)
+        self._context = context = ChaosContext(logs[0] if logs else RecordingLogger())
+        crashes = Crashes(context, cluster, workers, members)
+        self._brokers = BrokerChaos(context, cluster, findings)
+        self._producers = ProducerChaos(context, cluster, self._brokers, crashes, findings)
+        self._consumers = ConsumerChaos(context, self._brokers, crashes, members, findings)
+        self._zk = ZkChaos(context, cluster, crashes)
+        self._starts = StartChaos(context, members)
         self._members, self._findings = members, findings
         self._watcher: EffectWatcher | None = None
 
@@ -78,12 +78,12 @@ class Chaos:
         `only` has names from `chaos_log`, and replaces the faults of the seed. `on_fault` is called
         on a thread of the servers. Raises ConfigError.
         """
-        stage, plan = self._stage, None
+        context, plan = self._context, None
         if seed is not None:
             now_ms = RealClock().now_ms
             plan = Plan(seed, now_ms, kinds=kinds, budget=budget, only=only, on_fault=on_fault)
             self._watcher = EffectWatcher(plan, self._members, self._findings.counts)
-        stage.plan, stage.is_paused, stage.term = plan, False, stage.term + 1
+        context.plan, context.is_paused, context.term = plan, False, context.term + 1
 
     async def pause_chaos(self) -> None:
         """End the faults in progress, and inject none until `resume_chaos`. Idempotent."""
@@ -92,8 +92,8 @@ class Chaos:
 
     def suspend(self) -> None:
         """Like `pause_chaos`, without waiting for restarts and moves."""
-        self._stage.is_paused = True
-        self._stage.term += 1
+        self._context.is_paused = True
+        self._context.term += 1
 
     def effects(self) -> Effects:
         """Return what has become of the records since the last seed was set."""
@@ -101,15 +101,15 @@ class Chaos:
 
     def resume_chaos(self) -> None:
         """Continue with the seed and the counts from before `pause_chaos`. Idempotent."""
-        self._stage.is_paused = False
+        self._context.is_paused = False
 
     def chaos_seed(self) -> int | None:
         """Return the present seed; None without chaos."""
-        return None if (plan := self._stage.plan) is None else plan.seed
+        return None if (plan := self._context.plan) is None else plan.seed
 
     def chaos_log(self) -> list[Injected]:
         """Return the faults that chaos has injected with the present seed."""
-        return [] if (plan := self._stage.plan) is None else list(plan.injected)
+        return [] if (plan := self._context.plan) is None else list(plan.injected)
 
     def chaos_faults(self) -> list[str]:
         """Return the texts of `chaos_log`."""
@@ -117,15 +117,15 @@ class Chaos:
 
     def start(self) -> None:
         """Take the running event loop for the actions on the cluster."""
-        self._stage.loop = asyncio.get_running_loop()
+        self._context.loop = asyncio.get_running_loop()
 
     async def settle(self) -> None:
         """Wait for the restarts and moves in progress, unless the caller is one of them."""
-        await self._stage.settle()
+        await self._context.settle()
 
     def on_request(self, exchange: Exchange) -> None:
         """Inject the fault of a request to a broker, if it has one."""
-        if self._stage.active_plan is None or self._watcher is None:
+        if self._context.active_plan is None or self._watcher is None:
             return
         if not self._brokers.is_away(exchange):
             self._inject(exchange)
@@ -160,12 +160,12 @@ class Chaos:
 
     def on_input(self, exchange: Exchange) -> None:
         """Add records and markers around those of `Cluster.produce`."""
-        if self._stage.active_plan is not None:
+        if self._context.active_plan is not None:
             self._producers.add_data(exchange)
 
     def on_zk_request(self, exchange: ZkExchange) -> None:
         """Inject the fault of a request to a zkserver, if it has one."""
-        if self._stage.active_plan is not None and self._watcher is not None:
+        if self._context.active_plan is not None and self._watcher is not None:
             self._watcher.requests_count += 1
             self._zk.on_request(exchange)
 

@@ -28,12 +28,12 @@ from kbroker.groups.group import Group
 from ..faults.exchange import Connection, Exchange, Partition
 from ..faults.group_faults import evict, members_of, rebalance
 from ..observation.findings import Findings
-from ..observation.members import GroupMember, Members, partitions_of
+from ..observation.members import GroupMember, ObservedConsumers, partitions_of
 from .brokers import BrokerChaos
+from .context import ChaosContext, now_s
 from .crashes import Crashes
 from .halves import Ranges, first_half, without_records
 from .second_member import SecondMember, can_join
-from .stage import Stage, now_s
 
 _MAX_HOLD_SECONDS: Final = 5.5
 _LATE_SECONDS: Final = 0.3
@@ -87,13 +87,13 @@ class ConsumerChaos:
 
     def __init__(
         self,
-        stage: Stage,
+        context: ChaosContext,
         brokers: BrokerChaos,
         crashes: Crashes,
-        members: Members,
+        members: ObservedConsumers,
         findings: Findings,
     ) -> None:
-        self._stage = stage
+        self._context = context
         self._brokers = brokers
         self._crashes = crashes
         self._members = members
@@ -130,7 +130,7 @@ class ConsumerChaos:
         is_interrupted = current is not None and current.member is member
         if connection in self._splits or is_interrupted or is_revoked:
             exchange.response = without_records(exchange.response)
-            exchange.may_answer = self._stage.after(_EMPTY_SECONDS)
+            exchange.may_answer = self._context.after(_EMPTY_SECONDS)
         elif member is None or not member.is_current:
             self._inject(exchange, min(ranges)[0], ranges, None)
         elif current is None and not self._on_lent(exchange, member, ranges):
@@ -159,21 +159,21 @@ class ConsumerChaos:
         if kind in own or kind == "leader-move":
             exchange.response = first_half(exchange.response, ranges)
         if kind == "split":
-            self._splits[exchange.connection] = self._stage.after(_SPLIT_SECONDS)
+            self._splits[exchange.connection] = self._context.after(_SPLIT_SECONDS)
         elif member is not None and kind is not None and kind in own:
             found = self._interrupt(kind, member, rotated if kind == "handover" else None)
             if kind == "handover":
                 before = self._members.assignments(member.group_id)
-                self._loans[member.group_id] = _Loan(member, before, self._stage.term)
+                self._loans[member.group_id] = _Loan(member, before, self._context.term)
             wait_s = member.heard_s + member.interval_s + _LATE_SECONDS - now_s()
-            is_overdue = self._stage.after(min(wait_s, _MAX_HOLD_SECONDS))
+            is_overdue = self._context.after(min(wait_s, _MAX_HOLD_SECONDS))
             exchange.may_answer = lambda: found.has_heartbeat or found.is_over or is_overdue()
             exchange.on_sent.append(partial(_on_delivered, found))
 
     def _interrupt(
         self, kind: str, member: GroupMember, assignments: Assignments | None = None
     ) -> _Interruption:
-        found = _Interruption(kind, member, self._stage.after(_NOTICE_SECONDS))
+        found = _Interruption(kind, member, self._context.after(_NOTICE_SECONDS))
         if member.is_cooperative and kind in ("rebalance", "handover"):
             found.rewrites.append({})  # otherwise, the members would keep their partitions
         if assignments:
@@ -186,7 +186,7 @@ class ConsumerChaos:
         loan = self._loans.get(member.group_id)
         if loan is None:
             return False
-        if loan.term != self._stage.term or member.member_id not in loan.before:
+        if loan.term != self._context.term or member.member_id not in loan.before:
             del self._loans[member.group_id]
             return False
         new = {
@@ -220,15 +220,15 @@ class ConsumerChaos:
         if key == SYNC_GROUP.key:
             if found.has_begun and found.rewrites and message.assignments:
                 if not found.rewrites[0]:
-                    self._revocations[message.group_id] = self._stage.after(_SPLIT_SECONDS)
+                    self._revocations[message.group_id] = self._context.after(_SPLIT_SECONDS)
                 exchange.check.request = _rewritten(message, found.rewrites.pop(0))
         elif message.member_id == found.member.member_id and not found.has_begun:
             if found.kind.startswith("crash"):
                 return
-            plan = self._stage.plan
+            plan = self._context.plan
             work_s = _WORK_SECONDS[plan is not None and plan.seed % 5 == 0]
             found.has_heartbeat = True
-            is_late = self._stage.after(1)
+            is_late = self._context.after(1)
             exchange.may_start = lambda: (
                 is_late()
                 or (found.delivered_s is not None and now_s() >= found.delivered_s + work_s)
@@ -245,7 +245,7 @@ class ConsumerChaos:
             evict(*located, [found.member.member_id])
         elif found.kind == "second-member":
             group_id = found.member.group_id
-            visit = SecondMember(self._stage, located[0], found.member).start()
+            visit = SecondMember(self._context, located[0], found.member).start()
             self._visits[group_id] = visit
             visit.add_done_callback(lambda _: self._visits.pop(group_id, None))
         else:
@@ -264,7 +264,7 @@ class ConsumerChaos:
                 found.has_begun = True
                 self._crashes.crash_at(exchange, found.kind)
             return
-        if group_id in self._loans and self._loans[group_id].term == self._stage.term:
+        if group_id in self._loans and self._loans[group_id].term == self._context.term:
             return
         if message.generation_id < 0 and (
             kind := self._crashes.choose(exchange, "worker-commit", group_id)

@@ -10,11 +10,11 @@ from typing import Final
 from duolog_protocol.errors import Error
 
 from ..faults.exchange import Exchange
-from ..observation.members import Members
+from ..observation.members import ObservedConsumers
 from ..servers.workers import Workers
+from .context import ChaosContext
 from .kinds import KINDS
-from .stage import Stage
-from .target import Target
+from .target import ChaosTarget
 
 CRASHES: Final = frozenset(each for each in KINDS if each.startswith("crash-"))
 _NOTICE_SECONDS: Final = 0.1
@@ -26,8 +26,14 @@ _WORK_SECONDS: Final = 0.005
 class Crashes:
     """The brokers cannot tell processes apart, so a crash hits all workers."""
 
-    def __init__(self, stage: Stage, cluster: Target, workers: Workers, members: Members) -> None:
-        self._stage = stage
+    def __init__(
+        self,
+        context: ChaosContext,
+        cluster: ChaosTarget,
+        workers: Workers,
+        members: ObservedConsumers,
+    ) -> None:
+        self._context = context
         self._cluster = cluster
         self._workers = workers
         self._members = members
@@ -39,7 +45,9 @@ class Crashes:
 
     def choose(self, exchange: Exchange, moment: str, subject: str) -> str | None:
         """Count a request while a worker runs, and return the kind of its crash."""
-        return self._stage.inject(exchange, moment, subject, CRASHES) if self.is_possible else None
+        return (
+            self._context.inject(exchange, moment, subject, CRASHES) if self.is_possible else None
+        )
 
     def on_produce(self, exchange: Exchange, topic: str) -> bool:
         """Count a batch. Returns whether the workers are killed once the batch is stored."""
@@ -61,10 +69,10 @@ class Crashes:
 
     def crash_after(self, seconds: float, unless: Callable[[], bool] = lambda: False) -> None:
         """Kill the workers after a delay, unless chaos has ended or `unless` returns true."""
-        term = self._stage.term
+        term = self._context.term
 
         def crash() -> None:
-            if self._stage.term == term and not unless():
+            if self._context.term == term and not unless():
                 self.crash()
 
         asyncio.get_running_loop().call_later(seconds, crash)
@@ -72,7 +80,7 @@ class Crashes:
     def crash(self) -> None:
         """Kill the workers now."""
         if self._workers.kill():
-            self._stage.act(self._recover)
+            self._context.act(self._recover)
 
     async def _recover(self) -> None:
         """Skip the session timeouts of the dead members, and start the workers again."""

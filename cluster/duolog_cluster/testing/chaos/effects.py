@@ -6,7 +6,6 @@ The threads of all brokers use this module at once.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
 from copy import copy
 from functools import cached_property, partial
 from math import inf
@@ -20,7 +19,7 @@ from duolog_protocol.broker.transaction_messages import TXN_OFFSET_COMMIT
 
 from ..faults.exchange import Connection, Exchange, Partition
 from ..observation.batches import contents_of
-from ..observation.members import Members
+from ..observation.members import ObservedConsumers
 from .plan import Plan
 from .verdicts import Effects
 
@@ -29,7 +28,7 @@ _RETRY_SECONDS: Final = 3.0
 _KEPT_BATCHES: Final = 20
 
 
-class _Batch:
+class _ProducedBatch:
     """The records of a Produce request for one partition."""
 
     def __init__(self, exchange: Exchange, key: Partition, data: bytes, at_s: float) -> None:
@@ -61,18 +60,17 @@ class _Batch:
 class EffectWatcher:
     """Watches the requests of the program for one seed."""
 
-    def __init__(self, plan: Plan, members: Members, counts: Counter[str]) -> None:
+    def __init__(self, plan: Plan, members: ObservedConsumers, counts: Counter[str]) -> None:
         """`counts` is that of `Findings`."""
         self._plan = plan
-        self._now_s: Callable[[], float] = plan.seconds
         self._members = members
         self._counts, self._counts_before = counts, counts.copy()
         self._lock = Lock()
         self.requests_count = 0
         self._progress_s = 0.0
         self._unanswered: set[Exchange] = set()
-        self._unstored: list[_Batch] = []
-        self._stored: deque[_Batch] = deque(maxlen=_KEPT_BATCHES)
+        self._unstored: list[_ProducedBatch] = []
+        self._stored: deque[_ProducedBatch] = deque(maxlen=_KEPT_BATCHES)
         self._unread: dict[tuple[str, Partition], tuple[int, Connection]] = {}
         """By client id: the end of the records that a fetch has found, until it has them."""
         self._delivered: dict[tuple[str, Partition], int] = {}
@@ -95,11 +93,11 @@ class EffectWatcher:
             exchange.on_answer.append(self._on_committed)
 
     def _on_produce(self, exchange: Exchange) -> None:
-        now_s = self._progress_s = self._now_s()
+        now_s = self._progress_s = self._plan.seconds()
         is_refused = exchange.connection.link.closed or exchange.check.response is not None
         is_held = exchange.may_start is not None
         batches = [  # the broker releases the buffers of a request before it answers
-            _Batch(exchange, each[:2], bytes(each.records), now_s)
+            _ProducedBatch(exchange, each[:2], bytes(each.records), now_s)
             for each in exchange.message.partitions
             if isinstance(each.records, bytes | bytearray | memoryview)
         ]
@@ -116,13 +114,13 @@ class EffectWatcher:
         elif not is_refused:
             exchange.on_answer.append(hook)
 
-    def _remove(self, batch: _Batch) -> None:
+    def _remove(self, batch: _ProducedBatch) -> None:
         for each in self._unstored:
             if each.key[0] == batch.key[0]:
                 each.contents = each.contents - batch.contents
         self._unstored = [each for each in self._unstored if each.contents]
 
-    def _on_stored(self, batches: list[_Batch], exchange: Exchange) -> None:
+    def _on_stored(self, batches: list[_ProducedBatch], exchange: Exchange) -> None:
         parts = () if exchange.response is None else exchange.response.partitions
         failed = {each[:2] for each in parts if each.error_code}
         with self._lock:
@@ -155,7 +153,7 @@ class EffectWatcher:
         member = self._members.reading(exchange.connection)
         with self._lock:
             for key, offsets in exchange.fetched_ranges().items():
-                self._progress_s = self._now_s()
+                self._progress_s = self._plan.seconds()
                 reader = exchange.seen.client_id, key
                 if reader in self._unread and offsets.stop >= self._unread[reader][0]:
                     del self._unread[reader]
@@ -174,7 +172,7 @@ class EffectWatcher:
 
     def effects(self) -> Effects:
         """Return the present state."""
-        now_s = self._now_s()
+        now_s = self._plan.seconds()
         fault_s = max((each.seconds for each in self._plan.injected), default=-inf)
         with self._lock:
             seen = {

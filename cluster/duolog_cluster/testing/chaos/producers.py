@@ -23,9 +23,9 @@ from ..faults.exchange import Connection, Exchange, Partition
 from ..member import CHAOS_CLIENT_ID
 from ..observation.findings import Findings
 from .brokers import BrokerChaos, is_replicated
+from .context import ChaosContext, now_s
 from .crashes import Crashes
-from .stage import Stage, now_s
-from .target import Target
+from .target import ChaosTarget
 
 STALL_SECONDS: Final = 6.0
 _OVERTAKING_SECONDS: Final = 0.3
@@ -53,18 +53,18 @@ class ProducerChaos:
 
     def __init__(
         self,
-        stage: Stage,
-        cluster: Target,
+        context: ChaosContext,
+        cluster: ChaosTarget,
         brokers: BrokerChaos,
         crashes: Crashes,
         findings: Findings,
     ) -> None:
-        self._stage = stage
+        self._context = context
         self._cluster = cluster
         self._brokers = brokers
         self._crashes = crashes
         self._findings = findings
-        self._term = stage.term
+        self._term = context.term
         self._stalls: dict[str, Callable[[], bool]] = {}
         """By topic: whether its stall has ended."""
         self._overtaking: dict[Connection, tuple[list[bool], Callable[[], bool]]] = {}
@@ -72,8 +72,8 @@ class ProducerChaos:
         self._appends: set[asyncio.Future[Any]] = set()
 
     def _forget_earlier_terms(self) -> None:
-        if self._term != self._stage.term:
-            self._term = self._stage.term
+        if self._term != self._context.term:
+            self._term = self._context.term
             self._stalls, self._overtaking, self._markers_left = {}, {}, {}
 
     def on_produce(self, exchange: Exchange) -> None:
@@ -91,7 +91,7 @@ class ProducerChaos:
         if message.acks == 1 and is_replicated(exchange, partition):
             # Only the kind `unreplicated` loses records, so that a seed repeats the loss.
             state = exchange.broker.control.image.partition(*partition)
-            if state is not None and (self._stage.is_acting or state.isr == state.replicas):
+            if state is not None and (self._context.is_acting or state.isr == state.replicas):
                 exchange.check.request = message._replace(acks=-1)
         refusals, has_ended = self._overtaking.get(connection, ([], lambda: True))
         if now_s() < connection.refuses_until:
@@ -112,19 +112,19 @@ class ProducerChaos:
             own.add("reorder")
         kind = self._brokers.disturb(exchange, "produce", partition[0], partition, own)
         if kind == "stall":
-            has_ended = self._stalls[partition[0]] = self._stage.after(STALL_SECONDS)
+            has_ended = self._stalls[partition[0]] = self._context.after(STALL_SECONDS)
             self._stall(exchange, has_ended)
         elif kind == "reorder":
-            refusals, has_ended = list(_OVERTAKING), self._stage.after(_OVERTAKING_SECONDS)
+            refusals, has_ended = list(_OVERTAKING), self._context.after(_OVERTAKING_SECONDS)
             self._overtaking[exchange.connection] = refusals, has_ended
             exchange.fail(KafkaErrorCode.NOT_LEADER_OR_FOLLOWER)
             exchange.may_answer = lambda: not refusals or has_ended()
 
     def _stall(self, exchange: Exchange, has_ended: Callable[[], bool]) -> None:
-        term = self._stage.term
+        term = self._context.term
 
         def close() -> None:
-            if self._stage.term == term:
+            if self._context.term == term:
                 self._findings.excuse_members()
                 exchange.connection.is_cut = True
                 exchange.connection.link.close()
@@ -152,7 +152,7 @@ class ProducerChaos:
         return True
 
     def _is_chosen(self, exchange: Exchange, kind: str, subject: str) -> bool:
-        return self._stage.inject(exchange, kind, subject, {kind}) is not None
+        return self._context.inject(exchange, kind, subject, {kind}) is not None
 
     # ---- data ----------------------------------------------------------------------------------
 
@@ -166,10 +166,10 @@ class ProducerChaos:
         if topic.startswith("_"):  # the topics of registries and frameworks have their own rules
             return
         if exchange.message.transactional_id is not None:
-            if self._stage.inject(exchange, "transactional-batch", topic, {"aborted"}):
+            if self._context.inject(exchange, "transactional-batch", topic, {"aborted"}):
                 kinds.append("aborted")
         else:
-            if self._stage.inject(exchange, "batch", topic, {"gap"}):
+            if self._context.inject(exchange, "batch", topic, {"gap"}):
                 self._markers_left[topic] = _MAX_MARKERS
             known = exchange.broker.control.image.topics.get(topic)
             is_compacted = known is not None and "compact" in known.configs.get(
@@ -179,7 +179,7 @@ class ProducerChaos:
                 x for x in (*_COPIES, "aborted-input") if not (is_compacted and x == "null-key")
             ]
             kinds += [each for each in optional if self._is_chosen(exchange, each, topic)]
-            if is_compacted and self._stage.inject(
+            if is_compacted and self._context.inject(
                 exchange, "compacted-batch", topic, {"deleted-key"}
             ):
                 kinds.append("tombstone")
@@ -189,7 +189,7 @@ class ProducerChaos:
             with suppress(CorruptBatchError):
                 records = decode_records(bytes(part.records), topic=topic, partition=part.partition)
                 store = partial(self._store_copies, kinds, records[:_MAX_COPIES])
-                exchange.may_start = self._stage.act(store).done
+                exchange.may_start = self._context.act(store).done
 
     def _add_markers(self, exchange: Exchange) -> None:
         stored = [
@@ -247,7 +247,7 @@ class ProducerChaos:
         if not (is_open() and self._is_chosen(exchange, "transaction-timeout", name)):
             return False
         coordinator.age(name, coordinator.transactions[name].timeout_ms)
-        is_late = self._stage.after(_COPY_SECONDS)
+        is_late = self._context.after(_COPY_SECONDS)
         exchange.may_start = lambda: not is_open() or is_late()
         return True
 

@@ -28,7 +28,7 @@ from kbroker.groups.coordinator import PartitionCoordinator
 from ..faults.group_faults import evict
 from ..member import CHAOS_CLIENT_ID
 from ..observation.members import GroupMember, partitions_of
-from .stage import Stage
+from .context import ChaosContext
 
 _CLIENT: Final = ClientIdentity(f"0-{CHAOS_CLIENT_ID}", "/127.0.0.1")
 """Assignors sort members by their ids, so this one also gets a single partition."""
@@ -49,12 +49,14 @@ def can_join(member: GroupMember) -> bool:
 class SecondMember:
     """Lives for one visit to a group."""
 
-    def __init__(self, stage: Stage, coordinator: PartitionCoordinator, like: GroupMember) -> None:
-        self._stage = stage
+    def __init__(
+        self, context: ChaosContext, coordinator: PartitionCoordinator, like: GroupMember
+    ) -> None:
+        self._context = context
         self._coordinator = coordinator
         self._like = like
         self._member_id = ""
-        self._is_over = stage.after(_MAX_SECONDS)
+        self._is_over = context.after(_MAX_SECONDS)
 
     def start(self) -> asyncio.Task[None]:
         """Begin the rebalance at once, and return the task that continues until the leave."""
@@ -103,7 +105,7 @@ class SecondMember:
             return synced is not None and synced.error_code == _REBALANCING
         # Cooperative members give partitions up in one generation, and pass them on in the next.
         is_waiting = self._like.is_cooperative and not partitions_of(bytes(synced.assignment))
-        has_held = self._stage.after(_HOLD_SECONDS * (2 if is_waiting else 1))
+        has_held = self._context.after(_HOLD_SECONDS * (2 if is_waiting else 1))
         while not (has_held() or self._is_over()):
             if code := self._coordinator.heartbeat(HeartbeatRequest(*key)):
                 return code == _REBALANCING

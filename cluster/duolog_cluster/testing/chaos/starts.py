@@ -13,9 +13,9 @@ from duolog_protocol.broker.broker_messages import LATEST_TIMESTAMP, MetadataRes
 from duolog_protocol.error_codes import KafkaErrorCode
 
 from ..faults.exchange import Exchange
-from ..observation.members import Members
+from ..observation.members import ObservedConsumers
 from .brokers import SLOW_SECONDS
-from .stage import Stage
+from .context import ChaosContext
 
 _UNKNOWN_SECONDS: Final = 0.3
 """Time for which the brokers do not know a new topic."""
@@ -29,8 +29,8 @@ _END_SECONDS: Final = 4.0
 class StartChaos:
     """The hooks run on the threads of the brokers."""
 
-    def __init__(self, stage: Stage, members: Members) -> None:
-        self._stage = stage
+    def __init__(self, context: ChaosContext, members: ObservedConsumers) -> None:
+        self._context = context
         self._members = members
         self._unknown: dict[tuple[str, str], Callable[[], bool]] = {}
         """By client id and topic: whether the brokers have learned of the topic."""
@@ -45,17 +45,17 @@ class StartChaos:
                 hidden.add(key[1])
         if hidden:
             exchange.check.edits.append(partial(_without, hidden, exchange.message.topics is None))
-        elif self._stage.inject(exchange, "metadata", "the cluster", {"slow"}):
-            exchange.may_answer = self._stage.after(SLOW_SECONDS)
+        elif self._context.inject(exchange, "metadata", "the cluster", {"slow"}):
+            exchange.may_answer = self._context.after(SLOW_SECONDS)
 
     def on_topics_created(self, exchange: Exchange) -> None:
         """Let the brokers be late to learn of a topic."""
         for each in () if exchange.message.validate_only else exchange.response.topics:
-            if not each.error_code and self._stage.inject(
+            if not each.error_code and self._context.inject(
                 exchange, "new-topic", each.name, {"unknown-topic"}
             ):
                 key = exchange.seen.client_id, each.name
-                self._unknown[key] = self._stage.after(_UNKNOWN_SECONDS)
+                self._unknown[key] = self._context.after(_UNKNOWN_SECONDS)
 
     def on_join(self, exchange: Exchange) -> None:
         """Give kafka-python the time to load its metadata before its first assignment.
@@ -63,7 +63,7 @@ class StartChaos:
         This is no fault. Otherwise version 3.0 can assign nothing, and never recover from that.
         """
         if exchange.connection.software == "kafka-python" and not exchange.message.member_id:
-            exchange.may_start = self._stage.after(_METADATA_SECONDS)
+            exchange.may_start = self._context.after(_METADATA_SECONDS)
 
     def on_list_offsets(self, exchange: Exchange) -> None:
         """Look offsets up late. A lookup of the end waits for the next record, which it skips."""
@@ -71,27 +71,27 @@ class StartChaos:
             return
         is_of_end = any(each.timestamp_ms == LATEST_TIMESTAMP for each in parts)
         moment, topic = "end-offset" if is_of_end else "offsets", min(x.topic for x in parts)
-        if not self._stage.inject(exchange, moment, topic, {"slow"}):
+        if not self._context.inject(exchange, moment, topic, {"slow"}):
             return
         if not is_of_end:
-            exchange.may_answer = self._stage.after(SLOW_SECONDS)
+            exchange.may_answer = self._context.after(SLOW_SECONDS)
             return
         logs = exchange.broker.broker.logs.logs
         ends = [
             (log, log.log_end_offset) for each in parts if (log := logs.get(each[:2])) is not None
         ]
-        is_late = self._stage.after(_END_SECONDS)
+        is_late = self._context.after(_END_SECONDS)
         is_replicated: Callable[[], bool] | None = None
 
         def may_start() -> bool:
             nonlocal is_replicated
             if is_replicated is None and any(log.log_end_offset > end for log, end in ends):
-                is_replicated = self._stage.after(_REPLICATION_SECONDS)
+                is_replicated = self._context.after(_REPLICATION_SECONDS)
             return is_late() or (is_replicated is not None and is_replicated())
 
         exchange.may_start = may_start
         # Further faults would delay that record, or repeat it.
-        self._stage.spares_requests = lambda: not (exchange.is_started or is_late())
+        self._context.spares_requests = lambda: not (exchange.is_started or is_late())
 
     def on_offset_fetch(self, exchange: Exchange) -> None:
         """Delay or refuse the request for the committed positions of a group."""
@@ -99,9 +99,9 @@ class StartChaos:
             # Members retry at another coordinator; some admin clients do not.
             has_members = bool(self._members.assignments(group.group_id))
             possible = {"slow", "leader-move"} if has_members else {"slow"}
-            kind = self._stage.inject(exchange, "positions", group.group_id, possible)
+            kind = self._context.inject(exchange, "positions", group.group_id, possible)
             if kind == "slow":
-                exchange.may_answer = self._stage.after(SLOW_SECONDS)
+                exchange.may_answer = self._context.after(SLOW_SECONDS)
             elif kind is not None:
                 exchange.fail(KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS)
 

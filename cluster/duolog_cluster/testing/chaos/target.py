@@ -11,7 +11,7 @@ from ..faults.zk_interceptor import ZkCaller
 from ..member import Member
 
 
-class Target(Protocol):
+class ChaosTarget(Protocol):
     """`Cluster` describes the methods."""
 
     brokers: list[Member]

@@ -22,7 +22,7 @@ ACCEPTED: Final = "accepted"
 UNKNOWN: Final = "not known"
 
 
-class Verdict(NamedTuple):
+class ChaosVerdict(NamedTuple):
     """The result for one failure."""
 
     blame: str
@@ -117,24 +117,26 @@ _LOSSES: Final = {
     "abandoned": "the producer gave up records, and they were never stored",
     "reordered": "a retried batch was stored behind later records; enable idempotence",
 }
-_DELAY: Final = Verdict(TEST, "it does not wait long enough for a delay; wait up to 30 s")
-_LATEST: Final = Verdict(
+_DELAY: Final = ChaosVerdict(TEST, "it does not wait long enough for a delay; wait up to 30 s")
+_LATEST: Final = ChaosVerdict(
     TEST, "it sends before a consumer that starts at the end has its position; wait for that"
 )
-_REPORTED: Final = Verdict(
+_REPORTED: Final = ChaosVerdict(
     TEST, "the program passes a fault of ZooKeeper on to its caller; retry there"
 )
 """Unlike Kafka's clients, ZooKeeper's leave a lost connection to their caller."""
-_EXPIRED: Final = Verdict(
+_EXPIRED: Final = ChaosVerdict(
     TEST,
     f"it checks within {_NEW_SESSION_SECONDS} s of an expired session;"
     " if the program should recover, wait 3 s or use znode()",
 )
-_COMMITTED: Final = Verdict(PROGRAM, "a group committed records that are missing from the result")
+_COMMITTED: Final = ChaosVerdict(
+    PROGRAM, "a group committed records that are missing from the result"
+)
 _REPEATED: Final = "; if that is a bug, use chaos_strict"
 
 
-def judge(failure: Failure, faults: Sequence[Injected], effects: Effects) -> Verdict:
+def judge(failure: Failure, faults: Sequence[Injected], effects: Effects) -> ChaosVerdict:
     """Return the verdict on a failure that needs these faults."""
     kinds = {each.kind for each in faults}
     moments = {each.name.partition("@")[2].partition(".")[0] for each in faults}
@@ -149,27 +151,31 @@ def judge(failure: Failure, faults: Sequence[Injected], effects: Effects) -> Ver
     if found is not None:
         return found
     if failure.form == "hang" and failure.is_in_program and kinds == {"gap"}:
-        return Verdict(PROGRAM, f"it waits at {failure.place} for an offset that has no record")
+        return ChaosVerdict(
+            PROGRAM, f"it waits at {failure.place} for an offset that has no record"
+        )
     if failure.form == "hang":
-        return Verdict(UNKNOWN, f"the test hangs at {failure.place}")
+        return ChaosVerdict(UNKNOWN, f"the test hangs at {failure.place}")
     if "reader_left" in effects.seen and failure.form == "assertion":
-        return Verdict(PROGRAM, "a consumer stopped reading while its records were delayed")
+        return ChaosVerdict(PROGRAM, "a consumer stopped reading while its records were delayed")
     if effects.idle_s > 2 * _IDLE_SECONDS:
-        return Verdict(PROGRAM, "the result never arrived, although the cluster had long recovered")
-    return Verdict(UNKNOWN, "no delay, repeated record or other offset explains the failure")
+        return ChaosVerdict(
+            PROGRAM, "the result never arrived, although the cluster had long recovered"
+        )
+    return ChaosVerdict(UNKNOWN, "no delay, repeated record or other offset explains the failure")
 
 
-def _of_client(failure: Failure) -> Verdict | None:
+def _of_client(failure: Failure) -> ChaosVerdict | None:
     is_stuck = failure.form in ("hang", "timeout")
     if failure.client == "aiokafka" and is_stuck and {"stop", "close"} <= {*failure.client_calls}:
-        return Verdict(CLIENT, "aiokafka's stop() never ends if its last commit fails")
+        return ChaosVerdict(CLIENT, "aiokafka's stop() never ends if its last commit fails")
     if failure.client_calls and failure.error in _INTERNAL_ERRORS:
         call = failure.client_calls[0]
-        return Verdict(CLIENT, f"{failure.client}'s {call}() raises {failure.error}")
+        return ChaosVerdict(CLIENT, f"{failure.client}'s {call}() raises {failure.error}")
     return None
 
 
-def _of_exception(failure: Failure, moments: set[str]) -> Verdict | None:
+def _of_exception(failure: Failure, moments: set[str]) -> ChaosVerdict | None:
     if failure.form != "exception":
         return None
     is_passed_on = failure.is_in_program and failure.error.startswith(_CONNECTION_ERRORS)
@@ -177,27 +183,31 @@ def _of_exception(failure: Failure, moments: set[str]) -> Verdict | None:
     if (failure.is_programs_error or is_passed_on) and is_caller and _are_of_zookeeper(moments):
         return _REPORTED
     if failure.is_in_program:
-        return Verdict(PROGRAM, f"{failure.error} at {failure.place}")
+        return ChaosVerdict(PROGRAM, f"{failure.error} at {failure.place}")
     if failure.client:
-        return Verdict(TEST, f"its own client ({failure.client}) gets an error, and does not retry")
+        return ChaosVerdict(
+            TEST, f"its own client ({failure.client}) gets an error, and does not retry"
+        )
     return None
 
 
-def _of_loss(failure: Failure, kinds: set[str], effects: Effects) -> Verdict | None:
+def _of_loss(failure: Failure, kinds: set[str], effects: Effects) -> ChaosVerdict | None:
     if "worker_ended" in effects.seen:
-        return Verdict(PROGRAM, "a worker has ended with an error")
+        return ChaosVerdict(PROGRAM, "a worker has ended with an error")
     for word, cause in _LOSSES.items():
         if word in effects.seen:
             if "produces" in failure.test_does:
-                return Verdict(TEST, "its own producer loses or reorders records under faults")
+                return ChaosVerdict(TEST, "its own producer loses or reorders records under faults")
             if failure.form != "timeout":  # otherwise, the test may have cancelled the producer
-                return Verdict(PROGRAM, cause)
+                return ChaosVerdict(PROGRAM, cause)
     if "skipped" in effects.seen and kinds & _OF_GROUPS:
         if "consumes" in failure.test_does:
             return _LATEST
-        return Verdict(PROGRAM, "a group skipped records after a rebalance")
+        return ChaosVerdict(PROGRAM, "a group skipped records after a rebalance")
     if optional := sorted(each for each in kinds if not KINDS[each].is_default):
-        return Verdict(PROGRAM, f"it does not survive the kind {optional[0]}, which is switched on")
+        return ChaosVerdict(
+            PROGRAM, f"it does not survive the kind {optional[0]}, which is switched on"
+        )
     return None
 
 
@@ -207,7 +217,7 @@ def _are_of_zookeeper(moments: set[str]) -> bool:
 
 def _of_session(
     failure: Failure, kinds: set[str], moments: set[str], effects: Effects
-) -> Verdict | None:
+) -> ChaosVerdict | None:
     """Explain the failure of a test that makes each call to ZooKeeper itself.
 
     A program that runs in the background must notice a lost session by itself.
@@ -221,33 +231,37 @@ def _of_session(
     return _REPORTED if "expects errors" in failure.test_does and kinds != {"slow"} else None
 
 
-def _of_data(failure: Failure, kinds: set[str], effects: Effects) -> Verdict | None:
+def _of_data(failure: Failure, kinds: set[str], effects: Effects) -> ChaosVerdict | None:
     """Explain a failure by records that differ from those that the test expects."""
     if "aborted" in kinds and "consumes" not in failure.test_does:
-        return Verdict(PROGRAM, "it reads aborted records; use the isolation level read_committed")
+        return ChaosVerdict(
+            PROGRAM, "it reads aborted records; use the isolation level read_committed"
+        )
     is_own_wait = failure.form == "hang" and not failure.is_in_program and bool(failure.client)
     is_prompt = failure.form != "hang" and effects.idle_s < _IDLE_SECONDS
     if "duplicates" in effects.seen and (is_prompt or kinds == {"lost-response"}):
-        return Verdict(TEST, f"a producer without idempotence stored records twice{_REPEATED}")
+        return ChaosVerdict(TEST, f"a producer without idempotence stored records twice{_REPEATED}")
     if "delivered_twice" in effects.seen and kinds - _OF_DATA:
         if failure.lacks_records and not effects.seen & {"uncommitted", "reader_left", "waiting"}:
             return _COMMITTED
         if is_prompt:
-            return Verdict(TEST, f"a group got records twice after a rebalance{_REPEATED}")
+            return ChaosVerdict(TEST, f"a group got records twice after a rebalance{_REPEATED}")
     if not (is_prompt or is_own_wait) or kinds & _OF_GROUPS:
         return None
     if kinds & {"gap", "aborted"}:
-        return Verdict(TEST, "it takes offsets for consecutive; compare the records")
+        return ChaosVerdict(TEST, "it takes offsets for consecutive; compare the records")
     if "deleted-key" in kinds:
-        return Verdict(TEST, "it expects no tombstone in a compacted topic")
+        return ChaosVerdict(TEST, "it expects no tombstone in a compacted topic")
     if "unknown-topic" in kinds:
-        return Verdict(TEST, "it expects a new topic in the metadata at once; wait for the topic")
+        return ChaosVerdict(
+            TEST, "it expects a new topic in the metadata at once; wait for the topic"
+        )
     return None
 
 
 def _of_timing(
     failure: Failure, kinds: set[str], moments: set[str], effects: Effects
-) -> Verdict | None:
+) -> ChaosVerdict | None:
     """Explain a failure by a test that has ended before the program could recover."""
     has_limit = failure.form == "timeout" or "waits" in failure.test_does
     recovery_s = max(_RECOVERY_SECONDS.get(each, _USUAL_RECOVERY_SECONDS) for each in kinds)

@@ -23,10 +23,10 @@ from duolog_protocol.zk import zk_messages as zk
 
 from ..faults.zk_interceptor import ZkCaller, ZkExchange
 from ..member import POLL_SECONDS
+from .context import ChaosContext, now_s
 from .crashes import CRASHES, Crashes
 from .plan import Choice, Plan
-from .stage import Stage, now_s
-from .target import Target
+from .target import ChaosTarget
 
 _IDLE_SECONDS: Final = 0.05
 _BUSY_SECONDS: Final = 0.3
@@ -63,8 +63,8 @@ class _Outage:
 class ZkChaos:
     """The hook runs on the threads of the zkservers."""
 
-    def __init__(self, stage: Stage, cluster: Target, crashes: Crashes) -> None:
-        self._stage = stage
+    def __init__(self, context: ChaosContext, cluster: ChaosTarget, crashes: Crashes) -> None:
+        self._context = context
         self._cluster = cluster
         self._crashes = crashes
         self._outage: _Outage | None = None
@@ -74,7 +74,7 @@ class ZkChaos:
 
     def on_request(self, exchange: ZkExchange) -> None:
         """Inject the fault of a request, or of its session."""
-        plan, caller = self._stage.active_plan, exchange.caller
+        plan, caller = self._context.active_plan, exchange.caller
         if plan is None or exchange.key in (zk.PING.key, zk.SET_WATCHES.key):
             return
         if self._outage is None or self._outage.is_over:
@@ -125,7 +125,7 @@ class ZkChaos:
         path = exchange.seen.fields.get("path", "")
         plan.record(choice, f"{exchange.seen.api} of {path!r} from session {caller.session_id:#x}")
         if choice.kind == "slow":
-            exchange.may_start = self._stage.after(_SLOW_SECONDS)
+            exchange.may_start = self._context.after(_SLOW_SECONDS)
         elif choice.kind == "lost-response":
             exchange.is_dropped = True
         elif choice.kind in ("lost-connection", "lost-read"):
@@ -143,13 +143,13 @@ class ZkChaos:
                 possible.add("zk-leader")
             choice = plan.choose("session", session_id, possible)
         if choice is not None:
-            self._outage = _Outage(session_id, caller, self._stage.after(_MAX_SECONDS))
+            self._outage = _Outage(session_id, caller, self._context.after(_MAX_SECONDS))
             task = asyncio.create_task(self._run(plan, choice, self._outage))
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 
     async def _run(self, plan: Plan, choice: Choice, outage: _Outage) -> None:
-        caller, is_busy = outage.caller, self._stage.after(_BUSY_SECONDS)
+        caller, is_busy = outage.caller, self._context.after(_BUSY_SECONDS)
 
         async def until(condition: Callable[[], bool]) -> None:
             while not (condition() or outage.is_over):  # noqa: ASYNC110 - other threads end it
@@ -162,17 +162,17 @@ class ZkChaos:
             plan.record(choice, f"session {outage.session_id:#x} with {caller.describe_stake()}")
             if choice.kind == "zk-leader":
                 outage.holds_others = False
-                await until(self._stage.act(self._cluster.move_zk_leader).done)
+                await until(self._context.act(self._cluster.move_zk_leader).done)
             else:
                 outage.is_away = True
                 caller.close()
                 if choice.kind == "session-expiry":
-                    await until(self._stage.after(_AWAY_SECONDS))
+                    await until(self._context.after(_AWAY_SECONDS))
                     expire = self._cluster.expire_session
                     if not outage.is_over:
-                        await until(self._stage.act(lambda: expire(outage.session_id)).done)
+                        await until(self._context.act(lambda: expire(outage.session_id)).done)
                 outage.holds_others = False
-                await until(self._stage.after(_AWAY_SECONDS))
+                await until(self._context.after(_AWAY_SECONDS))
         outage.has_ended = True
 
 

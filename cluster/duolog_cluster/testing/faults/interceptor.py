@@ -29,7 +29,7 @@ KEPT_REQUESTS: Final = 50_000
 _OWN_CLIENTS: Final = (OWN_CLIENT_ID, CHAOS_CLIENT_ID, "duolog-registry")
 
 
-class Chaos(Protocol):
+class ChaosHooks(Protocol):
     """The hooks of chaos."""
 
     def on_request(self, exchange: Exchange) -> None:
@@ -47,7 +47,7 @@ class Observers(NamedTuple):
     """The latest requests, with the keys of their handlers."""
     watchers: Sequence[Callable[[Exchange], None]]
     """See each request before its faults."""
-    chaos: Chaos
+    chaos: ChaosHooks
 
 
 class Interceptor:

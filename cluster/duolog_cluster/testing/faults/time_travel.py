@@ -29,13 +29,16 @@ class AheadClock:
     """The clock of one broker. Its time of day can be ahead during a block."""
 
     def __init__(self, clock: Clock) -> None:
-        self.now_ms = clock.now_ms
-        self._wall_ms = clock.wall_ms
+        self._clock = clock
         self._ahead_ms = 0
+
+    def now_ms(self) -> int:
+        """See `Clock`."""
+        return self._clock.now_ms()
 
     def wall_ms(self) -> int:
         """See `Clock`."""
-        return self._wall_ms() + self._ahead_ms
+        return self._clock.wall_ms() + self._ahead_ms
 
     @contextmanager
     def ahead(self, by_ms: int) -> Iterator[None]:

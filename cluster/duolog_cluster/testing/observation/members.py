@@ -53,7 +53,7 @@ class GroupMember:
         self.interval_s = _USUAL_INTERVAL_S
 
 
-class Members:
+class ObservedConsumers:
     """Watches the requests of the program, also while chaos is off."""
 
     def __init__(self) -> None:

@@ -14,7 +14,7 @@ from duolog_protocol.batches.records import CorruptBatchError, iter_headers
 from duolog_protocol.broker.group_messages import OFFSET_FETCH
 
 from ..faults.exchange import Exchange, Partition
-from .members import Members
+from .members import ObservedConsumers
 from .remedies import Finding
 
 _KEPT_FETCHES: Final = 100
@@ -41,7 +41,7 @@ class OffsetFindings:
         self,
         lock: AbstractContextManager[Any],
         counts: Counter[str],
-        members: Members,
+        members: ObservedConsumers,
         end_of: Callable[[Partition], int],
     ) -> None:
         """`end_of` returns the end offset of a log, or -1 if no running broker has the log."""

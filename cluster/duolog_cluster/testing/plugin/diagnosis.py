@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from duolog_runtime.clocks import RealClock
 
 from ..chaos.kinds import chosen_kinds
-from ..chaos.verdicts import ACCEPTED, UNKNOWN, Verdict, judge
+from ..chaos.verdicts import ACCEPTED, UNKNOWN, ChaosVerdict, judge
 from .run import Run
 from .shrinking import describe_cause, shrink
 
@@ -28,7 +28,7 @@ Rerun = Callable[[Sequence[str], float, bool], Run]
 class Diagnosis(NamedTuple):
     """The result for a report."""
 
-    verdict: Verdict
+    verdict: ChaosVerdict
     details: str
 
 
@@ -40,8 +40,8 @@ class Investigation:
         self._first = self._smallest = first
         self._rerun = rerun
         self._seconds = seconds
-        self._now_ms = RealClock().now_ms
-        self._end_ms = self._now_ms() + 1000 * seconds
+        self._clock = RealClock()
+        self._end_ms = self._clock.now_ms() + 1000 * seconds
         self._timeout_s = first.timeout_s and _PATIENCE * first.timeout_s + _duration_s(first)
         self._ends_fixtures = False
         self._is_cut_short = False
@@ -60,19 +60,19 @@ class Investigation:
             self._run([])
             plain = self._run([])
         if plain.failed_reports:
-            return Diagnosis(Verdict(NOT_CHAOS, "the test also fails without faults"), "")
+            return Diagnosis(ChaosVerdict(NOT_CHAOS, "the test also fails without faults"), "")
         self._usual_ends = {(each.error, each.place) for each in plain.ends}
         if first.failure is not None and first.failure.form == "hang" and first.timeout_s:
             self._timeout_s = _HANG_SECONDS + 2 * _duration_s(plain)
             is_slow = _duration_s(plain) > first.timeout_s / 2
             if is_slow and not self._run(first.faults).failed_reports:
                 cause = "the test is slow, and passes with more time; raise --duolog-chaos-timeout"
-                return Diagnosis(Verdict(ACCEPTED, cause), "")
+                return Diagnosis(ChaosVerdict(ACCEPTED, cause), "")
         needed = shrink(first.faults, self._fails_with, self._has_time)
         # Among many runs, a flaky test fails with some fault.
-        if needed and self._now_ms() < self._end_ms and self._run([]).failed_reports:
+        if needed and self._clock.now_ms() < self._end_ms and self._run([]).failed_reports:
             return Diagnosis(
-                Verdict(NOT_CHAOS, "the test also fails in some runs without faults"), ""
+                ChaosVerdict(NOT_CHAOS, "the test also fails in some runs without faults"), ""
             )
         return Diagnosis(self._verdict(accepted), self._details(needed))
 
@@ -90,16 +90,16 @@ class Investigation:
         return True
 
     def _has_time(self) -> bool:
-        self._is_cut_short = self._now_ms() >= self._end_ms
+        self._is_cut_short = self._clock.now_ms() >= self._end_ms
         return not self._is_cut_short
 
-    def _verdict(self, accepted: Mapping[str, str]) -> Verdict:
+    def _verdict(self, accepted: Mapping[str, str]) -> ChaosVerdict:
         run = self._smallest
         for kind, reason in accepted.items():
             if chosen_kinds(kind) & {each.kind for each in run.faults}:
-                return Verdict(ACCEPTED, f"{reason} ({kind})")
+                return ChaosVerdict(ACCEPTED, f"{reason} ({kind})")
         if run.failure is None:
-            return Verdict(UNKNOWN, "the test has failed without an exception")
+            return ChaosVerdict(UNKNOWN, "the test has failed without an exception")
         # The end of the program is the cause, and the test's failure only its consequence.
         ends = [each for each in run.ends if (each.error, each.place) not in self._usual_ends]
         return judge(ends[0] if ends else run.failure, run.faults, run.effects)

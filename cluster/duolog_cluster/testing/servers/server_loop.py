@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakSet
-
-from ..member import POLL_SECONDS
 
 if TYPE_CHECKING:
     from asyncio import SelectorEventLoop as _Loop
@@ -16,6 +14,8 @@ else:
         from uvloop import Loop as _Loop
     except ImportError:
         from asyncio import SelectorEventLoop as _Loop
+
+_CUT_POLL_SECONDS: Final = 0.01
 
 
 class ServerLoop(_Loop):
@@ -43,7 +43,7 @@ class ServerLoop(_Loop):
     ) -> Any:
         """Connect. While the way is cut, the attempt gets no answer."""
         while self._is_cut(port):  # noqa: ASYNC110 - another thread ends the cut
-            await asyncio.sleep(5 * POLL_SECONDS)
+            await asyncio.sleep(_CUT_POLL_SECONDS)
         transport, protocol = await super().create_connection(factory, host, port, **options)
         kept = {each: to for each, to in self.outgoing.items() if not each.is_closing()}
         self.outgoing = kept | {transport: port}

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from ..surroundings import Surroundings
+from ..context import GroupContext
 from .members import Members
 
 ARRIVALS_WAIT_MS: Final = 250
@@ -21,11 +21,11 @@ for this purpose only, which delays a single consumer as well."""
 class InitialDelay:
     """The delay of one rebalance that began in an empty group."""
 
-    __slots__ = ("_around", "_arrivals_end_ms", "_left_ms", "has_new_member")
+    __slots__ = ("_arrivals_end_ms", "_context", "_left_ms", "has_new_member")
 
-    def __init__(self, around: Surroundings, rebalance_timeout_ms: int) -> None:
-        self._around = around
-        self._left_ms = rebalance_timeout_ms - around.settings.group_initial_rebalance_delay_ms
+    def __init__(self, context: GroupContext, rebalance_timeout_ms: int) -> None:
+        self._context = context
+        self._left_ms = rebalance_timeout_ms - context.settings.group_initial_rebalance_delay_ms
         """Time by which the configured delay may still be extended."""
         self._arrivals_end_ms: int | None = None
         """End of the wait for expected clients; None during the configured delay."""
@@ -36,19 +36,19 @@ class InitialDelay:
         """Return the extension of the configured delay when its timer fires; 0 ends the delay."""
         if self._arrivals_end_ms is not None:
             return 0
-        delay_ms = min(self._around.settings.group_initial_rebalance_delay_ms, self._left_ms)
+        delay_ms = min(self._context.settings.group_initial_rebalance_delay_ms, self._left_ms)
         if self.has_new_member and delay_ms > 0:
             self.has_new_member = False
             self._left_ms -= delay_ms
             return delay_ms
-        self._arrivals_end_ms = self._around.clock.now_ms() + ARRIVALS_WAIT_MS
+        self._arrivals_end_ms = self._context.clock.now_ms() + ARRIVALS_WAIT_MS
         return 0
 
     def arrivals_wait_ms(self, group_id: str, members: Members) -> int | None:
         """Return the remaining wait for expected clients; None during the configured delay."""
         if self._arrivals_end_ms is None:
             return None
-        wait_ms = self._arrivals_end_ms - self._around.clock.now_ms()
+        wait_ms = self._arrivals_end_ms - self._context.clock.now_ms()
         if members.have_all_joined:
-            wait_ms = min(wait_ms, self._around.arrivals.wait_ms(group_id, len(members)))
+            wait_ms = min(wait_ms, self._context.arrivals.wait_ms(group_id, len(members)))
         return max(wait_ms, 0)

@@ -38,8 +38,8 @@ from duolog_protocol.error_codes import KafkaErrorCode
 
 from ...coordinator_common.append_errors import store_error
 from ...coordinator_common.timers import Timer
+from ..context import GroupContext
 from ..offsets_topic_records import GroupKey, GroupValue, StoredMember
-from ..surroundings import Surroundings
 from .errors import join_error, sync_error
 from .initial_delay import InitialDelay
 from .members import ClientIdentity, JoinReply, Member, Members, SyncReply
@@ -68,7 +68,7 @@ class Membership:
     """The state machine of the members and generations of one group."""
 
     __slots__ = (
-        "_around",
+        "_context",
         "_initial_delay",
         "_is_storing",
         "_phase_timer",
@@ -85,11 +85,11 @@ class Membership:
         "subscribed_topics",
     )
 
-    def __init__(self, group_id: str, around: Surroundings) -> None:
+    def __init__(self, group_id: str, context: GroupContext) -> None:
         self.group_id = group_id
         self.members = Members()
         self.state = GroupState.EMPTY
-        self.state_timestamp_ms = around.clock.wall_ms()
+        self.state_timestamp_ms = context.clock.wall_ms()
         """Time when the group entered its state; -1: unknown."""
         self.last_rebalance = ("", -1)
         """Reason and time of the latest rebalance; they are not stored."""
@@ -99,7 +99,7 @@ class Membership:
         self.protocol_name: str | None = None
         self.subscribed_topics: frozenset[str] | None = None
         """Topics of the current generation; None if they are unknown."""
-        self._around = around
+        self._context = context
         self._phase_timer = Timer(self._on_phase_expired)
         """Ends the wait for JoinGroup requests, and later for SyncGroup requests."""
         self._initial_delay: InitialDelay | None = None
@@ -133,7 +133,7 @@ class Membership:
             self._try_complete_join()
 
     def _has_room_for(self, member_id: str) -> bool:
-        members, max_size = self.members, self._around.settings.group_max_size
+        members, max_size = self.members, self._context.settings.group_max_size
         known = members.by_id.get(member_id)
         if self.state is GroupState.EMPTY:
             return True
@@ -153,16 +153,16 @@ class Membership:
     ) -> None:
         instance_id = request.group_instance_id
         new_id = f"{client.client_id if instance_id is None else instance_id}-"
-        new_id += self._around.new_uuid()
+        new_id += self._context.new_uuid()
         if instance_id is not None and instance_id in self.members.static_ids:
             self._replace_static(instance_id, new_id, request, reply)
         elif instance_id is None and request.is_member_id_required:
-            if len(self.members.pending) >= self._around.settings.group_max_pending_members:
+            if len(self.members.pending) >= self._context.settings.group_max_pending_members:
                 reply(join_error(KafkaErrorCode.GROUP_MAX_SIZE_REACHED))
                 return
             timer = Timer(partial(self._on_pending_expired, new_id))
             self.members.pending[new_id] = timer
-            self._around.timers.arm(timer, request.session_timeout_ms)
+            self._context.timers.arm(timer, request.session_timeout_ms)
             reply(join_error(KafkaErrorCode.MEMBER_ID_REQUIRED, new_id))
         else:
             self._add(new_id, request, client, reply)
@@ -188,7 +188,7 @@ class Membership:
             self.protocol_type = request.protocol_type
         members.add(member)
         members.set_join_reply(member, reply)
-        self._around.timers.arm(member.session_timer, NEW_MEMBER_JOIN_TIMEOUT_MS)
+        self._context.timers.arm(member.session_timer, NEW_MEMBER_JOIN_TIMEOUT_MS)
         self._rebalance_if_possible(f"member {member_id} joined")
 
     def _join_again(self, request: JoinGroupRequest, reply: JoinReply) -> None:
@@ -300,18 +300,18 @@ class Membership:
 
     def _prepare_rebalance(self, reason: str) -> None:
         """Ask all members to join again: by their next heartbeat, or by their waiting request."""
-        around, members = self._around, self.members
+        context, members = self._context, self.members
         if self.state is GroupState.COMPLETING:
             self._propagate_assignments(KafkaErrorCode.REBALANCE_IN_PROGRESS)
         self._unsynced.clear()
         wait_ms = members.rebalance_timeout_ms
         if self.state is GroupState.EMPTY:
-            self._initial_delay = InitialDelay(around, wait_ms)
-            wait_ms = around.settings.group_initial_rebalance_delay_ms
+            self._initial_delay = InitialDelay(context, wait_ms)
+            wait_ms = context.settings.group_initial_rebalance_delay_ms
         self._enter(GroupState.PREPARING)
         self.last_rebalance = (reason[:1000], self.state_timestamp_ms)
-        around.timers.arm(self._phase_timer, wait_ms)
-        around.log.info(
+        context.timers.arm(self._phase_timer, wait_ms)
+        context.log.info(
             "group_rebalancing",
             group_id=self.group_id,
             generation_id=self.generation_id,
@@ -324,23 +324,23 @@ class Membership:
             if self.members.have_all_joined:
                 self._complete_join()
         elif wait_ms := self._initial_delay.arrivals_wait_ms(self.group_id, self.members):
-            self._around.timers.arm(self._phase_timer, wait_ms)
+            self._context.timers.arm(self._phase_timer, wait_ms)
         elif wait_ms is not None:
             self._complete_join()
 
     def _complete_join(self) -> None:
         """Begin the next generation with the members that joined, and all static members."""
-        around, members = self._around, self.members
+        context, members = self._context, self.members
         for member in list(members.by_id.values()):
             if member.join_reply is None and member.group_instance_id is None:
                 self._remove(member.member_id)
         if members.by_id and not members.elect_leader():
             # Only static members are left: wait until they join or their sessions expire.
             wait_ms = max(members.rebalance_timeout_ms, MIN_REPEATED_JOIN_MS)
-            around.timers.arm(self._phase_timer, wait_ms)
+            context.timers.arm(self._phase_timer, wait_ms)
             return
-        around.timers.cancel(self._phase_timer)
-        around.arrivals.clear(self.group_id)
+        context.timers.cancel(self._phase_timer)
+        context.arrivals.clear(self.group_id)
         self._initial_delay = None
         self._is_storing = False
         self.generation_id += 1
@@ -350,14 +350,14 @@ class Membership:
         self.protocol_name = members.select_protocol()
         self.subscribed_topics = self._find_subscribed_topics()
         self._enter(GroupState.COMPLETING)
-        around.log.info(
+        context.log.info(
             "group_generation_started",
             group_id=self.group_id,
             generation_id=self.generation_id,
             members_count=len(members),
         )
         self._unsynced = set(members.by_id)
-        around.timers.arm(self._phase_timer, members.rebalance_timeout_ms)
+        context.timers.arm(self._phase_timer, members.rebalance_timeout_ms)
         for member in members.by_id.values():
             member.is_new = False
             self._touch(member)
@@ -382,7 +382,7 @@ class Membership:
 
     def _enter(self, state: GroupState) -> None:
         self.state = state
-        self.state_timestamp_ms = self._around.clock.wall_ms()
+        self.state_timestamp_ms = self._context.clock.wall_ms()
 
     # ---- assignments ---------------------------------------------------------------------------
 
@@ -395,7 +395,7 @@ class Membership:
         member = self.members.by_id[request.member_id]
         self._unsynced.discard(member.member_id)
         if not self._unsynced:
-            self._around.timers.cancel(self._phase_timer)
+            self._context.timers.cancel(self._phase_timer)
         if self.state is GroupState.STABLE:
             self._touch(member)
             reply(self._synced(member))
@@ -455,7 +455,7 @@ class Membership:
             self._unapplied_count -= 1
             on_written(error_code)
 
-        self._around.writer.write([(GroupKey(self.group_id), value)], on_applied)
+        self._context.writer.write([(GroupKey(self.group_id), value)], on_applied)
         self._unapplied_count += 1
 
     def _on_assignments_written(self, generation_id: int, error_code: KafkaErrorCode) -> None:
@@ -526,7 +526,7 @@ class Membership:
         return OK if member_id in members.by_id else KafkaErrorCode.UNKNOWN_MEMBER_ID
 
     def _touch(self, member: Member) -> None:
-        self._around.timers.arm(member.session_timer, member.session_timeout_ms)
+        self._context.timers.arm(member.session_timer, member.session_timeout_ms)
 
     def _on_session_expired(self, member: Member) -> None:
         is_waiting = member.join_reply is not None or member.sync_reply is not None
@@ -544,7 +544,7 @@ class Membership:
             if self._initial_delay is None:
                 self._complete_join()
             elif extension_ms := self._initial_delay.extend():
-                self._around.timers.arm(self._phase_timer, extension_ms)
+                self._context.timers.arm(self._phase_timer, extension_ms)
             else:
                 self._try_complete_join()
         elif self._unsynced:
@@ -579,7 +579,7 @@ class Membership:
     def _drop(self, member: Member, reason: str) -> None:
         self._answer_join(member, join_error(KafkaErrorCode.UNKNOWN_MEMBER_ID))
         self._remove(member.member_id)
-        self._around.log.info(
+        self._context.log.info(
             "group_member_removed",
             group_id=self.group_id,
             member_id=member.member_id,
@@ -598,7 +598,7 @@ class Membership:
         self._forget_pending(member_id)
         if member is not None:
             member.answer_sync(sync_error(KafkaErrorCode.UNKNOWN_MEMBER_ID))
-            self._around.timers.discard(member.session_timer)
+            self._context.timers.discard(member.session_timer)
 
     def forget_pending_members(self) -> None:
         """Invalidate the member ids with which no client has joined yet."""
@@ -608,7 +608,7 @@ class Membership:
     def _forget_pending(self, member_id: str) -> None:
         timer = self.members.pending.pop(member_id, None)
         if timer is not None:
-            self._around.timers.cancel(timer)
+            self._context.timers.cancel(timer)
 
     def _answer_join(self, member: Member, response: JoinGroupResponse) -> None:
         """Answer the waiting JoinGroup request of a member, if there is one."""
@@ -665,17 +665,17 @@ class Membership:
         """Start the sessions of restored members, after the replay."""
         for member in self.members.by_id.values():
             self._touch(member)
-        if len(self.members) > self._around.settings.group_max_size:
+        if len(self.members) > self._context.settings.group_max_size:
             self._prepare_rebalance("the group has more members than group.max.size")
 
     def abandon(self, code: KafkaErrorCode = KafkaErrorCode.NOT_COORDINATOR) -> None:
         """Refuse the waiting requests and stop all timers."""
         for member in self.members.by_id.values():
-            self._around.timers.discard(member.session_timer)
+            self._context.timers.discard(member.session_timer)
             self._answer_join(member, join_error(code, member.member_id))
             member.answer_sync(sync_error(code))
         self.forget_pending_members()
-        self._around.timers.discard(self._phase_timer)
+        self._context.timers.discard(self._phase_timer)
         self.state = GroupState.DEAD
 
 

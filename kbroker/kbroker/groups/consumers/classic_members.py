@@ -40,7 +40,7 @@ class ClassicMembers:
     ) -> None:
         """Add a member, or move it towards its target. No other member takes part."""
         group, instance_id = self._group, request.group_instance_id
-        member_id = request.member_id or group.around.new_uuid()
+        member_id = request.member_id or group.context.new_uuid()
         try:
             check_room(group, member_id, instance_id)
             subscription = self._subscription(request)
@@ -66,7 +66,7 @@ class ClassicMembers:
             classic=Classic(request.session_timeout_ms, request.protocols),
         )
         group.update(member, profile, set(with_ids(group, subscription.owned)))
-        group.around.timers.arm(member.rebalance_timer, profile.rebalance_timeout_ms)
+        group.context.timers.arm(member.rebalance_timer, profile.rebalance_timeout_ms)
         joined = messages.JoinGroupResponse(
             error_code=0,
             generation_id=member.progress.epoch,
@@ -85,7 +85,7 @@ class ClassicMembers:
         group = self._group
         counts, protocols = group.classic_protocols, request.protocols
         if (
-            group.around.settings.group_consumer_migration_policy.lower() == "disabled"
+            group.context.settings.group_consumer_migration_policy.lower() == "disabled"
             or request.protocol_type != CONSUMER_PROTOCOL_TYPE
             or all(counts[each.name] != group.classic_count for each in protocols)
             or sum([len(each.metadata) for each in protocols]) > MAX_SUBSCRIPTION_BYTES
@@ -121,7 +121,7 @@ class ClassicMembers:
             group.await_rebalance(member)
             reply(sync_error(Code.REBALANCE_IN_PROGRESS))
         else:
-            group.around.timers.cancel(member.rebalance_timer)
+            group.context.timers.cancel(member.rebalance_timer)
             group.touch(member)
             synced = messages.SyncGroupResponse(0, *protocol, encoded_assignment(group, member))
             group.store.when_stored(lambda code: reply(sync_error(code) if code else synced))
@@ -164,14 +164,14 @@ class ClassicMembers:
 
 def with_ids(group: ConsumerGroup, partitions: Iterable[TopicPartition]) -> list[Partition]:
     """Return the partitions of existing topics, with ids in place of names."""
-    topics = group.around.image().topics
+    topics = group.context.image().topics
     return [(topics[name].topic_id, number) for name, number in partitions if name in topics]
 
 
 def encoded_assignment(group: ConsumerGroup, member: Consumer) -> bytes:
     """Encode the partitions of a classic member, in the version of its subscription."""
     assert member.profile.classic is not None
-    names = names_by_id(group.around.image().topics)
+    names = names_by_id(group.context.image().topics)
     found = [TopicPartition(names[x], n) for x, n in member.progress.assigned if x in names]
     encoded = consumer_protocol.encode_assignment(consumer_protocol.Assignment(tuple(found)))
     return min(member.profile.classic.protocols[0].metadata[:2], encoded[:2]) + encoded[2:]

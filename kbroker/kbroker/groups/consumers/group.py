@@ -15,10 +15,10 @@ from collections.abc import Callable, Container, Iterator
 from functools import partial
 from typing import Final
 
+from ..context import GroupContext
 from ..group_config import number
 from ..group_store import GroupStore
 from ..offsets_topic_records import KindKey
-from ..surroundings import Surroundings
 from . import records
 from .assignors import ASSIGNORS, Subscriber
 from .member import (
@@ -42,16 +42,16 @@ class ConsumerGroup:
 
     group_type = "consumer"
 
-    def __init__(self, group_id: str, around: Surroundings, store: GroupStore) -> None:
+    def __init__(self, group_id: str, context: GroupContext, store: GroupStore) -> None:
         self.group_id = group_id
-        self.around = around
+        self.context = context
         self.store = store
         self.members: dict[str, Consumer] = {}
         self.static: dict[str, Consumer] = {}
         """Members by instance id."""
         self.owners: dict[Partition, Consumer] = {}
         """The member that has a partition, or has not confirmed its revocation."""
-        self.topics = SubscribedTopics(group_id, around, store)
+        self.topics = SubscribedTopics(group_id, context, store)
         self.epoch = self.assignment_epoch = 1
         self.assigned_at_ms = 0
         """Time of the last assignment; in an empty group, the time when the last member left."""
@@ -62,7 +62,7 @@ class ConsumerGroup:
         self.on_removed: Callable[[], None] = lambda: None
         """Called after members were removed; it may change the kind of the group."""
         self._votes: Counter[str | None] = Counter()
-        self._assigning = Steps(around.timers)
+        self._assigning = Steps(context.timers)
         store.on_too_large = self._on_too_large
 
     @property
@@ -78,17 +78,17 @@ class ConsumerGroup:
     @property
     def assignor(self) -> str:
         """The assignor that most members ask for, else the first one of the broker."""
-        return max(self.around.settings.consumer_assignors, key=self._votes.__getitem__)
+        return max(self.context.settings.consumer_assignors, key=self._votes.__getitem__)
 
     @property
     def session_timeout_ms(self) -> int:
         """The session timeout of members with the consumer protocol."""
-        default_ms = self.around.settings.group_consumer_session_timeout_ms
+        default_ms = self.context.settings.group_consumer_session_timeout_ms
         return self.setting("consumer.session.timeout.ms", default_ms)
 
     def setting(self, name: str, default: int) -> int:
         """Return a setting of this group, or the broker's `default`."""
-        return number(self.around.image(), self.group_id, name, default)
+        return number(self.context.image(), self.group_id, name, default)
 
     # ---- members -------------------------------------------------------------------------------
 
@@ -162,14 +162,14 @@ class ConsumerGroup:
 
     def remove(self, members: list[Consumer], reason: str) -> None:
         """Remove members. Their partitions are free at once."""
-        around = self.around
+        context = self.context
         self._announce_epoch()
         for member in members:
             self._forget(member)
             self._release(member)
             self._count(member, member.profile, -1)
             self._stop_timers(member)
-            around.log.info(
+            context.log.info(
                 "group_member_removed",
                 group_id=self.group_id,
                 member_id=member.member_id,
@@ -190,16 +190,16 @@ class ConsumerGroup:
     def touch(self, member: Consumer) -> None:
         """Extend the session of a member."""
         timeout_ms = (member.profile.classic or self).session_timeout_ms
-        self.around.timers.arm(member.session_timer, timeout_ms)
+        self.context.timers.arm(member.session_timer, timeout_ms)
 
     def await_rebalance(self, member: Consumer) -> None:
         """Start the rebalance timeout of a member, unless it runs already."""
         if member.rebalance_timer.deadline_ms is None:
-            self.around.timers.arm(member.rebalance_timer, member.profile.rebalance_timeout_ms)
+            self.context.timers.arm(member.rebalance_timer, member.profile.rebalance_timeout_ms)
 
     def _stop_timers(self, member: Consumer) -> None:
-        self.around.timers.discard(member.session_timer)
-        self.around.timers.discard(member.rebalance_timer)
+        self.context.timers.discard(member.session_timer)
+        self.context.timers.discard(member.rebalance_timer)
 
     # ---- assignments ---------------------------------------------------------------------------
 
@@ -225,9 +225,9 @@ class ConsumerGroup:
         if not member.is_reconciled(self.assignment_epoch):
             step = next_progress(member, self.assignment_epoch, member.target, self.owners, owned)
             if step is not member.progress:
-                self.around.timers.cancel(member.rebalance_timer)
+                self.context.timers.cancel(member.rebalance_timer)
             elif is_changed:
-                topics = self.around.image().topics
+                topics = self.context.image().topics
                 ids = {topics[name].topic_id for name in self.topics.of(profile) & topics.keys()}
                 step = without_other_topics(step, ids)
             self.set_progress(member, step)
@@ -248,8 +248,8 @@ class ConsumerGroup:
 
     def raise_epoch(self, reason: str) -> None:
         """Begin the next group epoch. The next request of a member starts its assignment."""
-        self.last_rebalance = (reason[:1000], self.around.clock.wall_ms())
-        self.around.log.info(
+        self.last_rebalance = (reason[:1000], self.context.clock.wall_ms())
+        self.context.log.info(
             "group_rebalancing", group_id=self.group_id, generation_id=self.epoch, reason=reason
         )
         self.set_epoch(self.epoch + 1)
@@ -271,12 +271,16 @@ class ConsumerGroup:
 
     def set_assignment_epoch(self, epoch: int) -> None:
         """Replace and store the epoch of the targets."""
-        self.assignment_epoch, self.assigned_at_ms = epoch, self.around.clock.wall_ms()
+        self.assignment_epoch, self.assigned_at_ms = epoch, self.context.clock.wall_ms()
         self._write(Key.ASSIGNMENT_EPOCH, None, records.encode_epoch(epoch, self.assigned_at_ms))
 
     def _assign(self) -> Iterator[int]:
         """Compute the targets of the current epoch. Members may come and go between the steps."""
-        epoch, members, topics = self.epoch, list(self.members.values()), self.around.image().topics
+        epoch, members, topics = (
+            self.epoch,
+            list(self.members.values()),
+            self.context.image().topics,
+        )
         assign = ASSIGNORS[self.assignor]
         counts: dict[str, int] = {}
         ids_of: dict[tuple[frozenset[str], str], frozenset[str]] = {}

@@ -85,7 +85,7 @@ def heartbeat(
     if request.topic_partitions is not None:
         owned = {(topic, each) for topic, numbers in request.topic_partitions for each in numbers}
     if epoch == JOIN_EPOCH:
-        member_id = member_id or group.around.new_uuid()
+        member_id = member_id or group.context.new_uuid()
         member = admit(group, member_id, request.instance_id, may_replace=False)
     else:
         member = find_member(group, member_id, request.instance_id)
@@ -116,7 +116,7 @@ def heartbeat(
 
 def check_room(group: ConsumerGroup, member_id: str, instance_id: str | None) -> None:
     """Raise BrokerError if a new member does not fit into the group."""
-    limit = group.around.settings.group_consumer_max_size
+    limit = group.context.settings.group_consumer_max_size
     is_new = member_id not in group.members and instance_id not in group.static
     if is_new and len(group.members) >= limit:
         text = f"the group has {limit} members: stop one, or increase group.consumer.max.size"
@@ -188,14 +188,14 @@ def _leave(group: ConsumerGroup, member: Consumer, epoch: int) -> None:
         group.remove([member], "it left")
         return
     now = member.progress
-    group.around.timers.cancel(member.rebalance_timer)
+    group.context.timers.cancel(member.rebalance_timer)
     assigned = dict.fromkeys(now.assigned, 0)
     group.set_progress(member, now._replace(epoch=epoch, assigned=assigned, revoking={}))
 
 
 def _interval_ms(group: ConsumerGroup, member: Consumer) -> int:
     """A member that waits for partitions asks sooner: after an eighth of its wait so far."""
-    default_ms = group.around.settings.group_consumer_heartbeat_interval_ms
+    default_ms = group.context.settings.group_consumer_heartbeat_interval_ms
     own_ms = group.setting("consumer.heartbeat.interval.ms", 0)
     interval_ms = own_ms or default_ms
     if member.is_taking and not own_ms and default_ms == DEFAULT_INTERVAL_MS:
@@ -204,7 +204,7 @@ def _interval_ms(group: ConsumerGroup, member: Consumer) -> int:
     if member.progress.state is not MemberState.UNRELEASED and not is_computing:
         member.waiting_since_ms = None
         return interval_ms
-    now_ms = group.around.clock.now_ms()
+    now_ms = group.context.clock.now_ms()
     if member.waiting_since_ms is None:
         member.waiting_since_ms = now_ms
     return min(max((now_ms - member.waiting_since_ms) // 8, MIN_INTERVAL_MS), interval_ms)
@@ -223,7 +223,7 @@ def commit_problem(
         return Code.NONE
     if member is None:
         return Code.UNKNOWN_MEMBER_ID
-    now, topics = member.progress, group.around.image().topics
+    now, topics = member.progress, group.context.image().topics
 
     def is_owned_since_epoch(topic: str, number: int) -> bool:
         key = (topics[topic].topic_id if topic in topics else "", number)
@@ -255,7 +255,7 @@ def _stale(member: Consumer) -> Code:
 
 def describe(group: ConsumerGroup) -> messages.DescribedConsumerGroup:
     """Describe a group. The assignment of a member includes the partitions that it gives up."""
-    names = names_by_id(group.around.image().topics)
+    names = names_by_id(group.context.image().topics)
 
     def named(partitions: Iterable[Partition]) -> messages.DescribedAssignment:
         found = [

@@ -92,7 +92,7 @@ def upgrade(group: ConsumerGroup, migrants: list[Migrant], generation_id: int) -
 
 def can_downgrade(group: ConsumerGroup) -> bool:
     """Return whether all members use the classic protocol, and the settings allow the change."""
-    settings = group.around.settings
+    settings = group.context.settings
     return (
         0 < group.classic_count == len(group.members) <= settings.group_max_size
         and settings.group_consumer_migration_policy.lower() in {"bidirectional", "downgrade"}
@@ -102,7 +102,7 @@ def can_downgrade(group: ConsumerGroup) -> bool:
 
 def downgrade(group: ConsumerGroup, classic: Membership) -> None:
     """Fill an unused classic group, and store it. Its generation is the last epoch of members."""
-    counts, around = group.classic_protocols, group.around
+    counts, context = group.classic_protocols, group.context
     name = next(each for each in counts if counts[each] == group.classic_count)
     stored, protocols = [], {}
     for member in group.members.values():
@@ -125,7 +125,7 @@ def downgrade(group: ConsumerGroup, classic: Membership) -> None:
         )
     # A record cannot describe a rebalance. A member that does not exist stands for it: it leaves
     # now, and after a failover its session expires.
-    absent = [] if group.state == "Stable" else [f"absent-{around.new_uuid()}"]
+    absent = [] if group.state == "Stable" else [f"absent-{context.new_uuid()}"]
     stored += [
         stored[0]._replace(member_id=each, group_instance_id=None, assignment=b"")
         for each in absent
@@ -135,7 +135,7 @@ def downgrade(group: ConsumerGroup, classic: Membership) -> None:
         generation_id=group.assignment_epoch,
         protocol_name=name,
         leader=stored[0].member_id,
-        state_timestamp_ms=around.clock.wall_ms(),
+        state_timestamp_ms=context.clock.wall_ms(),
         members=tuple(stored),
     )
     group.store.add([(encode_group_key(group.group_id), encode_group_value(value))])

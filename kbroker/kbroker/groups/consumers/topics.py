@@ -9,9 +9,9 @@ from zlib import adler32, crc32
 
 from ...controller.metadata_image import TopicImage
 from ...coordinator_common.patterns import Pattern
+from ..context import GroupContext
 from ..group_store import GroupStore
 from ..offsets_topic_records import KindKey
-from ..surroundings import Surroundings
 from .member import Profile
 from .records import Key, encode_matches
 from .steps import Steps
@@ -23,12 +23,12 @@ _NO_TOPICS: Final[Topics] = {}
 class SubscribedTopics:
     """Counts the subscriptions of a group, and finds the topics that match their expressions."""
 
-    def __init__(self, group_id: str, around: Surroundings, store: GroupStore) -> None:
+    def __init__(self, group_id: str, context: GroupContext, store: GroupStore) -> None:
         self.matches: dict[str, frozenset[str]] = {}
         """The topics of each expression that is resolved."""
-        self.steps = Steps(around.timers)
+        self.steps = Steps(context.timers)
         self._group_id = group_id
-        self._around = around
+        self._context = context
         self._store = store
         self._names: Counter[frozenset[str]] = Counter()
         self._regexes: Counter[str] = Counter()
@@ -72,7 +72,7 @@ class SubscribedTopics:
 
     def metadata_hash(self) -> int:
         """Return a number that changes with the ids and sizes of the topics; 0 without topics."""
-        topics = self._around.image().topics
+        topics = self._context.image().topics
         if topics is not self._hashed:
             known = [topics[name] for name in sorted(self.names() & topics.keys())]
             text = " ".join([f"{each.topic_id} {len(each.partitions)}" for each in known]).encode()
@@ -81,10 +81,10 @@ class SubscribedTopics:
 
     def resolve(self, regex: str, may_describe: Callable[[str], bool] | None) -> None:
         """Match an expression again if the topics have changed, or permissions may have."""
-        around = self._around
-        topics, now_ms = around.image().topics, around.clock.now_ms()
+        context = self._context
+        topics, now_ms = context.image().topics, context.clock.now_ms()
         seen, seen_ms = self._resolved.get(regex, (_NO_TOPICS, None))
-        interval_ms = around.settings.group_consumer_regex_refresh_interval_ms
+        interval_ms = context.settings.group_consumer_regex_refresh_interval_ms
         is_fresh = seen_ms is not None and now_ms - seen_ms < interval_ms
         if seen_ms is not None and is_fresh and (seen is topics or seen.keys() == topics.keys()):
             self._resolved[regex] = topics, seen_ms
@@ -104,7 +104,7 @@ class SubscribedTopics:
             self.matches[regex] = frozenset(found)
             self._hashed, self.has_new_matches = None, True
             key = KindKey(Key.REGEX, self._group_id, regex).encode()
-            self._store.add([(key, encode_matches(found, self._around.clock.wall_ms()))])
+            self._store.add([(key, encode_matches(found, self._context.clock.wall_ms()))])
 
 
 _names_by_id: list[tuple[Topics, dict[str, str]]] = [(_NO_TOPICS, {})]

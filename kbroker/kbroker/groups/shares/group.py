@@ -33,14 +33,14 @@ from duolog_protocol.errors import BrokerError, InvalidRequestError
 from ...coordinator_common.record_fields import MAX_STRING_BYTES
 from ...coordinator_common.timers import Timer
 from ..classic.members import ClientIdentity
+from ..context import GroupContext
 from ..group_store import GroupStore
 from ..offsets_topic_records import KindKey
-from ..surroundings import Surroundings
 from .progress import GroupProgress
 from .records import (
     GROUP_KEY,
     MEMBER_KEY,
-    Subscriber,
+    StoredShareMember,
     decode_subscriber,
     encode_epoch,
     encode_subscriber,
@@ -93,7 +93,7 @@ class ShareMember:
 
     def __init__(self, timer: Timer) -> None:
         self.timer = timer
-        self.subscriber = Subscriber("", "", None, ())
+        self.subscriber = StoredShareMember("", "", None, ())
         self.epoch = self.previous_epoch = FIRST_EPOCH
         self.assignment: tuple[DescribedTopic, ...] = ()
         self.seen_topics: object = None
@@ -105,15 +105,15 @@ class ShareGroup:
 
     group_type: Final = "share"
 
-    def __init__(self, group_id: str, around: Surroundings, store: GroupStore) -> None:
+    def __init__(self, group_id: str, context: GroupContext, store: GroupStore) -> None:
         self.group_id = group_id
         self.store = store
         self.epoch = 0
         self.members: dict[str, ShareMember] = {}
-        self.progress = GroupProgress(group_id, store, around.new_uuid)
+        self.progress = GroupProgress(group_id, store, context.new_uuid)
         self._subscribers: dict[str, list[str]] = {}
         """The sorted member ids, by topic."""
-        self._around = around
+        self._context = context
 
     @property
     def state(self) -> str:
@@ -139,7 +139,7 @@ class ShareGroup:
     def abandon(self) -> None:
         """See `kinds.Kind`."""
         for member in self.members.values():
-            self._around.timers.discard(member.timer)
+            self._context.timers.discard(member.timer)
 
     def stored_keys(self) -> Iterator[bytes]:
         """See `kinds.Kind`."""
@@ -156,9 +156,9 @@ class ShareGroup:
         if epoch == FINAL_EPOCH:
             self._remove(member_id, "left")
             return ShareGroupHeartbeatResponse(0, None, member_id, FINAL_EPOCH)
-        old = Subscriber("", "", None, ()) if member is None else member.subscriber
+        old = StoredShareMember("", "", None, ()) if member is None else member.subscriber
         names = old.topics if topics is None else tuple(sorted(set(topics)))
-        subscriber = Subscriber(*client, rack_id or old.rack_id, names)
+        subscriber = StoredShareMember(*client, rack_id or old.rack_id, names)
         if member is None or subscriber != old:
             member = self._subscribe(member_id, subscriber)
             self.store.add([(self._member_key(member_id), encode_subscriber(subscriber))])
@@ -201,7 +201,7 @@ class ShareGroup:
         self.store.add([(KindKey(GROUP_KEY, self.group_id).encode(), encode_epoch(self.epoch))])
 
     def _checked_member(self, member_id: str, epoch: int) -> ShareMember | None:
-        member, limit = self.members.get(member_id), self._around.settings.shares.max_size
+        member, limit = self.members.get(member_id), self._context.settings.shares.max_size
         if member is None and epoch != FIRST_EPOCH:
             text = f"{member_id!r} is not a member of the group: join with the epoch 0"
             raise BrokerError(text, KafkaErrorCode.UNKNOWN_MEMBER_ID)
@@ -219,7 +219,7 @@ class ShareGroup:
 
     def _reconcile(self, member_id: str, member: ShareMember) -> bool:
         """Give a member the epoch of the group. Returns whether its assignment has changed."""
-        topics = self._around.image().topics
+        topics = self._context.image().topics
         if member.epoch == self.epoch and member.seen_topics is topics:
             return False
         assignment = self._assignment_of(member_id)
@@ -232,7 +232,7 @@ class ShareGroup:
         return is_changed
 
     def _assignment_of(self, member_id: str) -> tuple[DescribedTopic, ...]:
-        topics, found = self._around.image().topics, []
+        topics, found = self._context.image().topics, []
         for name in self.members[member_id].subscriber.topics:
             if (topic := topics.get(name)) is not None and topic.partitions:
                 members = self._subscribers[name]
@@ -242,7 +242,7 @@ class ShareGroup:
                 found.append(DescribedTopic(topic.topic_id, name, partitions))
         return tuple(found)
 
-    def _subscribe(self, member_id: str, subscriber: Subscriber) -> ShareMember:
+    def _subscribe(self, member_id: str, subscriber: StoredShareMember) -> ShareMember:
         member = self.members.get(member_id)
         if member is None:
             timer = Timer(partial(self._remove, member_id, "expired"))
@@ -261,18 +261,18 @@ class ShareGroup:
         self._remove(member_id, "expired")
 
     def _remove(self, member_id: str, reason: str) -> None:
-        self._subscribe(member_id, Subscriber("", "", None, ()))
-        self._around.timers.discard(self.members.pop(member_id).timer)
+        self._subscribe(member_id, StoredShareMember("", "", None, ()))
+        self._context.timers.discard(self.members.pop(member_id).timer)
         self.store.add([(self._member_key(member_id), None)])
         self.raise_epoch()
-        self._around.log.info(f"share_member_{reason}", group=self.group_id, member=member_id)
+        self._context.log.info(f"share_member_{reason}", group=self.group_id, member=member_id)
 
     def _extend_session(self, member: ShareMember) -> None:
-        self._around.timers.arm(member.timer, self._settings().session_timeout_ms)
+        self._context.timers.arm(member.timer, self._settings().session_timeout_ms)
 
     def _settings(self) -> ShareSettings:
-        configs = self._around.image().group_configs.get(self.group_id, {})
-        return self._around.settings.shares.of_group(configs)
+        configs = self._context.image().group_configs.get(self.group_id, {})
+        return self._context.settings.shares.of_group(configs)
 
     def _member_key(self, member_id: str) -> bytes:
         return KindKey(MEMBER_KEY, self.group_id, member_id).encode()

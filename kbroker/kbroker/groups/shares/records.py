@@ -23,7 +23,7 @@ _STATE: Final = Struct(">iqqq")
 _RANGE: Final = Struct(">qh?")
 
 
-class Subscriber(NamedTuple):
+class StoredShareMember(NamedTuple):
     """The stored part of a member."""
 
     client_id: str
@@ -60,17 +60,17 @@ def encode_topic(name: str) -> bytes:
     return _VERSION + encode_string(name)
 
 
-def encode_subscriber(member: Subscriber) -> bytes:
+def encode_subscriber(member: StoredShareMember) -> bytes:
     """Encode the value of a member."""
     names = map(encode_string, (member.client_id, member.client_host, member.rack_id or ""))
     topics = map(encode_string, member.topics)
     return b"".join((_VERSION, *names, _I32.pack(len(member.topics)), *topics))
 
 
-def decode_subscriber(reader: FieldReader) -> Subscriber:
+def decode_subscriber(reader: FieldReader) -> StoredShareMember:
     """Decode the value of a member. Raises UnreadableRecordError."""
     names = reader.string(), reader.string(), reader.string() or None
-    return Subscriber(*names, tuple([reader.string() for _ in range(reader.array_length())]))
+    return StoredShareMember(*names, tuple([reader.string() for _ in range(reader.array_length())]))
 
 
 def encode_state(state: PartitionState) -> bytes:

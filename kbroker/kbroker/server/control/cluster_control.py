@@ -3,9 +3,24 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 
 from duolog.zk import ZkClient
+from duolog_protocol.broker.admin_messages import (
+    AlterConfigsResult,
+    AlteredResource,
+    ElectionPartition,
+    ElectionResult,
+    NewPartitions,
+    NewReplicas,
+    TopicResult,
+)
+from duolog_protocol.broker.broker_messages import (
+    CreateTopicResponse,
+    DeleteTopicResponse,
+    NewTopicRequest,
+)
+from duolog_protocol.broker.cluster_messages import UpdateFeaturesRequest, UpdateFeaturesResponse
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
@@ -62,22 +77,12 @@ class ClusterControl:
             prepare=prepare,
             may_delete_topics=lambda: settings.value("delete.topic.enable") == "true",
         )
-        self.run = link.run
         self.registered = link.registered
-        self.refresh = link.refresh
-        self.catch_up = link.catch_up
-        self.wait_for = link.wait_for
         self.producer_ids = ProducerBlocks(link, last_producer_id)
-        topics = TopicControl(link, settings, rng, log)
-        self.create_topics = topics.create
-        self.delete_topics = topics.delete
-        partitions = PartitionControl(link, settings, log)
-        self.create_partitions = partitions.create
-        self.elect_leaders = partitions.elect_leaders
-        self.reassign = partitions.reassign
-        self.rebalance_leaders_soon = partitions.rebalance_leaders_soon
-        self.alter_configs = ConfigControl(link, settings, clock, log).alter
-        self.update_features = FeatureControl(link, log).update
+        self._topics = TopicControl(link, settings, rng, log)
+        self.partitions = PartitionControl(link, settings, log)
+        self._configs = ConfigControl(link, settings, clock, log)
+        self._features = FeatureControl(link, log)
 
     @property
     def image(self) -> MetadataImage:
@@ -103,6 +108,60 @@ class ClusterControl:
     def broker_id(self) -> int:
         """Id of this broker; -1 if zkserver generates it and has not done so yet."""
         return self.link.registrar.broker_id
+
+    async def refresh(self) -> None:
+        """See ControlPlane."""
+        await self.link.refresh()
+
+    async def catch_up(self, names: Iterable[str]) -> None:
+        """See ControlPlane."""
+        await self.link.catch_up(names)
+
+    async def wait_for(self, is_reached: Callable[[MetadataImage], bool]) -> None:
+        """Wait until `is_reached` is true for the image. The caller sets a timeout."""
+        await self.link.wait_for(is_reached)
+
+    async def create_topics(
+        self, requests: tuple[NewTopicRequest, ...], timeout_ms: int, validate_only: bool
+    ) -> tuple[CreateTopicResponse, ...]:
+        """See ControlPlane."""
+        return await self._topics.create(requests, timeout_ms, validate_only)
+
+    async def delete_topics(
+        self, names: tuple[str, ...], timeout_ms: int
+    ) -> tuple[DeleteTopicResponse, ...]:
+        """See ControlPlane."""
+        return await self._topics.delete(names, timeout_ms)
+
+    async def alter_configs(
+        self, resources: tuple[AlteredResource, ...], *, validate_only: bool, is_replacing: bool
+    ) -> tuple[AlterConfigsResult, ...]:
+        """See Administration."""
+        return await self._configs.alter(
+            resources, validate_only=validate_only, is_replacing=is_replacing
+        )
+
+    async def create_partitions(
+        self, requests: tuple[NewPartitions, ...], timeout_ms: int, validate_only: bool
+    ) -> tuple[TopicResult, ...]:
+        """See Administration."""
+        return await self.partitions.create(requests, timeout_ms, validate_only)
+
+    async def elect_leaders(
+        self, partitions: tuple[ElectionPartition, ...] | None, election_type: int, timeout_ms: int
+    ) -> tuple[ElectionResult, ...]:
+        """See Administration."""
+        return await self.partitions.elect_leaders(partitions, election_type, timeout_ms)
+
+    async def reassign(
+        self, partitions: tuple[NewReplicas, ...], timeout_ms: int, *, may_resize: bool = True
+    ) -> tuple[ElectionResult, ...]:
+        """See Administration."""
+        return await self.partitions.reassign(partitions, timeout_ms, may_resize=may_resize)
+
+    async def update_features(self, request: UpdateFeaturesRequest) -> UpdateFeaturesResponse:
+        """See Administration."""
+        return await self._features.update(request)
 
     async def alter_isr(
         self, key: TopicPartition, isr: tuple[int, ...], partition_epoch: int, leader_epoch: int

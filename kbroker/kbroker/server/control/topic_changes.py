@@ -49,7 +49,7 @@ class TopicChanges:
         if len(self._tasks) == len(_WATCHED) and not any(task.done() for task in self._tasks):
             return
         self.stop()
-        self.mark_all()
+        self.invalidate_all()
         for path in _WATCHED:
             stream = self._zk.events(path, recursive=True)
             self._streams.append(stream)
@@ -65,7 +65,7 @@ class TopicChanges:
         self._tasks.clear()
         self._streams.clear()
 
-    def mark_all(self) -> None:
+    def invalidate_all(self) -> None:
         """Treat all topics and groups as changed."""
         self._are_all_changed, self._groups = True, None
 
@@ -82,7 +82,7 @@ class TopicChanges:
         """Return the topics that changed since the last call; None means all topics.
 
         Leaves out partition states that the image already has: the controller's own writes are in
-        its image. A caller that fails to read the returned topics must call `mark_all`.
+        its image. A caller that fails to read the returned topics must call `invalidate_all`.
         """
         newest, self._newest_zxids = self._newest_zxids, {}
         ignored, self._ignored_zxids = self._ignored_zxids, {}
@@ -105,7 +105,7 @@ class TopicChanges:
         try:
             async for event in stream:
                 if event.type is EventType.COMPACTED:  # zkserver no longer knows some events
-                    self.mark_all()
+                    self.invalidate_all()
                 elif path == znodes.GROUP_CONFIGS:
                     if self._groups is not None and (name := event.path[len(path) + 1 :]):
                         self._groups.add(name)

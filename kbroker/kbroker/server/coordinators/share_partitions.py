@@ -29,7 +29,7 @@ from ...groups.group_config import duration_ms
 from ...groups.shares.settings import ShareSettings
 from ...partitions.purgatory import Purgatory
 from ...shares.sessions import PartitionId
-from ...shares.window import Limits, Window
+from ...shares.window import Window, WindowLimits
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from .share_states import RETRY_SECONDS, UNAVAILABLE, ShareStates
@@ -265,11 +265,11 @@ class SharePartitions:
         if not self.by_group[partition.group_id]:
             del self.by_group[partition.group_id]
 
-    def limits_of(self, group_id: str) -> Limits:
+    def limits_of(self, group_id: str) -> WindowLimits:
         """Return the current settings of a group."""
         configs = self._replicas.image.group_configs.get(group_id, {})
         own = self._settings.of_group(configs)
-        return Limits(
+        return WindowLimits(
             own.record_lock_duration_ms, own.delivery_count_limit, own.partition_max_record_locks
         )
 

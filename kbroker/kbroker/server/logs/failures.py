@@ -8,13 +8,15 @@ Source: Rebello et al., "Can Applications Recover from fsync Failures?" (USENIX 
 from __future__ import annotations
 
 import errno
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
 from duolog_protocol.errors import LogOfflineError, StorageError
 from duolog_runtime.file_pool import FilePool
 from duolog_runtime.logs import Logger
+
+from .interfaces import LogDirectoryListener
 
 FAILED_SYNC_FILE: Final = "sync-failed"
 LOCK_FILE: Final = ".lock"
@@ -24,12 +26,12 @@ class Failures:
     """Handles the errors of one log directory."""
 
     def __init__(
-        self, files: FilePool, directory: str, log: Logger, halt: Callable[[StorageError], None]
+        self, files: FilePool, directory: str, log: Logger, listener: LogDirectoryListener
     ) -> None:
         self.files = files
         self.directory = directory
         self._log = log
-        self._halt = halt
+        self._listener = listener
         self._has_failed_sync = False
 
     @property
@@ -41,12 +43,12 @@ class Failures:
         """Stop the broker, because a log is no longer reliable."""
         if _is_io_error(error):
             self._record_failed_sync()
-        self._halt(error)
+        self._listener.on_failed(error)
 
     def halt_for_good(self, error: StorageError) -> None:
         """Stop the broker after a failed sync. The file `sync-failed` prevents the next start."""
         self._record_failed_sync()
-        self._halt(error)
+        self._listener.on_failed(error)
 
     def on_background_error(self, event: str, error: BaseException) -> None:
         """Log an error of periodic work on the directory; halt the broker if a sync has failed.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 
-from ...controller.listeners import ALL_INTERFACES, Listener
+from ...controller.listeners import ALL_INTERFACES, NamedListener
 from ...controller.metadata_image import BrokerInfo
 from .requests import Address, RequestContext
 
@@ -24,12 +24,12 @@ class Addresses:
     def __init__(self) -> None:
         self.broker_id = -1
         """Id of this broker; -1 until it is known."""
-        self.listeners: dict[int, Listener] = {}
+        self.listeners: dict[int, NamedListener] = {}
         """Listeners as they are registered, by the port on which they are open."""
         self._advertised: set[int] = set()
         """Ports of the listeners that have an advertised address."""
 
-    def add(self, opened: Listener, advertised: Listener | None) -> None:
+    def add(self, opened: NamedListener, advertised: NamedListener | None) -> None:
         """Add a listener. The advertised port 0 means the port on which it is open."""
         self.listeners[opened.port] = opened
         if opened.host in ALL_INTERFACES:

@@ -20,7 +20,7 @@ from ...access.check import NATIVE, Check
 from ...access.permissions import LOGIN_APIS, authorize
 from ...access.rules import ANONYMOUS, Rights
 from ...access.znodes import kafka_name
-from ...settings.security_config import ListenerSecurity
+from ...security.settings import ListenerSecurity
 from .client_codecs import Call, ClientCodec, NativeCodec
 from .client_requests import Request
 from .limited_log import one_line

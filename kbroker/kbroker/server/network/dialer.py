@@ -102,7 +102,7 @@ def dialer_of(config: BrokerConfig, clock: Clock, log: Logger) -> Dialer:
     name = config.inter_broker_listener()
     listener, tls = listener_security(config)[name], None
     if listener.has_tls:
-        from ...settings.security_files import tls_files
+        from ...security.files import tls_files
 
         checks_host = bool(listener.ssl_endpoint_identification_algorithm)
         tls = followed_tls(tls_files(config.kafka_secrets, listener), checks_host, clock, log)

@@ -25,7 +25,7 @@ from ...access.rules import Rules
 from ...access.users import Users
 from ...config import BrokerConfig, listener_security
 from ...controller.metadata_image import BrokerInfo
-from ...settings.security_config import ListenerSecurity, split
+from ...security.settings import ListenerSecurity, split
 from .limited_log import LimitedLog
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class SecurityState:
         self.tls: dict[ListenerSecurity, TlsListener] = {}
         for listener in self.listeners.values():
             if listener.has_tls:
-                from ...settings.security_files import tls_files
+                from ...security.files import tls_files
                 from .tls_listener import TlsListener
 
                 self.tls[listener] = TlsListener(
@@ -90,7 +90,7 @@ class SecurityState:
         if not listeners:
             return {}
         from ...access.sasl import Mechanisms
-        from ...settings.security_files import UsersFile
+        from ...security.files import UsersFile
 
         found, file = {}, UsersFile(self.config.sasl_users_file, self.rules.users, log)
         for listener in listeners:

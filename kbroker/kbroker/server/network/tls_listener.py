@@ -22,7 +22,7 @@ from duolog_runtime.tls_context import ServerTls, TlsFiles, own_certificate
 
 from ...access.principal_mapping import PrincipalMapping
 from ...access.rules import ANONYMOUS
-from ...settings.security_config import ListenerSecurity
+from ...security.settings import ListenerSecurity
 
 
 class TlsListener:

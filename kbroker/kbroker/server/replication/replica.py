@@ -13,8 +13,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container
 from enum import Enum
+from functools import partial
 from struct import Struct
-from typing import Final
+from typing import Final, Protocol
 
 from duolog_protocol.batches.batch_headers import (
     HEADER_BYTES,
@@ -48,8 +49,10 @@ from ...partitions.batch_limits import BatchLimits, Refusal
 from ...partitions.divergence import diverging_epoch
 from ...partitions.partition import NO_LEADER, Partition
 from ...partitions.producer_state import Duplicate, ProducerStates
+from ...partitions.purgatory import Purgatory
 from ...partitions.topic_config import Durability, TopicConfig
 from ...storage.log import Log, LogSlice
+from ..logs.group_commit import GroupCommit
 
 NO_OFFSET: Final = -1
 ACKS_ALL: Final = -1
@@ -72,6 +75,22 @@ class Origin(Enum):
 
 # Python 3.11 looks up the members of an enum slowly.
 _COORDINATOR: Final = Origin.COORDINATOR
+
+
+class ReplicaListener(Protocol):
+    """The calls of a replica to the broker that owns it. `ReplicaEvents` implements them."""
+
+    def on_appended(self, key: TopicPartition) -> None:
+        """The leader has appended records that its followers should fetch."""
+        ...
+
+    def on_outdated(self, key: TopicPartition, reason: str) -> None:
+        """The follower has old records that its leader lacks."""
+        ...
+
+    def syncs_transactions(self) -> bool:
+        """Return whether batches of transactions need a sync even with `durability=replicated`."""
+        ...
 
 
 class Appended:
@@ -204,19 +223,17 @@ class Replica:
     """The log, the replication state and the producers of one partition."""
 
     __slots__ = (
+        "_group_commit",
         "_limits",
-        "_on_appended",
-        "_on_changed",
+        "_purgatory",
         "_sync_end_offset",
-        "_sync_soon",
         "_syncs",
-        "_syncs_transactions",
         "appends_count",
         "config",
         "key",
+        "listener",
         "log",
         "metadata",
-        "on_outdated",
         "producers",
         "received_bytes",
         "received_count",
@@ -234,18 +251,16 @@ class Replica:
         log: Log,
         producers: ProducerStates,
         config: TopicConfig,
-        on_changed: Callable[[], object],
-        sync_soon: Callable[[Log, Callable[[int], None]], None],
-        on_appended: Callable[[TopicPartition], object] = lambda _key: None,
-        high_watermark: int = 0,
-        syncs_transactions: Callable[[], bool] = lambda: False,
-        on_outdated: Callable[[str], object] = lambda _reason: None,
+        *,
+        high_watermark: int,
+        purgatory: Purgatory,
+        group_commit: GroupCommit,
+        listener: ReplicaListener,
     ) -> None:
-        """`on_changed` is called when this can acknowledge records or show them to consumers.
+        """`high_watermark` is the last known one, from the checkpoint.
 
-        `on_appended` is called when there are new records for followers. `high_watermark` is the
-        last known one, from the checkpoint. `syncs_transactions` returns whether the batches and
-        markers of transactions need a sync even with `durability=replicated`.
+        `purgatory` has the requests that wait until records are acknowledged or visible to
+        consumers. `group_commit` syncs the log.
         """
         self.key = key
         self.topic_id = topic_id
@@ -266,14 +281,12 @@ class Replica:
         """Number of offsets in the batches that consumers have got."""
         self.metadata = _NO_METADATA
         """The state of the partition when this broker became a follower."""
-        self.on_outdated = on_outdated
-        """Reports, with the reason, that this follower has old records which its leader lacks."""
         self.refusal: str | None = None
         """Reason why this follower keeps records that its leader lacks."""
-        self._on_changed = log.on_start_moved = on_changed
-        self._on_appended = on_appended
-        self._sync_soon = sync_soon
-        self._syncs_transactions = syncs_transactions
+        self.listener = listener
+        self._purgatory = purgatory
+        self._group_commit = group_commit
+        log.on_start_moved = partial(purgatory.on_changed, key)
         self._sync_end_offset = 0
         """End offset of the last batch of a transaction that needs a sync."""
 
@@ -299,7 +312,7 @@ class Replica:
         self.config, self._limits = config, _limits_of(self.key, config)
         self._syncs = config.durability is Durability.FSYNC
         if self.state.on_min_isr(config.min_insync_replicas):
-            self._on_changed()
+            self._purgatory.on_changed(self.key)
 
     # ---- the leader and its clients ------------------------------------------------------------
 
@@ -349,10 +362,10 @@ class Replica:
         self.received_count += end - offset
         self.received_bytes += len(batch)
         if state.followers:
-            self._on_appended(self.key)
+            self.listener.on_appended(self.key)
         self._on_stored()
         if needs_sync or has_rolled or self._sync_end_offset > log.durable_end_offset:
-            self._sync_soon(log, self._on_synced)
+            self._group_commit.sync_soon(log, self._on_synced)
         return appended
 
     def _check_as_coordinator(self, batch: bytearray) -> BatchHeader | Refusal:
@@ -381,7 +394,7 @@ class Replica:
     def _note_transactions(self, headers: list[BatchHeader]) -> None:
         """Require a sync of the last append if it has batches of transactions that need one."""
         for header in headers:
-            if header.attributes & TRANSACTIONAL_BIT and self._syncs_transactions():
+            if header.attributes & TRANSACTIONAL_BIT and self.listener.syncs_transactions():
                 self._sync_end_offset = self.log.log_end_offset
                 return
 
@@ -397,7 +410,7 @@ class Replica:
 
     def _on_stored(self) -> None:
         if self.state.on_stored(self.stored_end_offset):
-            self._on_changed()
+            self._purgatory.on_changed(self.key)
 
     def read(
         self,
@@ -529,7 +542,7 @@ class Replica:
             return False
         state.followers[replica_id].log_start_offset = request.log_start_offset
         if state.on_fetch(replica_id, broker_epoch, offset, log.log_end_offset, now_ms):
-            self._on_changed()
+            self._purgatory.on_changed(self.key)
         return True
 
     def read_as_follower(
@@ -593,11 +606,11 @@ class Replica:
         The high watermark would otherwise not reach them before the next append.
         """
         if not self.is_stored:
-            self._sync_soon(self.log, self._on_synced)
+            self._group_commit.sync_soon(self.log, self._on_synced)
 
     def sync_as_follower(self, on_synced: Callable[[int], None]) -> None:
         """Schedule a sync of the log."""
-        self._sync_soon(self.log, on_synced)
+        self._group_commit.sync_soon(self.log, on_synced)
 
     def append_as_follower(
         self, records: Buffer, high_watermark: int, log_start_offset: int, wall_ms: int
@@ -625,7 +638,7 @@ class Replica:
         self.producers.on_high_watermark(state.high_watermark)
         if log_start_offset > log.log_start_offset:
             log.advance_log_start_offset(min(log_start_offset, state.high_watermark))
-        self._on_changed()
+        self._purgatory.on_changed(self.key)
 
 
 def _new_batches(records: Buffer, log_end_offset: int) -> tuple[memoryview, list[BatchHeader]]:

@@ -1,7 +1,7 @@
 """Deletes or sets aside the logs that an image does not assign to this broker.
 
-`controller.orders` decides. This module gives it the facts, and performs its decisions. The methods
-of `UnassignedLogs` block.
+`controller.deletion_orders` decides. This module gives it the facts, and performs its decisions.
+The methods of `UnassignedLogs` block.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from typing import Final
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.logs import Logger
 
-from ...controller.metadata_image import MetadataImage, Order, PartitionImage
-from ...controller.orders import Fate, UnassignedLog, carried_out, fate_of
+from ...controller.deletion_orders import Fate, UnassignedLog, carried_out, fate_of
+from ...controller.metadata_image import DeletionOrder, MetadataImage, PartitionImage
 from ...storage import epoch_cache
 from ...storage.checkpoints import CheckpointFormatError, read_partition_metadata
 from ...storage.identity import read_label
@@ -79,7 +79,7 @@ class UnassignedLogs:
         self._broker_id = broker_id
         self._is_metadata_older = accepts_older_metadata or logs.is_ahead
         self._log = log
-        self._orders: dict[str | None, list[Order]] = {}
+        self._orders: dict[str | None, list[DeletionOrder]] = {}
         for each in carried_out(image.orders, image) if image.orders else ():
             self._orders.setdefault(each.topic_id, []).append(each)
 
@@ -133,7 +133,7 @@ class UnassignedLogs:
                 with logs.failures.recording_failed_syncs():
                     logs.record_loss(key)  # another log has taken the place of the right one
             if fate in _CAUSES:
-                logs.replace(key, log, _CAUSES[fate])
+                logs.set_log_aside(key, log, _CAUSES[fate])
             else:
                 doomed.setdefault(_REASONS[fate], {})[key] = log
         for reason, some in doomed.items():
@@ -149,7 +149,7 @@ class UnassignedLogs:
         return [
             each.name
             for each in self._logs.set_aside.copies.values()
-            if Order(each.topic_id or "") in self._orders.get(each.topic_id, ())
+            if DeletionOrder(each.topic_id or "") in self._orders.get(each.topic_id, ())
         ]
 
     def delete_copies(self, names: Iterable[str]) -> None:

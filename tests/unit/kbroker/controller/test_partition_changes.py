@@ -19,7 +19,7 @@ from kbroker.controller.partition_changes import (
     requested_election,
     with_partitions,
 )
-from kbroker.controller.planning import NO_STATE, Refusal, StateChange
+from kbroker.controller.planning import NO_STATE, AdminRefusal, StateChange
 
 TOPIC = TopicImage("t", "A" * 22, {0: PartitionImage((2,), 2, 3, (2,), 4, 1, 100)}, {})
 PREFERRED, UNCLEAN = ElectionType
@@ -62,7 +62,7 @@ def test_partitions_that_cannot_be_are_refused(
 ) -> None:
     given = None if replicas is None else tuple(NewPartitionReplicas(each) for each in replicas)
     refusal = plan_partitions(NewPartitions("t", count, given), TOPIC, image_of(1, 2, 3))
-    assert isinstance(refusal, Refusal)
+    assert isinstance(refusal, AdminRefusal)
     assert refusal.error_code is code
     assert words in refusal.message
 
@@ -72,7 +72,7 @@ def elect(
 ) -> tuple[int, tuple[int, ...]] | KafkaErrorCode:
     """The leader and the ISR after an election, or the error."""
     found = requested_election(image_of(*live, partition=partition), "t", 0, election_type, 9)
-    if isinstance(found, Refusal):
+    if isinstance(found, AdminRefusal):
         return found.error_code
     assert isinstance(found, StateChange)
     assert (found.leader_epoch, found.expected_epoch) == (4, 7)
@@ -99,5 +99,5 @@ def test_an_unclean_election_takes_any_replica_if_there_is_no_leader() -> None:
 
 def test_a_partition_that_does_not_exist_cannot_be_led() -> None:
     refusal = requested_election(image_of(2), "t", 5, PREFERRED, 9)
-    assert isinstance(refusal, Refusal)
+    assert isinstance(refusal, AdminRefusal)
     assert refusal.error_code is KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION

@@ -20,7 +20,7 @@ from kbroker.controller.metadata_image import (
 )
 from kbroker.controller.planning import (
     NO_STATE,
-    Refusal,
+    AdminRefusal,
     StateChange,
     TopicPlan,
     apply_deletion,
@@ -37,7 +37,7 @@ BROKER = BrokerInfo(1, "127.0.0.1", 9092, None, 100)
 IMAGE = EMPTY_IMAGE._replace(brokers={1: BROKER}, controller_id=1)
 
 
-def plan(request: NewTopicRequest, image: MetadataImage = IMAGE) -> TopicPlan | Refusal:
+def plan(request: NewTopicRequest, image: MetadataImage = IMAGE) -> TopicPlan | AdminRefusal:
     return plan_topic(request, image, TopicSettings(), 2, random.Random(1))
 
 
@@ -109,7 +109,7 @@ def test_a_topic_that_cannot_be_is_refused_with_the_reason(
     request_: NewTopicRequest, code: KafkaErrorCode, words: str
 ) -> None:
     refusal = plan(request_)
-    assert isinstance(refusal, Refusal)
+    assert isinstance(refusal, AdminRefusal)
     assert refusal.error_code is code
     assert words in refusal.message
 
@@ -117,10 +117,10 @@ def test_a_topic_that_cannot_be_is_refused_with_the_reason(
 def test_names_that_exist_or_collide_are_refused() -> None:
     image = with_topic("a.b")
     existing = plan(topic("a.b"), image)
-    assert isinstance(existing, Refusal)
+    assert isinstance(existing, AdminRefusal)
     assert existing.error_code is KafkaErrorCode.TOPIC_ALREADY_EXISTS
     colliding = plan(topic("a_b"), image)
-    assert isinstance(colliding, Refusal)
+    assert isinstance(colliding, AdminRefusal)
     assert colliding.error_code is KafkaErrorCode.INVALID_TOPIC_EXCEPTION
 
 

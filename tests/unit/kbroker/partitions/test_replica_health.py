@@ -59,7 +59,7 @@ EFFECTS = {
     "fix": Effect.PATCH,
     "loss": Effect.RECORD_LOSS,
     "resume": Effect.RESUME,
-    "replace": Effect.REPLACE,
+    "replace": Effect.SET_ASIDE,
 }
 
 
@@ -109,7 +109,7 @@ def test_each_state_with_each_completed_effect():
             Done.DAMAGE_DELETED: HEALTHY if is_damaged else state,
             Done.PATCH_FAILED: STATES["damaged for good"] if is_damaged else state,
             Done.RESUMED: resumed if is_blocked else None,
-            Done.REPLACED: STATES["copying"] if is_blocked else None,
+            Done.EMPTIED: STATES["copying"] if is_blocked else None,
             Recorded(9): recorded if name.startswith(("damaged", "unusable")) else None,
         }
         for event, after in expected.items():

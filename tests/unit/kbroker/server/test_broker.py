@@ -93,7 +93,7 @@ async def test_a_sync_that_fails_while_the_broker_stops_is_no_orderly_end(
             raise OSError(errno.EIO, "Input/output error")
 
         held: list[Callable[[], None]] = []
-        broker.server.logs.syncs._defer = held.append
+        broker.server.logs.syncs._scheduler.defer = held.append
         asking = asyncio.ensure_future(ask(link, kb.PRODUCE, produce(b"a")))
         await until(lambda: bool(held))
         broker.stop.set()

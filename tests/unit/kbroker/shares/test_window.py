@@ -20,9 +20,9 @@ from duolog_protocol.errors import BrokerError, InvalidRequestError
 from kbroker.coordinator_common.record_batches import encode_batch, record_ends
 from kbroker.groups.shares.group import partitions_of
 from kbroker.shares.delivery import Delivery
-from kbroker.shares.window import MAX_EXCESS, WHOLE_BATCHES, Limits, Window, check_batches
+from kbroker.shares.window import MAX_EXCESS, WHOLE_BATCHES, Window, WindowLimits, check_batches
 
-LIMITS = Limits(lock_duration_ms=100, delivery_limit=3, max_locks=20)
+LIMITS = WindowLimits(lock_duration_ms=100, delivery_limit=3, max_locks=20)
 
 
 def new_window(limits=LIMITS):
@@ -85,7 +85,7 @@ def test_invalid_batches_are_refused(batches):
 
 @pytest.mark.parametrize("seed", range(20))
 def test_ranges_behave_as_a_state_for_each_offset(seed):
-    rng, window = random.Random(seed), new_window(Limits(100, 2, 1000))
+    rng, window = random.Random(seed), new_window(WindowLimits(100, 2, 1000))
     counts, owners, done = Counter(), {}, set()
 
     def unlock(offset, is_done):

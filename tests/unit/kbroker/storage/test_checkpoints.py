@@ -142,7 +142,7 @@ def test_meta_properties_of_another_version_or_form_are_refused() -> None:
     )
 
 
-def test_the_clean_shutdown_mark_is_taken_once_and_durably() -> None:
+def test_the_clean_shutdown_file_is_taken_once_and_durably() -> None:
     files = MemoryFiles()
     assert files_of.take_clean_shutdown(files, "d") is None
     files_of.write_clean_shutdown(files, "d", 42)
@@ -153,7 +153,7 @@ def test_the_clean_shutdown_mark_is_taken_once_and_durably() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"{", b"\xff"])
-def test_a_damaged_mark_means_an_unclean_start(data: bytes) -> None:
+def test_a_damaged_shutdown_file_means_an_unclean_start(data: bytes) -> None:
     files = with_file("d/.kafka_cleanshutdown", data)
     assert files_of.take_clean_shutdown(files, "d") is None
     assert not files.exists("d/.kafka_cleanshutdown")

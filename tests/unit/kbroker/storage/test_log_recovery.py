@@ -196,7 +196,7 @@ def test_a_clean_shutdown_opens_without_reading_the_batches() -> None:
     assert opened.log_end_offset == 12
 
 
-def test_a_clean_mark_does_not_hide_a_file_that_is_longer_than_its_recovery_point() -> None:
+def test_a_clean_shutdown_does_not_hide_a_file_that_is_longer_than_its_recovery_point() -> None:
     store, log = filled()
     log.close()
     store.checkpoints.write()

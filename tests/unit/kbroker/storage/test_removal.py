@@ -18,8 +18,11 @@ OTHER_FILES = {
         "files.unlink(path)",
         "files.unlink(temporary)",
     ],
-    "storage/continuity.py": ["self._files.unlink(self._ahead_path)"],
-    "storage/flush.py": ["files.unlink(self._old_ticket.path)", "self.files.unlink(ticket.path)"],
+    "storage/loss_history.py": ["self._files.unlink(self._ahead_path)"],
+    "storage/flush.py": [
+        "files.unlink(self._old_token_file.path)",
+        "self.files.unlink(token_file.path)",
+    ],
     "storage/journal.py": ["files.unlink(path)"],
     "storage/log.py": ["self.files.unlink(leftover)"],
     "storage/producer_snapshot.py": [
@@ -46,7 +49,7 @@ OTHER_FILES = {
         "self.files.rename(path, f\"{directory}/{path.rpartition('/')[2]}\")",
         "self.files.rename(self.path_of(name), self.path_of(new_name))",
     ],
-    "storage/truncation.py": ["files.unlink(mark)"],
+    "storage/truncation.py": ["files.unlink(truncation_file)"],
 }
 """The calls outside the door. They remove files without records, or give a segment a new name."""
 

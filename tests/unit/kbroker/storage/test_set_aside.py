@@ -167,7 +167,7 @@ def test_a_copy_is_unknown_until_its_segments_have_arrived():
 def test_delete_records_hides_records_of_a_copy_and_removes_whole_segments(offset):
     store, log, set_aside = filled()
     log.abandon()
-    set_aside.move_log("t-0", Cause.DROPPED)
+    set_aside.add_directory("t-0", Cause.DROPPED)
     (name,) = set_aside.copies
     assert set_aside.delete_before(name, Position(0, offset)) == (offset > 0)
     assert not set_aside.delete_before(name, Position(0, offset))

@@ -13,14 +13,14 @@ from duolog.zk import Transaction, ZkClient
 from duolog_protocol.errors import NodeExistsError, NoNodeError
 from duolog_runtime.logs import Logger
 
-from ....controller import orders, znodes
-from ....controller.metadata_image import MetadataImage, Order
+from ....controller import deletion_orders, znodes
+from ....controller.metadata_image import DeletionOrder, MetadataImage
 from ....controller.planning import StateChange
 from ..znode_reader import in_parallel
 
 MAX_FORMER_BROKERS: Final = 32
 """Maximum number of stopped brokers without a replica that get the order to delete a topic."""
-Addressed = tuple[int, Order]
+Addressed = tuple[int, DeletionOrder]
 """An order with the id of its broker."""
 
 
@@ -30,7 +30,7 @@ class OrderWriter:
     def __init__(self, zk: ZkClient, log: Logger) -> None:
         self._zk = zk
         self._log = log
-        self.on_written: Callable[[int, str, Order], None] = lambda *_: None
+        self.on_written: Callable[[int, str, DeletionOrder], None] = lambda *_: None
 
     async def for_topic(
         self, topic_id: str, replicas: Iterable[int], image: MetadataImage
@@ -42,7 +42,7 @@ class OrderWriter:
         former = sorted({int(x) for x in names if x.isascii() and x.isdecimal()} - ids)
         ids.update(former[-MAX_FORMER_BROKERS:])
         await in_parallel(sorted(ids), self._make_room)
-        return [(each, Order(topic_id)) for each in sorted(ids)]
+        return [(each, DeletionOrder(topic_id)) for each in sorted(ids)]
 
     async def for_moves(
         self, changes: Sequence[StateChange], image: MetadataImage
@@ -52,7 +52,12 @@ class OrderWriter:
         directories = dict(zip(ids, await in_parallel(ids, self._directory_id), strict=True))
         await in_parallel(ids, self._make_room)
         return [
-            (each, Order(image.topics[x.topic].topic_id, x.partition, x.leader_epoch, directory))
+            (
+                each,
+                DeletionOrder(
+                    image.topics[x.topic].topic_id, x.partition, x.leader_epoch, directory
+                ),
+            )
             for x in changes
             for each in x.released
             if (directory := directories[each])
@@ -61,7 +66,7 @@ class OrderWriter:
     def add(self, transaction: Transaction, addressed: Sequence[Addressed]) -> None:
         """Add orders as the last operations of a transaction."""
         for broker_id, order in addressed:
-            path = f"{znodes.orders_path(broker_id)}/{orders.name_prefix(order)}"
+            path = f"{znodes.orders_path(broker_id)}/{deletion_orders.name_prefix(order)}"
             transaction.create(path, b"", sequence=True)
 
     def on_committed(self, addressed: Sequence[Addressed], results: Sequence[Any]) -> None:
@@ -84,9 +89,9 @@ class OrderWriter:
         if stat is None:
             with suppress(NodeExistsError):
                 await self._zk.create(path, b"", makepath=True)
-        elif stat.num_children >= orders.MAX_ORDERS:
+        elif stat.num_children >= deletion_orders.MAX_ORDERS:
             names = sorted(await self._zk.get_children(path), key=lambda x: x.rpartition(".")[2])
-            oldest = names[: len(names) - orders.MAX_ORDERS * 9 // 10]
+            oldest = names[: len(names) - deletion_orders.MAX_ORDERS * 9 // 10]
             await in_parallel([f"{path}/{each}" for each in oldest], self._remove)
             self._log.warning("orders_discarded", broker_id=broker_id, count=len(oldest))
 

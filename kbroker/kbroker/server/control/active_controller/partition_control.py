@@ -30,7 +30,7 @@ from ....controller.partition_changes import (
     requested_election,
     with_partitions,
 )
-from ....controller.planning import Refusal, StateChange
+from ....controller.planning import AdminRefusal, StateChange
 from ....controller.reassignment import missing_replicas, requested_reassignment
 from ....controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from ..admin_queue import STEP_PARTITIONS, Job, text_of
@@ -38,7 +38,7 @@ from ..controller_link import ControllerLink
 from ..every_broker.broker_settings import BrokerSettings
 from .znode_writer import ControllerLost
 
-Decision = Callable[[MetadataImage, ElectionPartition], StateChange | Refusal | None]
+Decision = Callable[[MetadataImage, ElectionPartition], StateChange | AdminRefusal | None]
 
 _FACTORS = {
     CONSUMER_OFFSETS: "offsets.topic.replication.factor",
@@ -83,28 +83,28 @@ class PartitionControl:
 
     async def _create_partitions(
         self, request: NewPartitions, validate_only: bool
-    ) -> Refusal | None:
+    ) -> AdminRefusal | None:
         name = request.topic
         topic = self._link.image.topics.get(name)
         if topic is None:
             code = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-            return Refusal(code, f"The topic '{name}' does not exist.")
+            return AdminRefusal(code, f"The topic '{name}' does not exist.")
         data, stat = await self._link.zk.get(znodes.topic_path(name))
         if znodes.decode_topic(name, data).is_reassigned:
-            return Refusal(
+            return AdminRefusal(
                 KafkaErrorCode.REASSIGNMENT_IN_PROGRESS,
                 f"A partition reassignment is in progress for the topic '{name}'.",
             )
         max_count = int(self._settings.value("max.partitions.per.topic"))
         added = plan_partitions(request, topic, self._link.image, max_count)
-        if isinstance(added, Refusal) or validate_only:
-            return added if isinstance(added, Refusal) else None
+        if isinstance(added, AdminRefusal) or validate_only:
+            return added if isinstance(added, AdminRefusal) else None
         topic = with_partitions(topic, added)
         replicas = {number: each.replicas for number, each in topic.partitions.items()}
         await self._writer.write_partitions(name, topic.topic_id, replicas, stat.version)
         if problem := await self._link.open([topic]):
             text = f"topic {name!r} has the new partitions, but {problem}"
-            return Refusal(KafkaErrorCode.REQUEST_TIMED_OUT, text)
+            return AdminRefusal(KafkaErrorCode.REQUEST_TIMED_OUT, text)
         self._log.info("partitions_created", topic=name, partitions=len(added))
         return None
 
@@ -150,7 +150,7 @@ class PartitionControl:
                 ]
             )
 
-        def elect(image: MetadataImage, at: ElectionPartition) -> StateChange | Refusal:
+        def elect(image: MetadataImage, at: ElectionPartition) -> StateChange | AdminRefusal:
             writer = self._writer
             return requested_election(
                 image, *at, election_type, writer.controller_epoch, writer.defaults
@@ -168,16 +168,16 @@ class PartitionControl:
             ElectionPartition(each.topic, each.partition): each.replicas for each in partitions
         }
 
-        def begin(image: MetadataImage, at: ElectionPartition) -> StateChange | Refusal | None:
+        def begin(image: MetadataImage, at: ElectionPartition) -> StateChange | AdminRefusal | None:
             writer, state, target = self._writer, image.partition(*at), targets[at]
             change = requested_reassignment(
                 image, *at, target, writer.controller_epoch, writer.defaults
             )
-            if may_resize or isinstance(change, Refusal) or state is None or target is None:
+            if may_resize or isinstance(change, AdminRefusal) or state is None or target is None:
                 return change
             if (count := len(state.assignment.target)) != len(target):
                 text = f"the replication factor would change from {count} to {len(target)}"
-                return Refusal(KafkaErrorCode.INVALID_REPLICATION_FACTOR, text)
+                return AdminRefusal(KafkaErrorCode.INVALID_REPLICATION_FACTOR, text)
             return change
 
         return tuple(await self._change_states(tuple(targets), begin, timeout_ms))
@@ -202,7 +202,7 @@ class PartitionControl:
     async def _write_changes(
         self, partitions: list[ElectionPartition], decide_one: Decision
     ) -> list[ElectionResult]:
-        chosen: dict[ElectionPartition, StateChange | Refusal | None] = {}
+        chosen: dict[ElectionPartition, StateChange | AdminRefusal | None] = {}
 
         def choose(image: MetadataImage) -> list[StateChange]:
             """Decide each change; after a conflict, keep those that are already written."""
@@ -229,7 +229,7 @@ class PartitionControl:
             code, text = int(self._link.code_of(error)), text_of(error)
         return [
             ElectionResult(*at, int(each.error_code), each.message)
-            if isinstance(each, Refusal)
+            if isinstance(each, AdminRefusal)
             else ElectionResult(*at, code, text)
             for at, each in chosen.items()
         ]

@@ -27,7 +27,7 @@ from duolog_protocol.kafka.wire import UNKNOWN_ID_MARK
 from duolog_runtime.logs import Logger
 
 from ....controller import planning as decide
-from ....controller.planning import Refusal, TopicPlan
+from ....controller.planning import AdminRefusal, TopicPlan
 from ....controller.topic_names import case_problem
 from ..admin_queue import Job, text_of
 from ..controller_link import ControllerLink
@@ -73,20 +73,20 @@ class TopicControl:
 
     def _plan(
         self, requests: Sequence[NewTopicRequest], times_named: Counter[str]
-    ) -> list[TopicPlan | Refusal]:
+    ) -> list[TopicPlan | AdminRefusal]:
         settings, image = self._settings, self._link.image
         defaults, partitions = settings.topic_defaults, int(settings.value("num.partitions"))
         factor = int(settings.value("default.replication.factor"))
-        plans: list[TopicPlan | Refusal] = []
+        plans: list[TopicPlan | AdminRefusal] = []
         for each in requests:
             if times_named[each.name] > 1:
                 code = KafkaErrorCode.INVALID_REQUEST
-                plans.append(Refusal(code, "the request contains this topic twice"))
+                plans.append(AdminRefusal(code, "the request contains this topic twice"))
                 continue
             if settings.ignores_case and (
                 problem := case_problem(each.name, chain(image.topics, image.unreadable))
             ):
-                plans.append(Refusal(KafkaErrorCode.INVALID_TOPIC_EXCEPTION, problem))
+                plans.append(AdminRefusal(KafkaErrorCode.INVALID_TOPIC_EXCEPTION, problem))
                 continue
             has_default = each.replication_factor == -1 and not each.assignments
             request = each._replace(replication_factor=factor) if has_default else each
@@ -96,7 +96,7 @@ class TopicControl:
                 image = decide.apply_topic(image, plan._replace(replicas={}).image())
         return plans
 
-    async def _write(self, plan: TopicPlan | Refusal) -> TopicPlan | Refusal:
+    async def _write(self, plan: TopicPlan | AdminRefusal) -> TopicPlan | AdminRefusal:
         """Write a topic without its states, which the next controller writes after a crash."""
         if isinstance(plan, TopicPlan):
             try:
@@ -104,15 +104,17 @@ class TopicControl:
             except NodeExistsError:
                 self._link.wake()
                 code = KafkaErrorCode.TOPIC_ALREADY_EXISTS
-                return Refusal(code, f"topic {plan.name!r} already exists")
+                return AdminRefusal(code, f"topic {plan.name!r} already exists")
             except (Error, ControllerLost) as error:
-                return Refusal(KafkaErrorCode(self._link.code_of(error)), text_of(error))
+                return AdminRefusal(KafkaErrorCode(self._link.code_of(error)), text_of(error))
         return plan
 
-    async def _open(self, plans: list[TopicPlan | Refusal]) -> list[TopicPlan | Refusal]:
+    async def _open(self, plans: list[TopicPlan | AdminRefusal]) -> list[TopicPlan | AdminRefusal]:
         written = [each for each in plans if isinstance(each, TopicPlan)]
         if written and (problem := await self._link.open([each.image() for each in written])):
-            late = Refusal(KafkaErrorCode.REQUEST_TIMED_OUT, f"the topic is created, but {problem}")
+            late = AdminRefusal(
+                KafkaErrorCode.REQUEST_TIMED_OUT, f"the topic is created, but {problem}"
+            )
             return [late if isinstance(each, TopicPlan) else each for each in plans]
         for plan in written:
             self._log.info("topic_created", topic=plan.name, partitions=len(plan.replicas))
@@ -164,8 +166,8 @@ class TopicControl:
         return DeleteTopicResponse(name, topic.topic_id, 0, None)
 
 
-def _response(request: NewTopicRequest, plan: TopicPlan | Refusal) -> CreateTopicResponse:
-    if isinstance(plan, Refusal):
+def _response(request: NewTopicRequest, plan: TopicPlan | AdminRefusal) -> CreateTopicResponse:
+    if isinstance(plan, AdminRefusal):
         return _not_created(request, *plan)
     return CreateTopicResponse(
         plan.name, plan.topic_id, 0, None, len(plan.replicas), plan.replication_factor

@@ -30,11 +30,14 @@ from ....partitions.setting_types import (
 )
 from ....partitions.throttle import Throttle
 from ....partitions.topic_config import RULES, TopicConfig, documentation
-from ....settings.kafka_settings import DURATIONS, TUNING
-from ....settings.security_config import address_limits
+from ....security.settings import address_limits
+from ....settings.kafka_settings import DURATIONS, SYNONYMS, TUNING
 
 _LISTENERS: Final = ("host", "port", "advertised_host")
-_RENAMED: Final = {"data": "log.dirs", "rack": "broker.rack", "zookeeper": "zookeeper.connect"}
+_RENAMED: Final = {
+    field: name for name, field in reversed(SYNONYMS.items()) if field != "broker_id"
+}
+"""Field -> its first name in Kafka. `broker.id` is the field's own name, and precedes `node.id`."""
 _PROTOCOL: Final = "inter.broker.protocol.version"
 _RATES: Final = ("leader.replication.throttled.rate", "follower.replication.throttled.rate")
 _TYPES: Final = {

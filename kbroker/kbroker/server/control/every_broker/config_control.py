@@ -38,7 +38,7 @@ from ..admin_queue import Job
 from ..controller_link import ControllerLink
 from ..zk_calls import first_error_raised
 from .broker_settings import BrokerSettings, check_dynamic, type_of
-from .group_settings import GroupSettings
+from .group_settings import GroupSettingsReader
 
 CHANGE_NOTE_MS: Final = 15 * 60_000
 """Age at which the notification of a change is deleted, as in Kafka."""
@@ -60,7 +60,7 @@ class ConfigControl:
         self._log = log
         self._read_in_epoch: int | None = None
         """Broker epoch in which the dynamic settings were read; None after a change."""
-        self._groups = GroupSettings(link, log)
+        self._groups = GroupSettingsReader(link, log)
         link.follow(self._update_broker_configs)
 
     async def alter(

@@ -1,10 +1,11 @@
 """Finds out whether the data directory or the data of zkserver is an older copy.
 
-The broker writes a growing mark to its directory (`storage.last_run`) and then to zkserver: at each
-registration and each stop, after changes of the metadata, and with each checkpoint after appends.
+The broker writes a growing generation to its directory (`storage.last_run`) and then to zkserver:
+at each registration and each stop, after changes of the metadata, and with each checkpoint after
+appends.
 
-    zkserver has a higher mark         the directory is older: all its logs count as lost
-    zkserver lacks a confirmed mark    zkserver is older: the broker stops
+    zkserver has a higher generation         the directory is older: all its logs count as lost
+    zkserver lacks a confirmed generation    zkserver is older: the broker stops
 """
 
 from __future__ import annotations
@@ -30,28 +31,28 @@ from duolog_runtime.logs import Logger
 
 from ....controller import znodes
 from ....controller.metadata_image import MetadataImage
-from ....storage.continuity import THIS_EPOCH, Continuity
-from ....storage.last_run import NO_MARK, Mark
+from ....storage.last_run import NO_GENERATION, DirectoryGeneration
 from ....storage.log_types import NO_ROOM
+from ....storage.loss_history import THIS_EPOCH, LossHistory
 from ...control_plane import OLDER_METADATA_ADVICE
 from ...logs.log_manager import LogManager
 from .producer_ids import allocate_block
 
 DELAY_SECONDS: Final = 0.2
-"""Time for which a mark waits, so that one mark follows many changes."""
+"""Time for which a generation waits, so that one generation follows many changes."""
 _IDS_PER_MS: Final = 1024
 """More producer ids than any cluster allocates."""
 T = TypeVar("T")
 
 
-class DirectoryMarks:
-    """Compares and writes the marks. Raises StorageError and the errors of `ZkClient`."""
+class GenerationTracker:
+    """Compares and writes the generations. Raises StorageError and the errors of `ZkClient`."""
 
     def __init__(
         self,
         zk: ZkClient,
         logs: LogManager,
-        continuity: Continuity,
+        loss_history: LossHistory,
         *,
         accepts_older_metadata: bool,
         clock: Clock,
@@ -59,38 +60,38 @@ class DirectoryMarks:
     ) -> None:
         self._zk = zk
         self._logs = logs
-        self.continuity = continuity
+        self.loss_history = loss_history
         self._accepts_older_metadata = accepts_older_metadata
         self._clock = clock
         self._log = log
         self._lock = asyncio.Lock()
         self._is_due = asyncio.Event()
         self._ends = 0
-        self._marked: object = None
-        """Topics and broker epochs after whose change the last mark was requested."""
+        self._last_metadata: object = None
+        """Topics and broker epochs after whose change the last generation was requested."""
         self._is_recovered = False
         """This process has opened all its logs."""
         if accepts_older_metadata:
             # If zkserver is older, its ISRs prove nothing, also for a directory of the same age.
-            continuity.kill_epoch = THIS_EPOCH
+            loss_history.kill_epoch = THIS_EPOCH
 
     async def compare(self, broker_id: int) -> None:
         """Record the loss if the directory is older. Raises DataDirectoryError if zkserver is."""
         async with self._lock:
             await self._zk.sync(znodes.BROKER_RUNS)
             stored, _ = await self._read(broker_id)
-            continuity, run = self.continuity, self.continuity.last_run.run
+            loss_history, run = self.loss_history, self.loss_history.last_run.run
             if stored < run.confirmed:
                 await self._return_to(stored, broker_id)
-            elif stored > run.mark and not continuity.is_new:
+            elif stored > run.generation and not loss_history.is_new:
                 self._log.warning("directory_outdated", directory=self._logs.directory)
-                await self.on_disk(continuity.lose_directory)
+                await self.on_disk(loss_history.lose_directory)
 
-    async def _return_to(self, stored: Mark, broker_id: int) -> None:
+    async def _return_to(self, stored: DirectoryGeneration, broker_id: int) -> None:
         if not self._accepts_older_metadata or self._is_recovered:
             raise DataDirectoryError(f"{self._logs.directory}: {OLDER_METADATA_ADVICE}")
         await allocate_block(self._zk, broker_id, at_least=self._clock.wall_ms() * _IDS_PER_MS)
-        await self.on_disk(lambda: self.continuity.return_to(stored))
+        await self.on_disk(lambda: self.loss_history.return_to(stored))
         self._log.warning("older_metadata_accepted", directory=self._logs.directory)
 
     async def write(
@@ -101,25 +102,25 @@ class DirectoryMarks:
         is_registration: bool = False,
         has_stopped: bool = False,
     ) -> None:
-        """Write the next mark to both places. That of a registration precedes its records."""
+        """Write the next generation to both places. That of a registration precedes its records."""
         async with self._lock:
-            continuity = self.continuity
+            loss_history = self.loss_history
             stored, version = await self._read(broker_id)
-            if stored < continuity.last_run.run.confirmed:
+            if stored < loss_history.last_run.run.confirmed:
                 raise DataDirectoryError(f"{self._logs.directory}: {OLDER_METADATA_ADVICE}")
 
-            def write_mark() -> Mark:
+            def write_generation() -> DirectoryGeneration:
                 if is_registration:
-                    continuity.on_registered(broker_epoch)
-                return continuity.write_mark(
+                    loss_history.on_registered(broker_epoch)
+                return loss_history.write_generation(
                     broker_epoch, is_recovered=self._is_recovered, has_stopped=has_stopped
                 )
 
-            mark = await self.on_disk(write_mark)
-            if stored > mark:
+            generation = await self.on_disk(write_generation)
+            if stored > generation:
                 raise BrokerNotAvailableError(f"another process has run as broker {broker_id}")
             path = znodes.run_path(broker_id)
-            data = znodes.encode_mark(mark, self._logs.directory_id)
+            data = znodes.encode_generation(generation, self._logs.directory_id)
             try:
                 if version is None:
                     await self._zk.create(path, data, makepath=True)
@@ -127,28 +128,28 @@ class DirectoryMarks:
                     await self._zk.set(path, data, version)
             except (NodeExistsError, BadVersionError) as error:
                 raise BrokerNotAvailableError(f"an earlier write of {path} came first") from error
-            await self.on_disk(lambda: continuity.confirm_mark(mark))
+            await self.on_disk(lambda: loss_history.confirm_generation(generation))
 
     async def write_stop(self) -> None:
-        """Record in the directory that no record follows, if zkserver cannot store a mark."""
-        await self.on_disk(self.continuity.write_stop)
+        """Record in the directory that no record follows, if zkserver cannot store a generation."""
+        await self.on_disk(self.loss_history.write_stop)
 
     def on_applied(self, image: MetadataImage, *, is_complete: bool) -> None:
-        """Have `run` write a mark if the metadata has changed, or the last log has been opened."""
-        marked = image.topics, [each.epoch for each in image.brokers.values()]
-        if marked != self._marked or (is_complete and not self._is_recovered):
+        """Request a new generation if the metadata has changed, or the last log has been opened."""
+        metadata = image.topics, [each.epoch for each in image.brokers.values()]
+        if metadata != self._last_metadata or (is_complete and not self._is_recovered):
             self._is_due.set()
-        self._marked, self._is_recovered = marked, self._is_recovered or is_complete
+        self._last_metadata, self._is_recovered = metadata, self._is_recovered or is_complete
 
     def write_if_grown(self) -> None:
-        """Have `run` write a mark if the logs have changed since the last call."""
+        """Have `run` write a generation if the logs have changed since the last call."""
         ends = sum([each.log_end_offset for each in self._logs.logs.values()])
         if ends != self._ends:
             self._ends = ends
             self._is_due.set()
 
     async def run(self, registered: asyncio.Event, identity: Callable[[], tuple[int, int]]) -> None:
-        """Write the marks that are due, until cancelled. `identity` returns id and broker epoch."""
+        """Write requested generations until cancelled. `identity` returns id and broker epoch."""
         while True:
             await self._is_due.wait()
             await asyncio.sleep(DELAY_SECONDS)
@@ -161,27 +162,27 @@ class DirectoryMarks:
             except Error:
                 self._is_due.set()
 
-    async def _read(self, broker_id: int) -> tuple[Mark, int | None]:
-        """Return the mark in zkserver, and the version of its znode if that exists."""
+    async def _read(self, broker_id: int) -> tuple[DirectoryGeneration, int | None]:
+        """Return the generation in zkserver, and the version of its znode if that exists."""
         try:
             data, stat = await self._zk.get(znodes.run_path(broker_id))
         except NoNodeError:
-            return NO_MARK, None
+            return NO_GENERATION, None
         try:
-            return znodes.decode_mark(broker_id, data), stat.version
+            return znodes.decode_generation(broker_id, data), stat.version
         except znodes.CorruptZnodeError as error:
             self._log.warning("znode_passed_over", path=error.path, problem=error.problem)
-            return self.continuity.last_run.run.confirmed, stat.version
+            return self.loss_history.last_run.run.confirmed, stat.version
 
     async def on_disk(self, work: Callable[[], T]) -> T:
-        """Change the continuity in another thread. A lack of space is a retriable error."""
+        """Change the loss history in another thread. A lack of space is a retriable error."""
 
-        def marking() -> T:
+        def guarded_work() -> T:
             with self._logs.failures.recording_failed_syncs():
                 return work()
 
         try:
-            return await run_on_disk(self._logs.workers.upkeep, marking)
+            return await run_on_disk(self._logs.workers.upkeep, guarded_work)
         except OSError as error:
             text = f"{self._logs.directory}: {error.strerror}"
             kind = BrokerNotAvailableError if error.errno in NO_ROOM else LogOfflineError

@@ -9,23 +9,23 @@ from __future__ import annotations
 from ...control_plane import FaultyReplicas
 from ...logs.space import DiskSpace
 from ..controller_link import ControllerLink
-from .directory_generations import DirectoryMarks
+from .directory_generations import GenerationTracker
 
 
 async def report_disk(
-    link: ControllerLink, marks: DirectoryMarks, faults: FaultyReplicas, space: DiskSpace
+    link: ControllerLink, generations: GenerationTracker, faults: FaultyReplicas, space: DiskSpace
 ) -> None:
     """Bring the registration up to date, at the end of a round of the control task."""
-    continuity = marks.continuity
+    loss_history = generations.loss_history
     if lost := faults.new_losses():
         epoch = link.lifecycle.broker_epoch
-        await marks.on_disk(lambda: continuity.lose_logs(lost))
+        await generations.on_disk(lambda: loss_history.lose_logs(lost))
         faults.on_lost(lost, epoch)
-    if continuity.has_new_loss:
+    if loss_history.has_new_loss:
         link.lose_registration("a log has lost records")
         return
-    if continuity.is_ahead and faults.is_settled():
-        await marks.on_disk(continuity.on_settled)
+    if loss_history.is_ahead and faults.is_settled():
+        await generations.on_disk(loss_history.on_settled)
     ends, reports = faults.log_reports()
     await link.registrar.update(
         is_full=space.is_full,

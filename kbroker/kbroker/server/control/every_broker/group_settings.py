@@ -15,7 +15,7 @@ from ..controller_link import ControllerLink
 from ..znode_reader import in_parallel
 
 
-class GroupSettings:
+class GroupSettingsReader:
     """Reads the znodes of the groups whose settings have changed."""
 
     def __init__(self, link: ControllerLink, log: Logger) -> None:
@@ -35,7 +35,7 @@ class GroupSettings:
             elif names:
                 await self.read(map(unquote, names))
         except BaseException:
-            link.changes.mark_all()
+            link.changes.invalidate_all()
             raise
 
     async def read(self, group_ids: Iterable[str]) -> None:

@@ -14,8 +14,8 @@ from duolog.zk import WatchedEvent, ZkClient
 from duolog_protocol.errors import NoNodeError, NotEmptyError
 
 from ....controller import znodes
-from ....controller.metadata_image import MetadataImage, Order
-from ....controller.orders import carried_out, order_of
+from ....controller.deletion_orders import carried_out, order_of
+from ....controller.metadata_image import DeletionOrder, MetadataImage
 from ..zk_calls import create_if_missing
 from ..znode_reader import in_parallel
 
@@ -29,10 +29,10 @@ class OwnOrders:
         self._zk = zk
         self._broker_id = broker_id
         self._watch = watch
-        self._by_name: dict[str, Order] = {}
+        self._by_name: dict[str, DeletionOrder] = {}
 
     @property
-    def current(self) -> tuple[Order, ...]:
+    def current(self) -> tuple[DeletionOrder, ...]:
         """The orders that are not confirmed."""
         return tuple(self._by_name.values())
 
@@ -46,7 +46,7 @@ class OwnOrders:
             names = await self._zk.get_children(path, watch=self._watch)
         self._by_name = {name: order for name in sorted(names) if (order := order_of(name))}
 
-    def on_written(self, broker_id: int, name: str, order: Order) -> None:
+    def on_written(self, broker_id: int, name: str, order: DeletionOrder) -> None:
         """Note an order that this broker has written as the controller."""
         if broker_id == self._broker_id():
             self._by_name[name] = order

@@ -45,10 +45,10 @@ class ProducerBlocks:
         if self._first_id is None:
             self._first_id = min(self._last_logged_id() + 1, _MAX_FIRST_ID)
         block = await allocate_block(link.zk, registrar.broker_id, at_least=self._first_id)
-        if registrar.marks is not None:
-            # With this mark, the broker notices if zkserver forgets the block.
+        if registrar.generations is not None:
+            # With this generation, the broker notices if zkserver forgets the block.
             try:
-                await registrar.marks.write(registrar.broker_id, link.lifecycle.broker_epoch)
+                await registrar.generations.write(registrar.broker_id, link.lifecycle.broker_epoch)
             except (BrokerError, StorageError):
                 raise
             except Error as error:

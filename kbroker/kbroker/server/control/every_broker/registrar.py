@@ -29,7 +29,7 @@ from ....controller.lifecycle import NO_EPOCH
 from ....controller.metadata_image import BrokerInfo
 from ..zk_calls import create_if_missing, first_error_raised
 from ..znode_reader import in_parallel
-from .directory_generations import DirectoryMarks
+from .directory_generations import GenerationTracker
 from .registration import Registration
 from .session_file import ClientId
 
@@ -50,7 +50,7 @@ class Registrar:
         log: Logger,
         on_identity: Callable[[int, str], Awaitable[None]],
         close_session: Callable[[ClientId], Awaitable[None]],
-        marks: DirectoryMarks | None = None,
+        generations: GenerationTracker | None = None,
     ) -> None:
         """`on_identity` receives the ids of broker and cluster before each registration."""
         self._zk = zk
@@ -60,7 +60,7 @@ class Registrar:
         self._log = log
         self._on_identity = on_identity
         self._close_session = close_session
-        self.marks = marks
+        self.generations = generations
         self._sessions: deque[ClientId] = deque(maxlen=_REMEMBERED_SESSIONS)
         """The last sessions in which this process tried to register."""
         self._last_epoch = NO_EPOCH
@@ -80,8 +80,8 @@ class Registrar:
         """
         await self._make_parents()
         await self._join_cluster()
-        if self.marks is not None:
-            await self.marks.compare(self.broker_id)
+        if self.generations is not None:
+            await self.generations.compare(self.broker_id)
         me = self._registration
         path = znodes.broker_path(me.broker_id)
         if (session := self._zk.client_id) and session not in self._sessions:
@@ -95,8 +95,8 @@ class Registrar:
         if stat.ephemeral_owner != session_id_of(self._zk):
             await self._wait_until_removed(path, stat.ephemeral_owner)
             return None
-        if self.marks is not None:
-            await self.marks.write(me.broker_id, stat.czxid, is_registration=True)
+        if self.generations is not None:
+            await self.generations.write(me.broker_id, stat.czxid, is_registration=True)
         self._last_epoch = stat.czxid
         return stat.czxid
 

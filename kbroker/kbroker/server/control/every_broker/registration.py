@@ -8,9 +8,9 @@ from duolog_protocol.tuples import NamedTuple
 
 from ....controller import znodes
 from ....controller.features import SUPPORTED
-from ....controller.listeners import Listener
+from ....controller.listeners import NamedListener
 from ....controller.metadata_image import DefectReports, LogEnds
-from ....storage.continuity import Continuity
+from ....storage.loss_history import LossHistory
 
 
 class Registration(NamedTuple):
@@ -21,8 +21,8 @@ class Registration(NamedTuple):
     host: str
     port: int
     rack: str | None
-    listeners: tuple[Listener, ...] = ()
-    continuity: Continuity | None = None
+    listeners: tuple[NamedListener, ...] = ()
+    loss_history: LossHistory | None = None
     protocols: Mapping[str, str] | None = None
     """Security protocol of each listener, for tools."""
     holds_features: bool = False
@@ -37,7 +37,7 @@ class Registration(NamedTuple):
 
     def encode(self, wall_ms: int) -> bytes:
         """Return the data of the znode."""
-        logs = self.continuity
+        logs = self.loss_history
         return znodes.encode_broker(
             self.host,
             self.port,

@@ -5,7 +5,7 @@ Source: Kafka `DynamicListenerConfig`, `DynamicConnectionQuota`, `LogCleaner.rec
 
 from __future__ import annotations
 
-from ....settings.security_config import address_limits
+from ....security.settings import address_limits
 from ...logs.log_cleaner import LogCleaner
 from ...network.limits import Limits
 from .broker_settings import BrokerSettings

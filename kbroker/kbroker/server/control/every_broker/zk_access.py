@@ -63,7 +63,7 @@ class ZkAccess:
         if config.zookeeper_ssl_client_enable:
             from duolog_runtime.tls_context import TlsFiles
 
-            from ....settings.security_files import store_secrets
+            from ....security.files import store_secrets
 
             secrets = store_secrets(config.kafka_secrets, prefix="zookeeper.ssl.")
             files = TlsFiles(

@@ -76,7 +76,7 @@ class Broker:
 
     async def start(self) -> None:
         await self.zk.start()
-        self.task = asyncio.create_task(self.control.run(), name="control")
+        self.task = asyncio.create_task(self.control.link.run(), name="control")
 
     async def registered(self) -> None:
         """Until it serves, or has failed."""

@@ -128,7 +128,7 @@ def test_a_partition_can_be_deleted_during_its_retention(steps_count):
 def test_only_a_log_that_had_records_needs_its_directory(monkeypatch):
     monkeypatch.setattr(log_manager, "MAX_LOGS_WITHOUT_FILES", 2)
     data = Directory(3)
-    data.manager.read_continuity("boot").on_registered(5)
+    data.manager.read_loss_history("boot").on_registered(5)
     assert data.manager.partitions_on_disk() == data.keys[2:]
     data.produce(data.logs[1])
     data.work.run_pending()
@@ -137,4 +137,4 @@ def test_only_a_log_that_had_records_needs_its_directory(monkeypatch):
     assert (data.manager.partitions_on_disk(), data.ends()) == (data.keys[1:], [0, 1, 0])
     assert "log_recovered" not in data.log.events
     data.disk.rename("/data/t-1", "/lost")
-    assert data.manager.read_continuity("boot").log_epochs == {("t", 1): 0}
+    assert data.manager.read_loss_history("boot").log_epochs == {("t", 1): 0}

@@ -258,8 +258,12 @@ BUGS = {
     "journal not synced": Edit(journal.JournalFile, "write", "pwritev_durably", "pwritev"),
     "name not synced": Edit(journal.JournalFile, "write", "not self._size_bytes", "False"),
     "no write-back": Edit(Unsynced, "write_back", "not self.is_closed", "False"),
-    "ticket kept": Edit(Unsynced, "leave_journal", "self.files.unlink(ticket.path)", "pass"),
-    "ticket not synced": Edit(FlushTarget, "_replace_ticket", "return True", "return False"),
+    "token file kept": Edit(
+        Unsynced, "leave_journal", "self.files.unlink(token_file.path)", "pass"
+    ),
+    "token file not synced": Edit(
+        FlushTarget, "_replace_token_file", "return True", "return False"
+    ),
     "old sync counts": Edit(Log, "on_durable", "generation == self.unsynced.generation", "True"),
 }
 

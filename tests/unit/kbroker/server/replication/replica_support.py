@@ -16,8 +16,8 @@ from kbroker.controller.features import SUPPORTED
 from kbroker.controller.metadata_image import (
     EMPTY_IMAGE,
     BrokerInfo,
+    DeletionOrder,
     MetadataImage,
-    Order,
     PartitionImage,
     TopicImage,
 )
@@ -33,7 +33,7 @@ PARTITIONS = range(4)
 
 TOPIC_ID = "A" * 22
 NO_TOPICS = EMPTY_IMAGE._replace(features=SUPPORTED)
-DELETED = NO_TOPICS._replace(orders=(Order(TOPIC_ID),))
+DELETED = NO_TOPICS._replace(orders=(DeletionOrder(TOPIC_ID),))
 """The image after the deletion of the topic."""
 
 

@@ -203,7 +203,7 @@ async def test_a_deleted_topic_is_gone_and_one_of_the_same_name_begins_empty(
 
 
 @pytest.mark.parametrize("length", [229, 230, 249])
-async def test_topics_with_long_names_can_be_deleted_and_put_aside(
+async def test_topics_with_long_names_can_be_deleted_and_set_aside(
     tmp_path: Path, length: int
 ) -> None:
     """The name of a renamed directory has more characters than a file name may have."""
@@ -229,7 +229,7 @@ async def test_topics_with_long_names_can_be_deleted_and_put_aside(
     assert len(stray.name) <= 255
 
 
-async def test_a_log_of_a_topic_that_vanished_while_away_is_put_aside_not_deleted(
+async def test_a_log_of_a_topic_that_vanished_while_away_is_set_aside_not_deleted(
     world: World,
 ) -> None:
     world.produce(b"precious")
@@ -317,7 +317,7 @@ async def test_each_topic_has_its_own_delay_until_deleted_segments_are_unlinked(
     assert not list(Path(world.directory).glob("t-0/*.deleted"))
 
 
-async def test_records_of_a_directory_without_its_metadata_are_put_aside_not_deleted(
+async def test_records_of_a_directory_without_its_metadata_are_set_aside_not_deleted(
     world: World,
 ) -> None:
     """A restored backup, or a hand that cleaned up too much: whose they are is not known."""
@@ -482,7 +482,7 @@ async def test_a_partition_whose_listener_breaks_costs_no_other_its_sync(world: 
     topic = other.topics["t"]._replace(partitions={0: partition, 1: partition})
     world.replicas.roles._disk = InlineDisk()
     await world.replicas.roles.apply_image(other._replace(topics={"t": topic}))
-    world.logs.syncs._defer = world.deferred.append  # type: ignore[assignment]
+    world.logs.syncs._scheduler.defer = world.deferred.append  # type: ignore[assignment]
     first, second = world.produce(b"a"), world.produce(b"b", partition=1)
     broken = world.logs.logs[TopicPartition("t", 0)]
 

@@ -7,7 +7,7 @@ import pytest
 
 from duolog_protocol.types import TopicPartition
 from kbroker.controller.features import NO_FEATURES
-from kbroker.controller.metadata_image import Order, PartitionImage
+from kbroker.controller.metadata_image import DeletionOrder, PartitionImage
 from kbroker.partitions.replica_health import LogDefect
 from kbroker.storage.set_aside import Cause, Copy
 
@@ -21,7 +21,7 @@ def restart(world):
     world.logs.close(1)
     world.start()
     world.logs.claim_directory(1, "cluster")
-    world.logs.read_continuity("boot")
+    world.logs.read_loss_history("boot")
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ def with_state(state, *orders, **configs):
 
 def moved(world, directory_id=None, **changes):
     state = PartitionImage((2,), 2, 9, (2,), 9, 1, 9)._replace(**changes)
-    return with_state(state, Order(TOPIC_ID, 0, 9, directory_id or world.logs.directory_id))
+    return with_state(state, DeletionOrder(TOPIC_ID, 0, 9, directory_id or world.logs.directory_id))
 
 
 CASES = {
@@ -78,7 +78,7 @@ async def test_an_open_log_and_a_closed_one_have_the_same_fate(world, name, is_r
     new_image, expected = CASES[name]
     await world.replicas.roles.apply_image(new_image(world))
     assert left(world) == expected
-    assert bool(world.logs.continuity.log_epochs) == ("replaced" in name and not is_running)
+    assert bool(world.logs.loss_history.log_epochs) == ("replaced" in name and not is_running)
     assert world.logs.was_synced(KEY) <= (expected == ["log"])
 
 
@@ -102,7 +102,7 @@ async def test_a_move_keeps_records_that_a_leader_has_lacked(world, dispute):
 
 
 async def test_a_restored_zkserver_moves_nothing(world):
-    world.logs.continuity.is_ahead = True
+    world.logs.loss_history.is_ahead = True
     await world.replicas.roles.apply_image(moved(world))
     assert left(world) == ["unassigned"]
 
@@ -121,7 +121,7 @@ async def test_a_log_that_is_offline_or_was_unreadable_follows_its_topic_too(wor
 async def test_the_deletion_of_a_topic_reaches_copies_without_a_replica(world):
     await world.replicas.roles.apply_image(moved(world, unclean_epoch=4))
     await world.replicas.roles.apply_image(
-        NO_TOPICS._replace(orders=(Order("B" * 22), *moved(world).orders))
+        NO_TOPICS._replace(orders=(DeletionOrder("B" * 22), *moved(world).orders))
     )
     assert left(world) == ["dropped"]
     await world.replicas.roles.apply_image(DELETED)
@@ -139,7 +139,7 @@ async def test_a_log_under_another_name_is_set_aside_under_its_own_as_a_loss(wor
     shutil.copytree(f"{world.directory}/t-{number}", f"{world.directory}/t-{1 - number}")
     await world.replicas.roles.apply_image(both)
     assert [(x.topic, x.partition) for x in world.logs.set_aside.copies.values()] == [("t", number)]
-    assert [*world.logs.continuity.log_epochs] == [("t", 1 - number)]
+    assert [*world.logs.loss_history.log_epochs] == [("t", 1 - number)]
     assert world.read() == [b"precious"] * (1 - number)
 
 
@@ -180,7 +180,7 @@ async def test_a_znode_that_is_put_back_finds_no_complete_log(world):
     await world.replicas.roles.apply_image(
         with_state(PartitionImage((1, 2), 1, 3, (1, 2), 3, 1, 3))
     )
-    assert [*world.logs.continuity.log_epochs] == [KEY]
+    assert [*world.logs.loss_history.log_epochs] == [KEY]
     assert not world.replicas.get(KEY).state.is_leader
 
 

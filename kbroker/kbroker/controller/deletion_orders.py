@@ -1,9 +1,9 @@
 """Decides what becomes of a log that the metadata does not assign to its broker. Pure.
 
 The absence of something is never a reason to delete: a removed znode, a restored zkserver or a
-mixed-up volume looks the same as a deleted topic. The controller therefore records an `Order`, in
-the transaction that deletes a topic or ends a move. The broker carries it out, and then removes it.
-A log with records and without an order is set aside.
+mixed-up volume looks the same as a deleted topic. The controller therefore records an
+`DeletionOrder`, in the transaction that deletes a topic or ends a move. The broker carries it out,
+and then removes it. A log with records and without an order is set aside.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final
 
 from duolog_protocol.tuples import NamedTuple
 
-from .metadata_image import MetadataImage, Order, PartitionImage, TopicImage
+from .metadata_image import DeletionOrder, MetadataImage, PartitionImage, TopicImage
 
 MAX_ORDERS: Final = 5_000
 """Maximum number of orders that wait for one broker. The controller removes the oldest ones."""
@@ -25,21 +25,21 @@ _NAME: Final = re.compile(
 )
 
 
-def name_prefix(order: Order) -> str:
+def name_prefix(order: DeletionOrder) -> str:
     """Return the name of an order's znode, before the sequence number that zkserver appends."""
     if order.partition < 0:
         return f"topic.{order.topic_id}."
     return "move.{}.{}.{}.{}.".format(*order)
 
 
-def order_of(name: str) -> Order | None:
+def order_of(name: str) -> DeletionOrder | None:
     """Return the order with this name of its znode; None if the name is invalid."""
     if (parts := _NAME.fullmatch(name)) is None:
         return None
     deleted_id, topic_id, partition, epoch, directory_id = parts.groups()
     if deleted_id:
-        return Order(deleted_id)
-    return Order(topic_id, int(partition), int(epoch), directory_id)
+        return DeletionOrder(deleted_id)
+    return DeletionOrder(topic_id, int(partition), int(epoch), directory_id)
 
 
 def deletion_refusal(
@@ -56,14 +56,14 @@ def deletion_refusal(
     return None
 
 
-def carried_out(orders: Collection[Order], image: MetadataImage) -> list[Order]:
+def carried_out(orders: Collection[DeletionOrder], image: MetadataImage) -> list[DeletionOrder]:
     """Return the orders that a broker has carried out once its replicas have this image.
 
     The others are newer than the image, in which their logs are still assigned.
     """
     topics = {each.topic_id: each for each in image.topics.values()}
 
-    def is_done(order: Order) -> bool:
+    def is_done(order: DeletionOrder) -> bool:
         topic = topics.get(order.topic_id)
         if topic is None:
             return True
@@ -105,7 +105,7 @@ class Fate(Enum):
 def fate_of(
     log: UnassignedLog,
     state: PartitionImage | None,
-    orders: Collection[Order],
+    orders: Collection[DeletionOrder],
     *,
     are_orders_recorded: bool,
     is_metadata_older: bool,

@@ -26,7 +26,7 @@ from ...logs.log_manager import LogManager
 from ..znode_reader import in_parallel
 
 
-class RecordOrders:
+class DeleteRecordsHistory:
     """Writes the requests that this broker has served, and applies those of all brokers."""
 
     def __init__(

@@ -14,7 +14,7 @@ from ..faults.exchange import Exchange
 from .plan import Plan
 
 
-class Stage:
+class ChaosContext:
     """The threads of all servers use it at once."""
 
     def __init__(self, log: Logger) -> None:

@@ -1,12 +1,12 @@
 """The epochs since which a log directory has lost no records."""
 
 from duolog_runtime.files import RealFiles
-from kbroker.storage.continuity import Continuity
+from kbroker.storage.loss_history import LossHistory
 
 
 def test_only_a_boot_after_an_unclean_shutdown_counts_as_a_crash(tmp_path):
     def start(boot_id, broker_epoch, *, was_clean):
-        found = Continuity(RealFiles(), str(tmp_path), boot_id, was_clean=was_clean)
+        found = LossHistory(RealFiles(), str(tmp_path), boot_id, was_clean=was_clean)
         if broker_epoch is not None:
             found.on_registered(broker_epoch)
         return found.directory_epoch, found.crash_epoch

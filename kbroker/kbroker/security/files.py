@@ -10,7 +10,7 @@ from duolog_runtime.tls_context import StoreSecrets, TlsFiles, enabled_versions
 from duolog_runtime.users_file import read_users
 
 from ..access.users import Users
-from .security_config import KafkaSecrets, ListenerSecurity
+from .settings import KafkaSecrets, ListenerSecurity
 
 
 class UsersFile:

@@ -19,7 +19,7 @@ from duolog_protocol.checksums import crc32c
 from duolog_runtime.files import Files
 
 from .checkpoints import CheckpointFormatError, read_table, write_table
-from .last_run import LastRun, Mark
+from .last_run import DirectoryGeneration, LastRun
 
 CONTINUITY_FILE: Final = "log-continuity"
 AHEAD_FILE: Final = "ahead-of-zkserver"
@@ -29,7 +29,7 @@ _MAX_LOST_LOGS: Final = 2_000
 """With more lost logs, the whole directory counts as new: the registration has a limited size."""
 
 
-class Continuity:
+class LossHistory:
     """Tracks losses of records; `BrokerInfo` describes the epochs. All methods block."""
 
     def __init__(
@@ -104,34 +104,41 @@ class Continuity:
             self._replace(known(self.directory_epoch), known(self.crash_epoch), logs)
         self.kill_epoch = known(self.kill_epoch)
 
-    def write_mark(self, broker_epoch: int, *, is_recovered: bool, has_stopped: bool) -> Mark:
-        """Write and return the next mark. `is_recovered`: this process has opened all logs."""
+    def write_generation(
+        self, broker_epoch: int, *, is_recovered: bool, has_stopped: bool
+    ) -> DirectoryGeneration:
+        """Write and return the next generation. `is_recovered`: all logs were opened."""
         run = self.last_run.run
-        mark = max((broker_epoch, 0), (run.mark[0], run.mark[1] + 1))
+        generation = max((broker_epoch, 0), (run.generation[0], run.generation[1] + 1))
         boot = self._boot if is_recovered or self.has_whole_writes else 0
         self.last_run.write(
             run._replace(
-                mark=mark, kill_epoch=self.kill_epoch, recovered_boot=boot, has_stopped=has_stopped
+                generation=generation,
+                kill_epoch=self.kill_epoch,
+                recovered_boot=boot,
+                has_stopped=has_stopped,
             )
         )
-        return mark
+        return generation
 
     def write_stop(self) -> None:
-        """Record a stop without a new mark, which only zkserver could vouch for."""
+        """Record a stop without a new generation, which only zkserver could vouch for."""
         run = self.last_run.run
         self.last_run.write(run._replace(kill_epoch=self.kill_epoch, has_stopped=True))
 
-    def confirm_mark(self, mark: Mark) -> None:
-        """Record that zkserver has stored a mark."""
-        self.last_run.write(self.last_run.run._replace(confirmed=mark))
+    def confirm_generation(self, generation: DirectoryGeneration) -> None:
+        """Record that zkserver has stored a generation."""
+        self.last_run.write(self.last_run.run._replace(confirmed=generation))
 
-    def return_to(self, mark: Mark) -> None:
-        """Continue from the mark of a restored zkserver, which no longer knows the right ISRs."""
+    def return_to(self, generation: DirectoryGeneration) -> None:
+        """Continue from the generation of a restored zkserver, whose ISRs are outdated."""
         self._files.open(self._ahead_path, create=True).close()
         self.lose_directory()  # syncs the directory
         self.kill_epoch, self.is_ahead = THIS_EPOCH, True
         self.last_run.write(
-            self.last_run.run._replace(mark=mark, confirmed=mark, has_stopped=False)
+            self.last_run.run._replace(
+                generation=generation, confirmed=generation, has_stopped=False
+            )
         )
 
     def on_settled(self) -> None:

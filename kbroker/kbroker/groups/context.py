@@ -15,7 +15,7 @@ from .offsets_topic_records import Record
 from .settings import GroupSettings
 
 
-class Surroundings(NamedTuple):
+class GroupContext(NamedTuple):
     """The settings, writer, timers and clock that the groups of a partition share."""
 
     settings: GroupSettings

@@ -2,8 +2,7 @@
 
 import pytest
 
-from kbroker.controller.metadata_image import EMPTY_IMAGE, Order, PartitionImage, TopicImage
-from kbroker.controller.orders import (
+from kbroker.controller.deletion_orders import (
     UnassignedLog,
     carried_out,
     deletion_refusal,
@@ -11,11 +10,12 @@ from kbroker.controller.orders import (
     name_prefix,
     order_of,
 )
+from kbroker.controller.metadata_image import EMPTY_IMAGE, DeletionOrder, PartitionImage, TopicImage
 
 ID, OTHER_ID = "A" * 22, "B-_" + "B" * 19
 LOG = UnassignedLog(ID, 1, "here", has_records=True, start_offset=10, last_epoch=4)
 STATE = PartitionImage((2,), 2, 5, (2,), 0, 0, 0)
-DELETION, MOVE = Order(ID), Order(ID, 1, 5, "here")
+DELETION, MOVE = DeletionOrder(ID), DeletionOrder(ID, 1, 5, "here")
 TOPIC = TopicImage("t", ID, {0: STATE, 1: STATE}, {})
 
 FATES = {
@@ -24,7 +24,7 @@ FATES = {
     "a mixed-up volume": ({}, {}, [], "KEEP_UNASSIGNED"),
     "no records": ({"has_records": False}, None, [], "DELETE_EMPTY"),
     "a deleted topic": ({}, None, [MOVE, DELETION], "DELETE_WITH_TOPIC"),
-    "another deleted topic": ({}, None, [Order(OTHER_ID)], "KEEP_UNASSIGNED"),
+    "another deleted topic": ({}, None, [DeletionOrder(OTHER_ID)], "KEEP_UNASSIGNED"),
     "an unknown topic id": ({"topic_id": None}, None, [DELETION], "KEEP_UNASSIGNED"),
     "a move": ({}, {}, [MOVE], "DELETE_AFTER_MOVE"),
     "a move of partition 0": (
@@ -84,7 +84,7 @@ def test_an_upgrade_or_a_restored_zkserver(orders, is_recorded, is_older, expect
     ("order", "is_done"),
     [
         (DELETION, False),
-        (Order(OTHER_ID), True),
+        (DeletionOrder(OTHER_ID), True),
         (MOVE, True),
         (MOVE._replace(leader_epoch=4), True),
         (MOVE._replace(leader_epoch=6), False),
@@ -113,7 +113,7 @@ def test_a_request_in_zkserver_to_delete_a_topic(requested_id, topic, is_enabled
 
 def test_the_name_of_its_znode_is_the_order():
     assert name_prefix(MOVE) == f"move.{ID}.1.5.here."
-    for order in (Order(OTHER_ID), MOVE, MOVE._replace(partition=0)):
+    for order in (DeletionOrder(OTHER_ID), MOVE, MOVE._replace(partition=0)):
         assert order_of(f"{name_prefix(order)}0000000007") == order
     for name in ("", "topic.short.1", f"topic.{ID}.", f"move.{ID}.1.5..1", f"move.{ID}.-1.5.x.1"):
         assert order_of(name) is None

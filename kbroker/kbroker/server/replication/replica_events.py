@@ -1,0 +1,47 @@
+"""Passes the events of replicas to the parts of the broker that act on them.
+
+An append wakes the waiting fetches of followers. A follower whose log has records that the leader
+lacks gets a defect, which starts its repair.
+"""
+
+from __future__ import annotations
+
+from duolog_protocol.types import TopicPartition
+
+from ...controller.topic_names import TRANSACTION_STATE
+from ...partitions.replica_health import LogDefect
+from ...partitions.topic_config import Durability, TopicConfig
+from .append_notifier import AppendNotifier
+from .replica_faults import ReplicaFaults
+from .replica_table import ReplicaTable
+
+
+class ReplicaEvents:
+    """The `ReplicaListener` of all replicas of this broker."""
+
+    def __init__(
+        self,
+        table: ReplicaTable,
+        notifier: AppendNotifier,
+        faults: ReplicaFaults,
+        topic_defaults: TopicConfig,
+    ) -> None:
+        self._table = table
+        self._notifier = notifier
+        self._faults = faults
+        self._topic_defaults = topic_defaults
+
+    def on_appended(self, key: TopicPartition) -> None:
+        """See ReplicaListener."""
+        self._notifier.on_appended(key)
+
+    def on_outdated(self, key: TopicPartition, reason: str) -> None:
+        """See ReplicaListener."""
+        self._faults.on_found(key, LogDefect.OUTDATED, reason)
+
+    def syncs_transactions(self) -> bool:
+        """Return whether the decisions of transactions are synced. Their batches then are too."""
+        topic = self._table.image.topics.get(TRANSACTION_STATE)
+        default = self._topic_defaults.durability.value
+        durability = default if topic is None else topic.configs.get("durability", default)
+        return durability != Durability.REPLICATED.value
