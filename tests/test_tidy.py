@@ -79,7 +79,16 @@ ALLOWED_IMPORTS: dict[str, dict[str, set[str]]] = {
 """Folder of a daemon -> folders and modules of the same package that it may import."""
 FOLDER_ORDER = {
     "kbroker.server": (
-        *("network", "logs", "control", "replication", "lanes", "coordinators", "apis", "metrics"),
+        *(
+            "network",
+            "logs",
+            "control",
+            "replication",
+            "fast_paths",
+            "coordinators",
+            "apis",
+            "metrics",
+        ),
         *("later_apis", "loading", "replica_parts", "running_broker", "broker"),
     ),
     "duolog_protocol": ("zk", "quorum", "batches", "broker", "kafka"),

@@ -65,5 +65,5 @@ def _answer(connections: Any, link: Any, frames: list[Any]) -> None:
 
 if __name__ == "__main__":
     Connections._on_frames = _answer  # type: ignore[assignment]
-    DataApis.new_lanes = None  # type: ignore[assignment]
+    DataApis.new_fast_paths = None  # type: ignore[assignment]
     sys.exit(main())

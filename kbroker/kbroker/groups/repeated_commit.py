@@ -1,4 +1,4 @@
-"""The request that the lane of OffsetCommit passes to the coordinator."""
+"""The request that the fast path of OffsetCommit passes to the coordinator."""
 
 from __future__ import annotations
 

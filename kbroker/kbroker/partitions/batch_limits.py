@@ -1,6 +1,6 @@
 """The limits of a topic for the batches of its clients. Pure; the build compiles this module.
 
-Every batch of a client passes `BatchLimits.check`, in a lane and on the general way.
+Every batch of a client passes `BatchLimits.check`, on a fast path and on the normal path.
 
 Source: Kafka `UnifiedLog.analyzeAndValidateRecords`, `LogValidator`.
 """

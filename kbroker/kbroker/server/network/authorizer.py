@@ -69,8 +69,8 @@ class ConnectionAuthorizer:
         return self._unmute is not None or self._is_logging_in or not self._security.is_loaded
 
     @property
-    def allows_lanes(self) -> bool:
-        """Whether a request that was allowed before needs no check: see `lanes`."""
+    def allows_fast_paths(self) -> bool:
+        """Whether a request that was allowed before needs no check: see `fast_paths`."""
         security, login = self._security, self._login
         if login is not None and (
             login.expects_bare_token

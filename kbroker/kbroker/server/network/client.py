@@ -1,117 +1,117 @@
-"""One connection of a client: starts its requests, and counts those in flight.
+"""One connection of a client: decides when each of its requests starts, and on which path.
 
 A Kafka client gets its responses in the order of its requests. Its next request starts when the
 previous one is answered, as in Kafka. Only produce requests overlap, so that one disk sync can
 acknowledge several of them.
 
-A request takes a lane (`lanes`) or the general way, through codec and authorizer. The build
-compiles this module.
+A request takes one of the `fast_paths`, or the normal path through codec, authorizer and handler.
+The build compiles this module.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from time import perf_counter_ns
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from duolog_protocol.broker.broker_messages import FETCH, METADATA, PRODUCE
 from duolog_protocol.broker.group_messages import OFFSET_COMMIT
 from duolog_protocol.codec import Piece
 from duolog_protocol.errors import DecodeError, RemoteProtocolError
 from duolog_protocol.kafka.stream import zookeeper_problem
+from duolog_protocol.native.framing import frame_at
 
-from .client_requests import Replies, Request
-from .lanes import MAX_FRAME_BYTES, Lanes, int32_at
+from .client_requests import Intercept, OpenRequests, Replies, Request, RequestOwner
+from .fast_paths import MAX_FRAME_BYTES, FastPaths, int32_at
 
 if TYPE_CHECKING:
     import asyncio
 
     from duolog_runtime.connection import ServerLink
 
-    from ..counters import ApiCounters
     from .authorizer import ConnectionAuthorizer
-    from .client_codecs import Call, ClientCodec, Encoder
-    from .connections import Connections
+    from .client_codecs import ClientCodec
     from .limits import Limits
     from .polling import Polling
-    from .requests import Attachment
+    from .requests import Handler
 
 _PRODUCE: Final[int] = PRODUCE.key
 _LENGTH_BYTES: Final = 4
-_LANE_APIS: Final = frozenset((PRODUCE.key, FETCH.key, OFFSET_COMMIT.key))
+_FAST_APIS: Final = frozenset((PRODUCE.key, FETCH.key, OFFSET_COMMIT.key))
 _METADATA: Final[int] = METADATA.key
+
+
+class ClientOwner(RequestOwner, Protocol):
+    """The part of `Connections` that a connection uses; that class describes the members."""
+
+    loop: asyncio.AbstractEventLoop
+    limits: Limits
+    polling: Polling | None
+    intercept: Intercept | None
+    new_fast_paths: Callable[[ClientCodec, Limits], FastPaths] | None
+    holds_kafka_clients: bool
+    is_outdated: Callable[[], bool]
+
+    def choose_codec(self, link: ServerLink) -> ClientCodec:
+        """Return the codec for a connection whose first frame has arrived."""
+
+    def postpone(self, link: ServerLink, client: Client, frames: list[Any]) -> None:
+        """Keep frames until earlier requests are answered."""
+
+    def resume(self, link: ServerLink) -> None:
+        """Continue with these frames."""
+
+    def run_later(self, request: Request, waiting: Awaitable[None]) -> None:
+        """Run a handler that is a coroutine."""
+
+    def run_intercepted(
+        self, authorizer: ConnectionAuthorizer | None, handler: Handler, request: Request
+    ) -> Awaitable[None] | None:
+        """Pass a request to `intercept`."""
 
 
 class Client:
     """State of one connection."""
 
-    def __init__(self, owner: Connections, link: ServerLink, address: str) -> None:
+    def __init__(self, owner: ClientOwner, link: ServerLink, address: str) -> None:
         self.owner = owner
         self.link = link
         self.address = address
         self._limits: Limits = owner.limits
-        self._counters: dict[int, ApiCounters] = owner.counters
-        self._now_s = owner.now_s
+        self._loop = owner.loop
+        self.requests = OpenRequests(owner, link)
         self.is_stopped = False
         """Whether the broker accepts no further requests."""
         self.waits_for_registration: bool = owner.holds_kafka_clients
         """See `Connections.hold_kafka_clients`."""
-        self.attachments: dict[object, Attachment] = {}
         self.codec: ClientCodec | None = None
         """None until the first bytes identify the protocol of the client."""
-        self.replies: Replies | None = None
-        """Keeps the order of responses; None if the protocol does not require an order."""
         self.authorizer: ConnectionAuthorizer | None = None
-        self.lanes: Lanes | None = None
+        self.fast_paths: FastPaths | None = None
         self.requests_count = 0
-        self.lane_count = 0
-        """Number of requests that have taken a lane."""
-        self.in_flight = 0
+        self.fast_count = 0
+        """Number of requests that have taken a fast path."""
         self.backlog: list[Any] = []
         """Received frames that cannot be processed yet; reading is paused meanwhile."""
         self.backlog_bytes = 0
         """Size of the large frames in `backlog`."""
         self.heard_s = 0.0
         """Time of the last received frame, on the clock of the event loop."""
-        self.received_ns = 0
-        """The same time, for the durations of requests."""
         self.timer: asyncio.TimerHandle | None = None
         """Closes the connection if the client is idle."""
-        self.unread: list[Request] = []
-        """Requests with a large response that the client has not read. They count as in flight."""
-        self._unread_bytes = 0
-        self._waiting: dict[Request, Callable[[], None]] = {}
-        """Delayed requests, with the function that removes each one when the connection ends."""
-        self._is_overlapping = True
-        """Whether a further request may start before the last one is answered."""
-        self._is_paused = False
         self._has_sent_request = False
-        self._is_closed = False
 
-    def detach(self, *, for_rules: bool = False) -> None:
-        """Close the state that handlers keep for the connection, or that new rules outdate."""
-        for owner, each in list(self.attachments.items()):
-            if not (for_rules and each.outlives_rules):
-                self.attachments.pop(owner).close()
-
-    def close_lanes(self) -> None:
-        """Let the next requests take the general way, which opens new lanes."""
-        self.lanes = None
+    def close_fast_paths(self) -> None:
+        """Let the next requests take the normal path, which opens new fast paths."""
+        self.fast_paths = None
 
     def on_closed(self) -> None:
         """Release what the requests of the connection hold."""
-        self._is_closed, self.unread = True, []
-        self.close_lanes()
-        self._forget_unread()
-        waiting, self._waiting = self._waiting, {}
-        for forget in waiting.values():
-            forget()
-        self.detach()
-
-    # ---- the start of requests -----------------------------------------------------------------
+        self.close_fast_paths()
+        self.requests.on_closed()
 
     def on_read(self, buffer: memoryview, size_bytes: int) -> bool:
-        """Process a read of a Kafka client if it is one small frame. Returns whether it was.
+        """Process a read if it is one small frame. Returns whether it was.
 
         The decoder would give the same frame, at the cost of a whole small request.
         """
@@ -121,19 +121,27 @@ class Client:
         length = size_bytes - _LENGTH_BYTES
         if int32_at(data, 0) != length or length > self._limits.max_frame_bytes:
             return False
-        self.on_frames([(data, _LENGTH_BYTES, size_bytes)])
-        return True
+        if self.requests.replies is not None:
+            self.on_frames([(data, _LENGTH_BYTES, size_bytes)])
+            return True
+        try:
+            frame = frame_at(data, 0, length)
+        except RemoteProtocolError:
+            return False  # the decoder reports it
+        if frame is not None:
+            self.on_frames([frame])
+        return frame is not None
 
     def on_frames(self, frames: list[Any]) -> None:
         """Start the requests of received frames, or keep them until they may start."""
-        owner, link = self.owner, self.link
+        owner, link, requests = self.owner, self.link, self.requests
         if self.is_stopped:
             return
-        self.heard_s = self._now_s()
-        self.received_ns = perf_counter_ns()
+        self.heard_s = self._loop.time()
+        requests.received_ns = perf_counter_ns()
         polling: Polling | None = owner.polling
         if polling is not None:
-            polling.on_read(id(link), self.received_ns)
+            polling.on_read(id(link), requests.received_ns)
         if self.backlog:
             self.backlog += frames
             return
@@ -141,7 +149,7 @@ class Client:
         if codec is None:
             codec = self.codec = owner.choose_codec(link)
             if codec.is_ordered:
-                self.replies = Replies(link)
+                requests.replies = Replies(link)
                 if problem := zookeeper_problem(frames[0]):
                     link.close(RemoteProtocolError(problem))
                     return
@@ -150,58 +158,69 @@ class Client:
             if link.closed:
                 return
             if not self._may_start(codec, frame, limit):
-                self._is_paused = True
+                requests.on_finished = self._on_finished
                 owner.postpone(link, self, frames[index:])
                 return
             self.requests_count += 1
             try:
-                if not self._takes_lane(frame):
-                    self._take_general_way(codec, frame)
+                self._start(codec, frame)
             except DecodeError as error:
                 link.close(error)
                 return
-        if self.in_flight >= limit:
-            self._is_paused = True
+        if requests.count >= limit:
+            requests.on_finished = self._on_finished
             link.pause_reading()
         else:
             self._resume_reading()
 
     def _may_start(self, codec: ClientCodec, frame: Any, limit: int) -> bool:
-        if self.replies is not None and self.waits_for_registration:
+        requests = self.requests
+        if requests.replies is not None and self.waits_for_registration:
             return False
         if self.authorizer is not None and self.authorizer.is_held:
             return False
-        if not self.in_flight:
+        if not requests.count:
             return True
-        return self.in_flight < limit and self._is_overlapping and codec.may_overlap(frame)
+        return requests.count < limit and requests.is_overlapping and codec.may_overlap(frame)
+
+    def _on_finished(self) -> None:
+        """Continue with waiting frames, or with reading."""
+        if self.requests.count < self._limits.max_in_flight and not self.is_stopped:
+            if self.backlog:
+                self.owner.resume(self.link)
+            else:
+                self._resume_reading()
 
     def _resume_reading(self) -> None:
-        if self._is_paused:
-            self._is_paused = False
+        if self.requests.on_finished is not None:
+            self.requests.on_finished = None
             self.link.resume_reading()
 
-    def _takes_lane(self, frame: Any) -> bool:
-        lanes = self.lanes
-        if lanes is None or (self.authorizer is not None and not self.authorizer.allows_lanes):
-            return False
-        is_served = lanes.serve(self, frame)
-        self.lane_count += is_served
-        return is_served
-
-    def _take_general_way(self, codec: ClientCodec, frame: Any) -> None:
-        owner, authorizer = self.owner, self.authorizer
+    def _start(self, codec: ClientCodec, frame: Any) -> None:
+        authorizer, paths = self.authorizer, self.fast_paths
+        if paths is not None and authorizer is not None and not authorizer.allows_fast_paths:
+            paths = None
+        if paths is not None and paths.serve_frame(self.requests, frame):
+            self.fast_count += 1
+            return
         call = codec.read(frame) if authorizer is None else authorizer.read(codec, frame)
         if isinstance(call, list):
             self._answer_at_once(call)
-            return
+        elif paths is not None and _is_small(frame) and paths.serve_call(self.requests, call):
+            self.fast_count += 1
+        else:
+            self._take_normal_path(codec, frame, call)
+
+    def _take_normal_path(self, codec: ClientCodec, frame: Any, call: Any) -> None:
+        owner, authorizer = self.owner, self.authorizer
         if not self._has_sent_request:
             self._has_sent_request = True
             if authorizer is None:
                 self.link.endpoint.raise_limit(owner.limits.max_frame_bytes)
-        if self.replies is not None and call.key == _METADATA and owner.is_outdated():
+        if self.requests.replies is not None and call.key == _METADATA and owner.is_outdated():
             self.link.close()  # only then do Kafka's clients ask another broker
             return
-        request = self.begin(codec, call)
+        request = self.requests.begin(codec, call)
         try:
             handler = owner.handlers[call.key]
             if owner.intercept is not None:
@@ -215,84 +234,31 @@ class Client:
             return
         if waiting is not None:
             if call.key == _PRODUCE:
-                self.close_lanes()  # a later batch must not overtake this request
+                self.close_fast_paths()  # a later batch must not overtake this request
             owner.run_later(request, waiting)
         elif call.key == _PRODUCE and call.message.acks == 0:
             request.finish()
-        elif call.key in _LANE_APIS and request.encoder is codec and not request.is_changed:
-            self._open_lane(codec, frame, call)
+        elif call.key in _FAST_APIS and request.encoder is codec and not request.is_changed:
+            self._open_fast_path(codec, frame, call)
 
-    def _open_lane(self, codec: ClientCodec, frame: Any, call: Any) -> None:
-        owner = self.owner
-        if owner.intercept is not None or owner.new_lanes is None or self._is_closed:
+    def _open_fast_path(self, codec: ClientCodec, frame: Any, call: Any) -> None:
+        owner, paths = self.owner, self.fast_paths
+        if owner.intercept is not None or owner.new_fast_paths is None or self.requests.is_closed:
             return
-        lanes: Lanes = owner.new_lanes(codec, self._limits) if self.lanes is None else self.lanes
-        if lanes.learn(frame, call):
-            self.lanes = lanes
+        if paths is None:
+            paths = owner.new_fast_paths(codec, self._limits)
+        if paths.learn(frame, call):
+            self.fast_paths = paths
 
     def _answer_at_once(self, pieces: list[Piece]) -> None:
-        if self.replies is None:
+        replies = self.requests.replies
+        if replies is None:
             self.link.write(pieces)
         else:
-            self.replies.send(self.replies.expect(), pieces)
+            replies.send(replies.expect(), pieces)
 
-    def begin(self, encoder: Encoder, call: Call) -> Request:
-        """Return a new request in flight, with the next place in the order of responses."""
-        key: int = call.key
-        self.in_flight += 1
-        self._is_overlapping = self.replies is None or key == _PRODUCE
-        return Request(self, encoder, call, self._counters[key])
 
-    def run(self, encoder: Encoder, call: Call) -> None:
-        """Pass a request that a lane has decoded to its handler."""
-        self.begin(encoder, call).pass_to_handler(call)
-
-    def answer_produce(self, response: bytes) -> None:
-        """Answer a Produce request that has not begun, while no other request is in flight."""
-        self.link.send_now(response)
-        self._counters[_PRODUCE].durations.add_since(self.received_ns)
-
-    # ---- the end of requests -------------------------------------------------------------------
-
-    def waits(self, request: Request, forget: Callable[[], None]) -> None:
-        """Register a delayed request; `forget` is called if the connection ends first."""
-        if self._is_closed:
-            forget()
-        else:
-            self._waiting[request] = forget
-
-    def finished(self, request: Request) -> None:
-        """End a request in flight, and continue with waiting frames or with reading."""
-        if self._is_closed:
-            return
-        if self._waiting:
-            self._waiting.pop(request, None)
-        self.in_flight -= 1
-        assert self.in_flight >= 0, self.in_flight
-        if self._is_paused and self.in_flight < self._limits.max_in_flight and not self.is_stopped:
-            if self.backlog:
-                self.owner.resume(self.link)
-            else:
-                self._resume_reading()
-
-    def sent(self, request: Request, size_bytes: int) -> None:
-        """End a request in flight once the client has read most of its large response.
-
-        Until then, the client gets no further response: one connection cannot fill the memory of
-        the broker with responses that it does not read.
-        """
-        if not self._is_closed:
-            self.owner.response_memory.take(size_bytes)
-            self._unread_bytes += size_bytes
-            self.unread.append(request)
-            self.link.when_drained(self._on_drained)
-
-    def _on_drained(self) -> None:
-        requests, self.unread = self.unread, []
-        self._forget_unread()
-        for request in requests:
-            self.finished(request)
-
-    def _forget_unread(self) -> None:
-        self.owner.response_memory.give_back(self._unread_bytes)
-        self._unread_bytes = 0
+def _is_small(frame: Any) -> bool:
+    """A frame of either protocol is a buffer with positions, of which the last is its end."""
+    size_bytes: int = frame[-1] - frame[1]
+    return size_bytes <= MAX_FRAME_BYTES

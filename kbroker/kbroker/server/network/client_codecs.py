@@ -3,18 +3,21 @@
 A codec decodes requests, encodes responses, and defines whether responses are sent in the order of
 the requests. It uses no socket and calls no handler. This module has the interface and the codec of
 duolog's native protocol; `duolog_protocol.kafka.codec` has the one of Kafka's protocol.
+The build compiles this module.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Protocol
 
-from duolog_protocol.apis import API_VERSIONS, AnyApi, encode_error, read_message, read_request
+from duolog_protocol.apis import API_VERSIONS, AnyApi, encode_error
 from duolog_protocol.codec import Piece
 from duolog_protocol.connection import request_problem
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DecodeError
-from duolog_protocol.tuples import NamedTuple
+from duolog_protocol.native.decoding import cursor_of
+from duolog_protocol.native.envelope import read_request
 
 
 class Call(Protocol):
@@ -76,26 +79,35 @@ class ClientCodec(Encoder, Protocol):
         ...
 
 
-class NativeCall(NamedTuple):
+class NativeCall:
     """A `Call` in duolog's native protocol."""
 
-    key: int
-    name: str
-    message: Any
-    client_id: str
-    correlation_id: int
-    version: int
+    def __init__(
+        self, api: AnyApi, message: Any, client_id: str, correlation_id: int, version: int
+    ) -> None:
+        self.api = api
+        self.key: int = api.key
+        self.message = message
+        self.client_id = client_id
+        self.correlation_id = correlation_id
+        self.version = version
+
+    @property
+    def name(self) -> str:
+        """See `Call`."""
+        return self.api.name
 
 
 class NativeCodec:
     """Codec of duolog's native protocol, which `duolog_protocol.apis` defines."""
 
-    __slots__ = ("_apis", "_client_id", "_has_greeted")
-
-    is_ordered = False
-
-    def __init__(self, apis: dict[int, AnyApi]) -> None:
+    def __init__(
+        self, apis: dict[int, AnyApi], admits: Callable[[NativeCall], bool] | None = None
+    ) -> None:
+        """A request for which `admits` returns false is dropped."""
+        self.is_ordered = False
         self._apis = apis
+        self._admits = admits
         self._client_id = ""
         self._has_greeted = False
 
@@ -116,21 +128,21 @@ class NativeCodec:
             self._has_greeted = True
         api = self._apis[header.api_key]
         try:
-            message = read_message(api, header, frame)
+            message = api.decode_request(header.values, header.api_version, cursor_of(frame))
         except DecodeError as error:
             code = KafkaErrorCode.INVALID_REQUEST
             return encode_error(header.correlation_id, code, 0, str(error))
         if api is API_VERSIONS:
             # The client software name contains the client id: duolog-python/CLIENT_ID.
             self._client_id = message.client_software_name.partition("/")[2]
-        return NativeCall(
-            api.key, api.name, message, self._client_id, header.correlation_id, header.api_version
-        )
+        call = NativeCall(api, message, self._client_id, header.correlation_id, header.api_version)
+        return call if self._admits is None or self._admits(call) else []
 
     def response(self, call: NativeCall, message: Any, throttle_time_ms: int = 0) -> list[Piece]:
         """See `ClientCodec`."""
-        api = self._apis[call.key]
-        return api.encode_response(call.correlation_id, throttle_time_ms, message, call.version)
+        return call.api.encode_response(
+            call.correlation_id, throttle_time_ms, message, call.version
+        )
 
     def error(self, call: NativeCall, code: int, text: str) -> list[Piece]:
         """See `ClientCodec`."""

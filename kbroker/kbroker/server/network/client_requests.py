@@ -1,11 +1,11 @@
-"""Requests in flight, and the order of their responses."""
+"""The unanswered requests of a connection, and the order of their responses."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
-from duolog_protocol.broker.broker_messages import FETCH
+from duolog_protocol.broker.broker_messages import FETCH, PRODUCE
 from duolog_protocol.codec import Piece
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import LocalProtocolError, RemoteProtocolError
@@ -13,13 +13,13 @@ from duolog_runtime.connection import ServerLink
 
 from ..counters import ApiCounters
 from .client_codecs import Call, Encoder
-from .requests import Address, Handler
-
-if TYPE_CHECKING:
-    from .client import Client
+from .requests import Address, Attachment, Handler
+from .response_memory import ResponseMemory
 
 LARGE_RESPONSE_BYTES: Final = 64 * 1024
 """Minimum size of a response whose request ends only when the client has read it."""
+_PRODUCE: Final[int] = PRODUCE.key
+_FETCH: Final[int] = FETCH.key
 
 
 class _Place:
@@ -67,15 +67,126 @@ class Replies:
             self._link.write_now(ready)
 
 
+class RequestOwner(Protocol):
+    """The part of `Connections` that requests use."""
+
+    handlers: dict[int, Handler]
+    counters: dict[int, ApiCounters]
+    response_memory: ResponseMemory
+
+    def failed(self, api: str, error: Exception) -> None:
+        """Log a request that failed because of an error in the broker."""
+
+    def fail(self, request: Request, error: Exception) -> None:
+        """Answer a request whose handler has raised."""
+
+
+class OpenRequests:
+    """The requests of one connection that have started and have not ended."""
+
+    def __init__(self, owner: RequestOwner, link: ServerLink) -> None:
+        self.owner = owner
+        self.link = link
+        self._counters: dict[int, ApiCounters] = owner.counters
+        self.count = 0
+        self.replies: Replies | None = None
+        """Keeps the order of responses; None if the protocol does not require an order."""
+        self.attachments: dict[object, Attachment] = {}
+        self.received_ns = 0
+        """Time of the last received frame, for the durations of requests."""
+        self.is_overlapping = True
+        """Whether a further request may start before the last one is answered."""
+        self.on_finished: Callable[[], None] | None = None
+        """Is called whenever a request ends, while the connection waits for that."""
+        self.unread: list[Request] = []
+        """Requests with a large response that the client has not read. They have not ended."""
+        self._unread_bytes = 0
+        self._waiting: dict[Request, Callable[[], None]] = {}
+        """Delayed requests, with the function that removes each one when the connection ends."""
+        self.is_closed = False
+
+    def begin(self, encoder: Encoder, call: Call) -> Request:
+        """Return a new request, with the next place in the order of responses."""
+        key: int = call.key
+        self.count += 1
+        self.is_overlapping = self.replies is None or key == _PRODUCE
+        return Request(self, encoder, call, self._counters[key])
+
+    def run(self, encoder: Encoder, call: Call) -> None:
+        """Pass a request of a fast path to its handler."""
+        self.begin(encoder, call).pass_to_handler(call)
+
+    def answer_produce(self, response: bytes) -> None:
+        """Answer a Produce request that has not begun, while no other request is open."""
+        self.link.send_now(response)
+        self._counters[_PRODUCE].durations.add_since(self.received_ns)
+
+    def waits(self, request: Request, forget: Callable[[], None]) -> None:
+        """Register a delayed request; `forget` is called if the connection ends first."""
+        if self.is_closed:
+            forget()
+        else:
+            self._waiting[request] = forget
+
+    def finished(self, request: Request) -> None:
+        """End a request."""
+        if self.is_closed:
+            return
+        if self._waiting:
+            self._waiting.pop(request, None)
+        self.count -= 1
+        assert self.count >= 0, self.count
+        if self.on_finished is not None:
+            self.on_finished()
+
+    def sent(self, request: Request, size_bytes: int) -> None:
+        """End a request once the client has read most of its large response.
+
+        Until then, the client gets no further response: one connection cannot fill the memory of
+        the broker with responses that it does not read.
+        """
+        if not self.is_closed:
+            self.owner.response_memory.take(size_bytes)
+            self._unread_bytes += size_bytes
+            self.unread.append(request)
+            self.link.when_drained(self._on_drained)
+
+    def _on_drained(self) -> None:
+        requests, self.unread = self.unread, []
+        self._forget_unread()
+        for request in requests:
+            self.finished(request)
+
+    def _forget_unread(self) -> None:
+        self.owner.response_memory.give_back(self._unread_bytes)
+        self._unread_bytes = 0
+
+    def detach(self, *, for_rules: bool = False) -> None:
+        """Close the state that handlers keep for the connection, or that new rules outdate."""
+        for owner, each in list(self.attachments.items()):
+            if not (for_rules and each.outlives_rules):
+                self.attachments.pop(owner, None)
+                each.close()
+
+    def on_closed(self) -> None:
+        """Release what the requests hold, because the connection has ended."""
+        self.is_closed, self.unread, self.on_finished = True, [], None
+        self._forget_unread()
+        waiting, self._waiting = self._waiting, {}
+        for forget in waiting.values():
+            forget()
+        self.detach()
+
+
 class Request:
     """A request in flight. The handler uses it as its `RequestContext`."""
 
     __slots__ = (
-        "_client",
         "_counters",
         "_open",
         "_place",
         "_received_ns",
+        "_requests",
         "attachments",
         "call",
         "encoder",
@@ -83,13 +194,15 @@ class Request:
         "principal",
     )
 
-    def __init__(self, client: Client, encoder: Encoder, call: Call, counters: ApiCounters) -> None:
-        self._client = client
-        self._place = None if client.replies is None else client.replies.expect()
+    def __init__(
+        self, requests: OpenRequests, encoder: Encoder, call: Call, counters: ApiCounters
+    ) -> None:
+        self._requests = requests
+        self._place = None if requests.replies is None else requests.replies.expect()
         self._open = True
-        self._received_ns = client.received_ns
+        self._received_ns = requests.received_ns
         self._counters = counters
-        self.attachments = client.attachments
+        self.attachments = requests.attachments
         self.encoder = encoder
         self.call = call
         self.principal = "User:ANONYMOUS"
@@ -100,12 +213,12 @@ class Request:
     @property
     def link(self) -> ServerLink:
         """The connection, for an `Intercept`."""
-        return self._client.link
+        return self._requests.link
 
     @property
     def peer(self) -> str:
         """Address of the client, for logs."""
-        return self._client.link.peer
+        return self._requests.link.peer
 
     @property
     def client_id(self) -> str:
@@ -115,12 +228,12 @@ class Request:
     @property
     def speaks_kafka(self) -> bool:
         """Whether the request is in Kafka's protocol."""
-        return self._client.replies is not None
+        return self._requests.replies is not None
 
     @property
     def local_address(self) -> Address | None:
         """Address of this broker to which the client is connected; None if it is unknown."""
-        transport = self._client.link.transport
+        transport = self._requests.link.transport
         found = None if transport is None else transport.get_extra_info("sockname")
         return Address(found[0], found[1]) if isinstance(found, tuple) else None
 
@@ -132,7 +245,7 @@ class Request:
         try:
             pieces = self.encoder.response(self.call, message)
         except LocalProtocolError as error:
-            self._client.owner.failed(self.call.name, error)
+            self._requests.owner.failed(self.call.name, error)
             self.refuse(KafkaErrorCode.UNKNOWN_SERVER_ERROR, str(error))
             return
         if self._counters.reads_responses:
@@ -151,8 +264,8 @@ class Request:
             self.send([])
 
     def pass_to_handler(self, call: Call) -> None:
-        """Let the handler, which is no coroutine, serve a request that a lane has decoded."""
-        self.call, owner = call, self._client.owner
+        """Let the handler, which is no coroutine, serve a request of a fast path."""
+        self.call, owner = call, self._requests.owner
         try:
             owner.handlers[call.key](self, call.message)
         except Exception as error:
@@ -160,14 +273,16 @@ class Request:
 
     def send(self, pieces: list[Piece]) -> None:
         """Send an encoded response, and end the request."""
-        client = self._client
-        if client.replies is not None and self._place is not None:
+        requests = self._requests
+        if requests.replies is not None and self._place is not None:
             if self._open:
-                client.replies.send(self._place, pieces)
-        elif pieces and self.call.key == FETCH.key:
-            client.link.write_now(pieces)  # a follower can work while the next one is answered
+                requests.replies.send(self._place, pieces)
+        elif len(pieces) == 1 and requests.count == 1:  # no other response can join this one
+            requests.link.send_now(pieces[0])
+        elif pieces and (requests.count == 1 or self.call.key == _FETCH):
+            requests.link.write_now(pieces)  # a follower can work while the next one is answered
         elif pieces:
-            client.link.write(pieces)
+            requests.link.write(pieces)
         if self._open:
             self._open = False
             self._counters.durations.add_since(self._received_ns)
@@ -175,19 +290,19 @@ class Request:
             for piece in pieces:
                 size_bytes += len(piece)
             if size_bytes < LARGE_RESPONSE_BYTES:
-                client.finished(self)
+                requests.finished(self)
             else:
-                client.sent(self, size_bytes)
+                requests.sent(self, size_bytes)
 
     def on_gone(self, forget: Callable[[], None]) -> None:
         """Call `forget` if the connection ends before the request is answered."""
         if self._open:
-            self._client.waits(self, forget)
+            self._requests.waits(self, forget)
 
     def close(self, reason: str) -> None:
         """Close the connection."""
         self.finish()
-        self._client.link.close(RemoteProtocolError(reason))
+        self._requests.link.close(RemoteProtocolError(reason))
 
 
 class Intercept(Protocol):
@@ -197,5 +312,5 @@ class Intercept(Protocol):
         """Act as the handler of a request, which `handler` would serve.
 
         `message` is the part of the request that the client is permitted to send. The steps of a
-        login also come here. A broker with this hook opens no lanes.
+        login also come here. A broker with this hook opens no fast paths.
         """

@@ -15,12 +15,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import IntEnum
-from typing import Any, Final
+from typing import Final
 
-from duolog_protocol.apis import API_VERSIONS, AnyApi
+from duolog_protocol.apis import API_VERSIONS
 from duolog_runtime.connection import ServerLink
 
-from .client_codecs import NativeCall, NativeCodec
+from .client_codecs import NativeCall
 from .dialer import HELLO
 
 SILENT_SECONDS: Final = 2.0
@@ -70,27 +70,15 @@ class ReservedPlaces:
         del self.purposes[link]
         self._refuse(link)
 
-    def on_call(self, link: ServerLink, call: NativeCall) -> None:
-        """Learn from a request of the native protocol."""
+    def admits(self, link: ServerLink, call: NativeCall) -> bool:
+        """Learn from a request of the native protocol.
+
+        Returns false if the request has closed the connection, and must not be executed.
+        """
         purpose = self.purposes.get(link)
         if purpose is Purpose.UNKNOWN and call.key == API_VERSIONS.key:
             is_broker = call.message.client_software_name == HELLO.client_software_name
             self.purposes[link] = Purpose.BROKER if is_broker else Purpose.OPERATOR
         elif purpose is Purpose.OPERATOR and call.name in _OF_CLIENTS:
             self.refuse(link)
-
-
-class WatchedCodec(NativeCodec):
-    """The codec of a connection with a reserved place."""
-
-    def __init__(self, apis: dict[int, AnyApi], places: ReservedPlaces, link: ServerLink) -> None:
-        super().__init__(apis)
-        self._places = places
-        self._link = link
-
-    def read(self, frame: Any) -> Any:
-        """See `ClientCodec`. A request that closes the connection is not executed."""
-        call = super().read(frame)
-        if isinstance(call, NativeCall):
-            self._places.on_call(self._link, call)
-        return [] if self._link.closed else call
+        return not link.closed

@@ -3,7 +3,8 @@
 Each connection has a `_Subscription`: the positions of its last fetch, with the answers for the
 partitions that have no new records. A consumer with a fetch session sends only the changed
 positions and gets only the changed answers. For other consumers, this module finds the changed
-positions and adds the unchanged answers.
+positions and adds the unchanged answers. A fetch that cannot use the subscription of its connection
+gets one of its own, which ends with it.
 
 Source: KIP-227; Kafka `FetchSession`. Unlike there, a session belongs to its connection.
 """
@@ -25,16 +26,16 @@ from duolog_protocol.kafka.conversions import IncrementalFetchResponse
 from duolog_protocol.types import TopicPartition
 
 from ...partitions.purgatory import Purgatory
-from ..network.requests import RequestContext
+from ..network.requests import Attachment, RequestContext
 from .delayed import Answer, ColdReads, DelayedFetch, partition_response
 from .follower_fetches import NO_SESSION, is_answer
 from .replica import Read
 from .replica_manager import ReplicaManager
+from .woken_fetches import WokenFetches
 
 Key = tuple[str, int]
 _LAST_NUMBER: Final = 2**31 - 1
 """Session ids and epochs continue with 1 after this number."""
-_new: Final = tuple.__new__
 
 
 class _Subscription:
@@ -59,6 +60,8 @@ class _Subscription:
         self.is_open = True
         """Whether the next fetch may use the subscription. All partitions must be on this broker,
         which limits the memory."""
+        self.attachments: dict[object, Attachment] | None = None
+        """Those of the connection, if the subscription serves only one fetch."""
         self.session_id = 0
         self.next_epoch = 1
         self.topic_ids: dict[str, str] = {}
@@ -124,7 +127,7 @@ class _Subscription:
         """Make the position in a changed partition due."""
         self.due[self.positions[key]] = None
         if self.fetch is not None:
-            self._owner.wake(self)
+            self._owner.woken.add({self: None})
 
     def close(self) -> None:
         """End the subscription and its session, and answer its waiting fetch. Idempotent."""
@@ -136,6 +139,8 @@ class _Subscription:
         for key in self.positions:
             purgatory.cancel_notice(key, self)
         self._owner.subscriptions.pop(self, None)
+        if self.attachments is not None:
+            self.attachments.pop(self, None)
 
 
 class _ConsumerFetch(DelayedFetch):
@@ -197,11 +202,8 @@ class _ConsumerFetch(DelayedFetch):
             self._answer(IncrementalFetchResponse(session_id, changed, subscription.topic_ids))
         else:
             answers = subscription.answers | read
-            self._answer(
-                _new(
-                    FetchResponse, (session_id, tuple(map(answers.__getitem__, request.partitions)))
-                )
-            )
+            listed = tuple(map(answers.__getitem__, request.partitions))
+            self._answer(FetchResponse(session_id, listed))
 
     def _report(
         self, answers: dict[FetchPartition, FetchPartitionResponse]
@@ -230,7 +232,7 @@ class ConsumerFetches:
         self.purgatory = purgatory
         self.subscriptions: dict[_Subscription, None] = {}
         self._cold_reads = cold_reads
-        self._woken: dict[_Subscription, None] = {}
+        self.woken = WokenFetches(replicas, purgatory)
         self._last_id = 0
         replicas.notifier.listen(self)
 
@@ -243,7 +245,11 @@ class ConsumerFetches:
         else:
             _continue_session(request, subscription)
         if subscription is None:
-            return DelayedFetch(request, self.replicas, self._cold_reads, context.answer)
+            # As in Kafka, the last position in a partition counts.
+            distinct = {each[:2]: each for each in request.partitions}
+            request = request._replace(partitions=tuple(distinct.values()))
+            subscription = self._new_subscription(request, context, is_kept=False)
+            subscription.update(request.partitions)
         if subscription.isolation_level != request.isolation_level:
             subscription.isolation_level = request.isolation_level
             subscription.due |= dict.fromkeys(subscription.positions.values())
@@ -252,18 +258,27 @@ class ConsumerFetches:
         )
         return subscription.fetch
 
+    def _new_subscription(
+        self, request: FetchRequest, context: RequestContext, *, is_kept: bool
+    ) -> _Subscription:
+        found = _Subscription(self, request.isolation_level)
+        found.is_open = is_kept
+        found.attachments = None if is_kept else context.attachments
+        context.attachments[self if is_kept else found] = found
+        self.subscriptions[found] = None
+        return found
+
     def _subscribe(
         self, request: FetchRequest, context: RequestContext, subscription: _Subscription | None
     ) -> _Subscription | None:
-        """Return the subscription for a full request; None if all its partitions must be read."""
+        """Return the subscription for a full request; None if the request needs its own."""
         if request.rack_id and self.replicas.brokers_in(request.rack_id):
             return None  # the preferred replica can change while the partition does not
         if subscription is not None and subscription.fetch is not None:
             return None  # the native protocol allows several fetches at a time
         is_new_session = request.session_epoch == 0
         if subscription is None:
-            subscription = context.attachments[self] = _Subscription(self, request.isolation_level)
-            self.subscriptions[subscription] = None
+            subscription = self._new_subscription(request, context, is_kept=True)
         elif (
             subscription.session_id
             and subscription.session_id != request.session_id
@@ -283,18 +298,6 @@ class ConsumerFetches:
                 for each in subscription.answers.values()
             }
         return subscription
-
-    def wake(self, subscription: _Subscription) -> None:
-        """Try to answer a waiting fetch, once for all changes of this turn of the event loop."""
-        is_first = not self._woken
-        self._woken[subscription] = None
-        if is_first:
-            self.replicas.defer(self._answer_woken)
-
-    def _answer_woken(self) -> None:
-        woken, self._woken = self._woken, {}
-        for subscription in woken:
-            self.purgatory.on_changed(subscription)
 
     def on_partitions_changed(self, keys: Collection[TopicPartition]) -> None:
         """Do nothing: consumers wait for the high watermark."""

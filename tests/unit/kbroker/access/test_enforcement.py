@@ -276,7 +276,7 @@ async def test_topic_changes_and_new_connections_have_quotas(tmp_path):
         await until(lambda: "creation_rate" in str(world.logged("connection_dropped", "reason")))
 
 
-async def test_lanes_end_with_a_permission_a_login_or_a_quota(tmp_path):
+async def test_fast_paths_end_with_a_permission_a_login_or_a_quota(tmp_path):
     batch = produce("a").partitions[0].records
     body = {"TransactionalId": None, "Acks": -1, "TimeoutMs": 5000}
     body["TopicData"] = [{"Name": "a", "PartitionData": [{"Index": 0, "Records": batch}]}]
@@ -292,11 +292,11 @@ async def test_lanes_end_with_a_permission_a_login_or_a_quota(tmp_path):
         await world.set_acls(acl("ALLOW ALL TOPIC a"))
         alice, bob = await world.kafka("alice"), await world.kafka("bob")
         assert (await codes(alice), await codes(bob)) == ({0}, {29})
-        assert sum(each.lane_count for each in connections._links.values()) == 2
+        assert sum(each.fast_count for each in connections._links.values()) == 2
         await world.set_acls(acl("ALLOW ALL TOPIC a", "bob"))
         assert (await codes(alice), await codes(bob)) == ({29}, {0})
-        (in_lane,) = [each for each in connections._links.values() if each.lanes]
-        in_lane.authorizer._login.expiry_ms = 0
+        (fast,) = [each for each in connections._links.values() if each.fast_paths]
+        fast.authorizer._login.expiry_ms = 0
         assert await bob.ask(0, 9, **body) is None
 
         bob = await world.kafka("bob")
@@ -305,7 +305,7 @@ async def test_lanes_end_with_a_permission_a_login_or_a_quota(tmp_path):
         assert (await bob.ask(0, 9, **body))["ThrottleTimeMs"] > 0
 
 
-async def test_a_fetch_that_waits_in_a_lane_ends_with_its_permission(tmp_path):
+async def test_a_fetch_that_waits_in_a_fast_path_ends_with_its_permission(tmp_path):
     position = {"Partition": 0, "CurrentLeaderEpoch": -1, "FetchOffset": 0, "LogStartOffset": -1}
     topics = [{"Topic": "a", "Partitions": [position | {"PartitionMaxBytes": 1000}]}]
     body = {"ReplicaId": -1, "MaxWaitMs": 300_000, "MinBytes": 1, "MaxBytes": 1000, "RackId": ""}
@@ -325,7 +325,9 @@ async def test_a_fetch_that_waits_in_a_lane_ends_with_its_permission(tmp_path):
         assert await fetch(alice) == (0, True)
         topics[0]["Partitions"][0]["FetchOffset"] = 1
         waiting = asyncio.create_task(fetch(alice))
-        await until(lambda: any(x.lane_count and x.in_flight for x in connections._links.values()))
+        await until(
+            lambda: any(x.fast_count and x.requests.count for x in connections._links.values())
+        )
         await world.set_acls(acl("ALLOW ALL TOPIC a", "bob"))
         await ask(world.admin, kb.PRODUCE, produce("a"))
         assert [await waiting, await fetch(alice)] == [(0, False), (29, False)]

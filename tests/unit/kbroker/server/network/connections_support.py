@@ -175,7 +175,7 @@ class World:
                 image=lambda: self.control.image,
             ),
             topic_name=lambda _topic_id: None,
-            new_lanes=data_apis.new_lanes,
+            new_fast_paths=data_apis.new_fast_paths,
         )
         self.clients: list[ClientLink] = []
 

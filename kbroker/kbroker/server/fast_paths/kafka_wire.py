@@ -1,27 +1,23 @@
-"""What the lanes of Kafka's clients share: a reader of usual requests, topics, and responses."""
+"""What the fast paths for Kafka's protocol share: a reader of requests, and the known topics."""
 
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final
 
-from duolog_protocol.broker.broker_messages import ProducePartition
 from duolog_protocol.kafka.codec import KafkaCall
 
-from ..network.lanes import MAX_FRAME_BYTES, UnusualError, int32_at, new_tuple
+from ..network.fast_paths import MAX_FRAME_BYTES, FallBack, int32_at
+from .parts import MAX_TOPICS
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
 
-    from duolog_protocol.codec import Piece
     from duolog_protocol.kafka.codec import KafkaCodec
 
-    from ..network.client import Client
-    from ..replication.delayed import Waits
-    from ..replication.replica_manager import ReplicaManager
-    from .shared_answers import SharedAnswers
+    from ..network.client_requests import OpenRequests
 
 API_BYTES: Final = 4
 """Size of API key and version, with which a request begins."""
@@ -30,35 +26,13 @@ ID_BYTES: Final = 4
 NO_THROTTLE: Final = bytes(4)
 NO_ERROR: Final = bytes(2)
 _TOPIC_ID_BYTES: Final = 16
-_MAX_TOPICS: Final = 256
-"""Maximum number of topics that one lane remembers."""
 _NULL_STRING_LENGTH: Final = 0xFFFF
 
 pack_int32: Final[Callable[[int], bytes]] = Struct(">i").pack
 _pack_int16: Final[Callable[[int], bytes]] = Struct(">h").pack
 _BYTES: Final = [bytes([each]) for each in range(256)]
-
-
-WalkNow = Callable[[Sequence[ProducePartition]], list[ProducePartition] | None]
-"""See `ProduceValidator.walk_now`."""
-
-
-class LaneParts:
-    """The parts of the broker that lanes call in place of a handler."""
-
-    def __init__(
-        self,
-        replicas: ReplicaManager,
-        waits: Waits,
-        walk_now: WalkNow,
-        shared_answers: SharedAnswers,
-        max_fetch_bytes: int,
-    ) -> None:
-        self.shared_answers = shared_answers
-        self.max_fetch_bytes = max_fetch_bytes
-        self.replicas = replicas
-        self.waits = waits
-        self.walk_now = walk_now
+new_tuple: Final[Any] = tuple.__new__
+"""Creates a named tuple directly, which takes half the time of a call of its class."""
 
 
 def _varint(number: i64) -> bytes:
@@ -87,7 +61,7 @@ class Form:
 
 
 class Reader:
-    """Reads the fields of a request. All methods raise UnusualError."""
+    """Reads the fields of a request. All methods raise FallBack."""
 
     def __init__(self, data: bytes, start: i64, end: i64, is_flexible: bool, room: i64) -> None:
         """`room` is the maximum number of elements in all lists."""
@@ -102,7 +76,7 @@ class Reader:
         start = self.position
         self.position = end = start + size_bytes
         if end > self._end:
-            raise UnusualError
+            raise FallBack
         return self.data[start:end]
 
     def rest(self) -> bytes:
@@ -114,12 +88,12 @@ class Reader:
         start = self.position
         self.position = end = start + len(expected)
         if end > self._end or self.data[start:end] != expected:
-            raise UnusualError
+            raise FallBack
 
     def _byte(self) -> i64:
         at = self.position
         if at >= self._end:
-            raise UnusualError
+            raise FallBack
         self.position = at + 1
         return self.data[at]
 
@@ -127,7 +101,7 @@ class Reader:
         """Return a number of four bytes; it must not be negative."""
         at = self.position
         if at + 4 > self._end or self.data[at] > 0x7F:
-            raise UnusualError
+            raise FallBack
         self.position = at + 4
         return int32_at(self.data, at)
 
@@ -141,7 +115,7 @@ class Reader:
             if number > 0x3FFF:
                 number = number & 0x3FFF | self._byte() << 14
         if not number or number > MAX_FRAME_BYTES:
-            raise UnusualError
+            raise FallBack
         return number - 1
 
     def count(self) -> i64:
@@ -149,7 +123,7 @@ class Reader:
         count = self.length()
         self._room -= count
         if self._room < 0:
-            raise UnusualError
+            raise FallBack
         return count
 
     def string(self) -> bytes:
@@ -172,18 +146,28 @@ class Reader:
         if self._is_flexible:
             at = self.position
             if at >= self._end or self.data[at]:
-                raise UnusualError
+                raise FallBack
             self.position = at + 1
 
     def finish(self) -> None:
         """Skip the end of the request."""
         self.no_tags()
         if self.position != self._end:
-            raise UnusualError
+            raise FallBack
+
+
+def plan_of(call: KafkaCall) -> Any:
+    """Return the codec's description of a request's version."""
+    return call.header[0]
+
+
+def ids_of(call: KafkaCall) -> Any:
+    """Return the ids of a request's topics by name; None if its version has names."""
+    return call.header[3]
 
 
 class Topic:
-    """A topic for which the client is permitted to use the API of a lane."""
+    """A topic for which the client is permitted to use the API of a fast path."""
 
     def __init__(self, name: str, encoded: bytes) -> None:
         self.name = name
@@ -193,16 +177,16 @@ class Topic:
         """The last list of topics that has this one."""
 
 
-class Lane:
-    """The interface of lanes, with what the request that has opened a lane has taught it."""
+class KafkaPath:
+    """The fast path of one version of an API. It is created from a request that was permitted."""
 
     def __init__(self, codec: KafkaCodec, call: KafkaCall, head: bytes) -> None:
-        plan, _, _, ids = call.header
+        plan, ids = plan_of(call), ids_of(call)
         self.codec = codec
         self.version: int = plan.version
         self.form = Form(plan.is_flexible)
         self.head = head
-        """The bytes after the correlation id that all requests of the lane repeat."""
+        """The bytes after the correlation id that all requests of the fast path repeat."""
         self.by_name: dict[str, Topic] = {}
         self._by_encoding: dict[bytes, Topic] = {}
         self._plan = plan
@@ -212,13 +196,13 @@ class Lane:
         self._list_number = 0
 
     @abstractmethod
-    def serve(self, client: Client, reader: Reader, correlation_id: bytes) -> None:
-        """Read a request after its `head`, and start it. Raises UnusualError."""
+    def serve(self, requests: OpenRequests, reader: Reader, correlation_id: bytes) -> None:
+        """Read a request after its `head`, and start it. Raises FallBack."""
 
     def add_topic(self, name: str, call: KafkaCall) -> None:
         """Remember a topic of a permitted request."""
-        if name not in self.by_name and len(self.by_name) < _MAX_TOPICS:
-            _, _, _, ids = call.header
+        if name not in self.by_name and len(self.by_name) < MAX_TOPICS:
+            ids = ids_of(call)
             encoded: bytes = self.form.string(name) if ids is None else ids[name]
             if self._ids is not None:
                 self._ids[name] = encoded
@@ -234,9 +218,9 @@ class Lane:
         return self.unlisted(self._by_encoding.get(encoded))
 
     def unlisted(self, topic: Topic | None) -> Topic:
-        """Add a topic to the list. Raises UnusualError if it is unknown, or listed already."""
+        """Add a topic to the list. Raises FallBack if it is unknown, or listed already."""
         if topic is None or topic.list_number == self._list_number:
-            raise UnusualError
+            raise FallBack
         topic.list_number = self._list_number
         return topic
 
@@ -255,23 +239,3 @@ def framed(pieces: list[bytes]) -> bytes:
     """Join the pieces of a response, and put its length before them."""
     content = b"".join(pieces)
     return pack_int32(len(content)) + content
-
-
-class PreparedResponse:
-    """The encoder of one request whose response is known in advance, unless a partition fails."""
-
-    def __init__(self, codec: KafkaCodec, success: bytes) -> None:
-        self._codec = codec
-        self._success = success
-
-    def response(self, call: KafkaCall, message: Any) -> list[Piece]:
-        """See `client_codecs.Encoder`."""
-        results: tuple[Any, ...] = message.partitions
-        for each in results:
-            if each.error_code:
-                return self._codec.response(call, message)
-        return [self._success]
-
-    def error(self, call: KafkaCall, code: int, text: str) -> list[Piece]:
-        """See `client_codecs.Encoder`."""
-        return self._codec.error(call, code, text)

@@ -17,6 +17,8 @@ from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.kafka.wire import topic_id_bytes
 from tests.unit.protocol.kafka.oracle import Codec
 
+from .native_codec import HELLO, NativeCodec
+
 NOW_MS = 1_700_000_000_000
 TOPICS = ["t", "l" * 130]
 SETTINGS = [
@@ -28,6 +30,8 @@ SETTINGS = [
     {"message.timestamp.after.max.ms": "5", "message.timestamp.before.max.ms": "5"},
 ]
 PRODUCE, FETCH, COMMIT, OFFSET_FETCH, FIND_COORDINATOR = 0, 1, 8, 9, 10
+FIRST_NATIVE_SEED = 100
+"""Smaller seeds use Kafka's protocol."""
 
 
 def by_code(counts):
@@ -39,12 +43,17 @@ class Connection:
 
     def __init__(self, history, key, version):
         self.history, self.codec, self.streams = history, Codec(key, version), None
+        if history.is_native and key in (PRODUCE, FETCH, COMMIT):
+            self.codec = NativeCodec(key)
 
     async def send(self, body, may_damage=True):
         history, rng = self.history, self.history.rng
         if self.streams is None:
             self.streams = await asyncio.open_connection(history.member.machine.ip, 9092)
             history.writers.append(self.streams[1])
+            if isinstance(self.codec, NativeCodec):
+                self.streams[1].write(HELLO)
+                await self.receive()
         frame = bytearray(self.codec.request(rng.randrange(-5, 2**31), "client", body))
         if may_damage and rng.random() < 0.1:
             at = rng.randrange(8, len(frame))
@@ -64,7 +73,7 @@ class Connection:
                 frame = size + await self.streams[0].readexactly(int.from_bytes(size, "big"))
         except (TimeoutError, asyncio.IncompleteReadError, ConnectionError):
             self.history.seen.append(None)
-            self.history.count_lanes()
+            self.history.count_fast_requests()
             self.streams[1].close()
             self.streams = None
             return None
@@ -77,11 +86,12 @@ class Connection:
 
 
 class History:
-    def __init__(self, world, seed, has_lanes):
-        self.world, self.rng, self.has_lanes = world, random.Random(seed), has_lanes
+    def __init__(self, world, seed, is_fast):
+        self.world, self.rng, self.is_fast = world, random.Random(seed), is_fast
+        self.is_native = seed >= FIRST_NATIVE_SEED
         self.seen, self.ids, self.sequences = [], {}, Counter()
-        self.writers, self.lane_counts = [], {}
-        """The counts are of the requests in lanes, by the broker's end of a connection."""
+        self.writers, self.fast_counts = [], {}
+        """The counts are of the requests on fast paths, by the broker's end of a connection."""
         self.producer = Connection(self, PRODUCE, [7, 8, 9, 12, 13][seed % 5])
         self.consumers = [Connection(self, FETCH, [11, 12, 13, 16, 18][seed % 5]) for _ in range(2)]
         self.in_session = Connection(self, FETCH, [17, 11, 12, 13, 15][seed % 5])
@@ -95,8 +105,8 @@ class History:
         async with cluster, cluster.admin() as admin:
             (self.member,) = cluster.brokers
             self.broker = self.member.server
-            if not self.has_lanes:
-                self.broker.connections.new_lanes = None
+            if not self.is_fast:
+                self.broker.connections.new_fast_paths = None
             await Connection(self, FIND_COORDINATOR, 0).ask({"Key": "g"}, may_damage=False)
             for configs in self.rng.sample(SETTINGS, 3):
                 self.broker._given.rng.seed(len(self.seen))  # it draws the ids of topics
@@ -112,7 +122,7 @@ class History:
                 await self.delete_topics(admin)
             await self.world.sleep(0.1)
             assert self.broker.connections.in_flight_count == 0
-            self.count_lanes()
+            self.count_fast_requests()
             for writer in self.writers:
                 writer.close()
 
@@ -125,9 +135,9 @@ class History:
         await admin.delete_topics(TOPICS)
         await waiting.receive()
 
-    def count_lanes(self):
+    def count_fast_requests(self):
         for link, client in self.broker.connections._links.items():
-            self.lane_counts[link] = client.lane_count
+            self.fast_counts[link] = client.fast_count
 
     def note_state(self):
         connections, replicas = self.broker.connections, self.broker.replicas
@@ -234,9 +244,9 @@ class History:
             reader.streams[1].close()
 
 
-def history(seed, *, has_lanes=True):
+def history(seed, *, is_fast=True):
     with SimWorld(seed=1) as world:
-        found = History(world, seed, has_lanes)
+        found = History(world, seed, is_fast)
         with mock.patch.object(type(world.home.clock), "wall_ms", lambda _self: NOW_MS):
             world.run(found.run(), limit_s=600)
     return found

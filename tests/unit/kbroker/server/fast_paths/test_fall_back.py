@@ -1,4 +1,4 @@
-"""Requests that a lane must leave to the general way, in a cluster with lanes."""
+"""Requests that a fast path must leave to the normal path, in a cluster with fast paths."""
 
 import asyncio
 from contextlib import closing
@@ -44,8 +44,8 @@ class Scene:
         return found
 
     @property
-    def lane_count(self):
-        return sum(each.lane_count for each in self.broker.connections._links.values())
+    def fast_count(self):
+        return sum(each.fast_count for each in self.broker.connections._links.values())
 
 
 def produce(topic, count=1, codec=Compression.NONE, value_bytes=100):
@@ -66,7 +66,7 @@ def test_the_id_of_a_deleted_topic_does_not_write_to_its_successor(scene):
         topic_id = topic_id_bytes(scene.broker.control.image.topics["t"].topic_id)
         request = produce({"TopicId": topic_id})
         await scene.ask(Codec(0, 13), request, request)
-        assert scene.lane_count == 1
+        assert scene.fast_count == 1
         await scene.admin.delete_topics("t")
         await scene.admin.create_topics(NewTopic("t", 1, 1))
         (found,) = await scene.ask(Codec(0, 13), request)
@@ -79,9 +79,9 @@ def test_a_small_batch_does_not_overtake_one_that_is_checked_in_steps(scene):
     async def story():
         small = produce({"Name": "t"})
         large = produce({"Name": "t"}, 30, Compression.ZSTD, 250_000)  # a small frame
-        await scene.world.sleep(1)  # a change of the metadata would close the lanes too
+        await scene.world.sleep(1)  # a change of the metadata would close the fast paths too
         await scene.ask(Codec(0, 9), small, small)
-        assert scene.lane_count == 1
+        assert scene.fast_count == 1
         found = await scene.ask(Codec(0, 9), large, small)
         assert [each["BaseOffset"] for each in found] == [2, 32]
 
@@ -105,7 +105,7 @@ def test_a_read_committed_fetch_learns_of_aborted_records(scene):
                 lambda: scene.broker.replicas.get(("t", 0)).last_stable_offset
             )
         *_, found = await scene.ask(Codec(1, 11), fetch(2), fetch(2), fetch(0))
-        assert scene.lane_count >= 1
+        assert scene.fast_count >= 1
         assert [each["FirstOffset"] for each in found["AbortedTransactions"]] == [0]
 
     scene.play(story)

@@ -1,4 +1,4 @@
-"""Produce requests that wait in a lane keep their order and their own results."""
+"""Produce requests that wait on a fast path keep their order and their own results."""
 
 import asyncio
 from contextlib import closing
@@ -52,7 +52,7 @@ async def test_a_request_that_waits_for_followers_changes_no_other_result(tmp_pa
             frames = [PRODUCE.request(at, "client", x) for at, x in enumerate([first, second])]
             client.writer.write(b"".join(len(x).to_bytes(4, "big") + x for x in frames))
             assert [await next_code(client), await next_code(client)] == [0, 7]
-            assert [each.lane_count for each in world.connections._links.values()] == [2]
+            assert [each.fast_count for each in world.connections._links.values()] == [2]
 
             client.writer.write(b"".join(len(x).to_bytes(4, "big") + x for x in frames[::-1]))
             replica = world.replicas.get(("t", 0))

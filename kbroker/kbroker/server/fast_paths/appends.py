@@ -1,0 +1,87 @@
+"""Serves a Produce request on a fast path: one outside a transaction that expects a response.
+
+It appends the batches and waits for them as `DataApis.on_produce` does.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from duolog_protocol.batches.batch_headers import CODEC_AT, CODEC_MASK, HEADER_BYTES
+from duolog_protocol.broker.broker_messages import ProducePartition
+
+from ..network.fast_paths import FallBack
+from ..replication.delayed import DelayedProduce
+
+if TYPE_CHECKING:
+    from ..apis.produce_validator import ProduceValidator
+    from ..network.client_requests import Request
+    from ..replication.delayed import Waits
+    from ..replication.replica import Appended
+    from ..replication.replica_manager import ReplicaManager
+
+
+class PartitionBatch:
+    """The record batch for one partition."""
+
+    def __init__(self, topic: str, number: int, records: Any) -> None:
+        self.topic = topic
+        self.number = number
+        self.key: Any = (topic, number)
+        self.records = records
+
+
+class Appends:
+    """Appends the batches of requests."""
+
+    def __init__(self, replicas: ReplicaManager, waits: Waits, validator: ProduceValidator) -> None:
+        self._replicas = replicas
+        self._waits = waits
+        self._validator = validator
+
+    def append(self, batches: list[PartitionBatch], acks: int) -> list[Appended]:
+        """Append all batches. Raises FallBack before the first append."""
+        count = len(batches)
+        if not count or (count > 1 and len({each.key for each in batches}) < count):
+            raise FallBack
+        is_compressed = False
+        for each in batches:
+            records: bytes = each.records
+            if len(records) < HEADER_BYTES:
+                raise FallBack
+            is_compressed = is_compressed or records[CODEC_AT] & CODEC_MASK != 0
+        if is_compressed:
+            self._walk(batches)
+        return [self._replicas.append_to(each.key, each.records, acks, None) for each in batches]
+
+    def _walk(self, batches: list[PartitionBatch]) -> None:
+        """Let the validator decompress and check the records, within its limit for one turn."""
+        partitions = [ProducePartition(each.topic, each.number, each.records) for each in batches]
+        walked = self._validator.walk_now(partitions)
+        if walked is None:
+            raise FallBack
+        for at, each in enumerate(batches):
+            each.records = walked[at].records
+
+    def are_acknowledged(
+        self, batches: list[PartitionBatch], results: list[Appended], acks: int
+    ) -> bool:
+        """Return whether all batches are acknowledged already, without an error."""
+        for at, each in enumerate(results):
+            if each.error_code or self._replicas.acknowledgement(batches[at].key, each, acks) != 0:
+                return False
+        return True
+
+    def answer(
+        self,
+        request: Request,
+        batches: list[PartitionBatch],
+        results: list[Appended],
+        success: bytes | None,
+    ) -> None:
+        """Answer once the batches are acknowledged. `success` is the response without errors."""
+        message, keys = request.call.message, [each.key for each in batches]
+        operation = DelayedProduce(keys, results, message.acks, self._replicas, request.answer)
+        if success is not None:
+            operation.on_success = lambda: request.send([success])
+        self._waits.for_appends(request, operation, message.timeout_ms)

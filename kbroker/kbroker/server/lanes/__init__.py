@@ -1,1 +1,0 @@
-"""Short ways for the Produce, Fetch and OffsetCommit requests that Kafka's clients repeat."""

@@ -1,0 +1,38 @@
+"""Answers waiting fetches once for all changes of one turn of the event loop."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from ...partitions.purgatory import Purgatory
+from .replica_manager import ReplicaManager
+
+
+class WokenFetches:
+    """The fetches whose partitions have changed, each as its key in the purgatory."""
+
+    def __init__(self, replicas: ReplicaManager, purgatory: Purgatory) -> None:
+        self._replicas = replicas
+        self._purgatory = purgatory
+        self._keys: dict[object, None] = {}
+        self.afterwards: list[Callable[[], None]] | None = None
+        """What to call after the last answer; None unless fetches are being answered."""
+
+    def add(self, keys: dict[object, None]) -> None:
+        """Try to answer these fetches at the end of this turn."""
+        is_first = not self._keys
+        self._keys.update(keys)
+        if is_first:
+            self._replicas.defer(self._answer)
+
+    def _answer(self) -> None:
+        keys, self._keys = self._keys, {}
+        afterwards: list[Callable[[], None]] = []
+        self.afterwards = afterwards
+        try:
+            for key in keys:
+                self._purgatory.on_changed(key)
+        finally:
+            self.afterwards = None
+            for each in afterwards:
+                each()
