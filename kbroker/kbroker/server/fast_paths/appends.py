@@ -5,7 +5,8 @@ It appends the batches and waits for them as `DataApis.on_produce` does.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Protocol
 
 from duolog_protocol.batches.batch_headers import CODEC_AT, CODEC_MASK, HEADER_BYTES
 from duolog_protocol.broker.broker_messages import ProducePartition
@@ -14,11 +15,17 @@ from ..network.fast_paths import FallBack
 from ..replication.delayed import DelayedProduce
 
 if TYPE_CHECKING:
-    from ..apis.produce_validator import ProduceValidator
     from ..network.client_requests import Request
     from ..replication.delayed import Waits
     from ..replication.replica import Appended
     from ..replication.replica_manager import ReplicaManager
+
+
+class RecordWalker(Protocol):
+    """The part of `ProduceValidator` that fast paths use."""
+
+    def walk_now(self, partitions: Sequence[ProducePartition]) -> list[ProducePartition] | None:
+        """Return the partitions with their records checked; None if this turn has no time left."""
 
 
 class PartitionBatch:
@@ -34,7 +41,7 @@ class PartitionBatch:
 class Appends:
     """Appends the batches of requests."""
 
-    def __init__(self, replicas: ReplicaManager, waits: Waits, validator: ProduceValidator) -> None:
+    def __init__(self, replicas: ReplicaManager, waits: Waits, validator: RecordWalker) -> None:
         self._replicas = replicas
         self._waits = waits
         self._validator = validator
