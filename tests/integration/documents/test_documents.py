@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import fnmatch
 import re
+import subprocess
 from typing import Any
 
 import pytest
@@ -95,3 +97,13 @@ def test_every_setting_of_the_daemons_is_documented() -> None:
         assert not missing, (settings.__name__, missing)
     topic_settings = {kafka_name(name) for name in TopicConfig.__dataclass_fields__}
     assert documentation().keys() == topic_settings
+
+
+@pytest.mark.parametrize("page", ["CONTRIBUTING.md", "docs/internals/architecture.md"])
+def test_the_guides_for_contributors_name_only_existing_files(page: str) -> None:
+    listed = subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).splitlines()
+    files = [f"/{each}" for each in listed]
+    named = set(re.findall(r"`([\w/*.-]+(?:\.py|\.txt|\.jsonl|/))`", (ROOT / page).read_text()))
+    assert len(named) > 40
+    patterns = {each: f"*/{each}*" if each.endswith("/") else f"*/{each}" for each in named}
+    assert not [each for each in named if not fnmatch.filter(files, patterns[each])]
