@@ -58,7 +58,7 @@ class Restore:
         self.uncommitted_count = 0
         """Number of batches of transactions that are aborted, or not finished in the copy."""
         self.notes: list[str] = []
-        """What the restore has left undone, and why."""
+        """The steps that the restore has left undone, each with its reason."""
 
     async def run(self, wall_ms: int, *, executes: bool) -> None:
         """Compare the copy with its partition; with `executes`, also restore. Raises Error."""

@@ -18,7 +18,7 @@ from duolog_protocol.batches.record_decoding import Record
 
 
 class RecordStatus(Enum):
-    """What a restore does with a record. The value describes such records."""
+    """Whether a set-aside record is restored, or why not. The value is the text for the user."""
 
     MISSING = "missing"
     PRESENT = "in the partition already"

@@ -48,7 +48,7 @@ class HistoryUnavailable(Exception):
 
 
 class HistoryPart(NamedTuple):
-    """What was read in one job."""
+    """The part of the history that one job has read."""
 
     messages: list[LeaderMessage]
     """The next messages of a snapshot."""

@@ -18,7 +18,7 @@ MAX_REASONS: Final = 4
 
 
 class _Interval:
-    """What was logged in the current interval."""
+    """The warnings that were logged in the current interval."""
 
     __slots__ = ("end_ms", "left_out", "reasons")
 
