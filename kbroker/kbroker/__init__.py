@@ -1,4 +1,4 @@
-"""A log-segment broker that registers in zkserver."""
+"""kbroker: a Kafka broker that keeps its cluster's metadata in ZooKeeper (duolog's zkserver)."""
 
 from duolog_protocol.compiled import find_binaries_first
 

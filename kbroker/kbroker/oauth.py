@@ -1,6 +1,7 @@
 """Verifies the tokens of OAUTHBEARER with the public keys of their issuer (KIP-768).
 
-Needs the extra `oauth`. The methods block: call them in a thread, one at a time.
+The module needs duolog's optional dependency group `oauth`. Its methods block, so the caller runs
+them in a thread, one at a time.
 """
 
 from __future__ import annotations

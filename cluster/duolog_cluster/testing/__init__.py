@@ -1,4 +1,4 @@
-"""Clusters for tests: `Cluster`, `BlockingCluster`, their faults and the pytest fixtures.
+"""Kafka and ZooKeeper servers for users' tests: `Cluster`, `BlockingCluster`, faults and fixtures.
 
 The names are imported on first use, because every run of pytest imports this package.
 """

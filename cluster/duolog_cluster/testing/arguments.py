@@ -1,4 +1,8 @@
-"""Settings and topics, in the spellings that the fixture, `run`, `up` and `server` all accept."""
+"""Parses and checks the broker settings and topics that a user gives to a test cluster.
+
+The pytest fixtures and the commands `duolog run`, `duolog up` and `duolog server` all use it, so
+they accept the same spellings.
+"""
 
 from __future__ import annotations
 

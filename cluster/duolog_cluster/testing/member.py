@@ -1,4 +1,4 @@
-"""One server of a test cluster."""
+"""`Member`: the handle of one broker or ZooKeeper server in a test cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Gives a class the methods of its parts, with their signatures and docstrings."""
+"""`of_part` defines a method that delegates to a helper object, with its signature and docstring.
+
+`Cluster` uses it to offer the methods of its helpers as its own.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""The clusters that run in this process, so that the pytest plugin reaches each of them.
+"""A registry of the test clusters that run in this process, through which the plugin finds them.
 
-A cluster registers itself when it has started. This module imports no server.
+A cluster registers itself when it has started, and the pytest plugin is notified. This module
+imports no server code.
 """
 
 from __future__ import annotations

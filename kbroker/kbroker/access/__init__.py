@@ -1,1 +1,1 @@
-"""Decides about access: principals, SASL exchanges, ACLs, quotas. Pure."""
+"""Authentication and authorization without I/O: principals, SASL exchanges, ACLs and quotas."""

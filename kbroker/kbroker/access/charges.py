@@ -1,4 +1,7 @@
-"""Charges permitted requests to the quotas of their client, and sets `Check.throttle_ms`."""
+"""Counts each authorized request against the quotas of its client, and computes its throttle time.
+
+The result is `Check.throttle_ms`, which the response reports as `throttle_time_ms`.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""The state of one request during the checks of permissions and quotas.
+"""The state of one request while its ACLs and quotas are checked, before its handler runs.
 
-A step can refuse the request, remove elements that the handler must not see, and register edits of
-the response. Handlers therefore contain no access checks.
+A check can refuse the whole request. It can also remove the denied elements, such as topics, from
+the request, and register an edit that adds their errors to the response. Handlers therefore contain
+no access checks.
 """
 
 from __future__ import annotations

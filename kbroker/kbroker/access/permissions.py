@@ -1,7 +1,8 @@
-"""The permissions that each API requires. A broker does not start with an API that has none.
+"""Checks a request against the ACL permissions that its API requires.
 
-An API has its permissions in its declaration. The functions here are for the APIs whose rule is
-more than a list of `Needs`.
+The declaration of each API lists its permissions, as `Needs`. This module applies that list, and
+has a function for each API whose rule is more complex. A broker refuses to start if one of its APIs
+has no rule.
 
 Source: Kafka `KafkaApis`, `ControllerApis`, `AuthHelper`.
 """

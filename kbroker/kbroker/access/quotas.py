@@ -1,7 +1,9 @@
 """Quotas of users, client ids and addresses, and the use that clients make of them.
 
-Each quota is a token bucket that can be overdrawn: a request is served, and the client then waits
-until its debt is paid. All clients with the same names in the applying entity share one bucket.
+Each quota is a token bucket that can be overdrawn: the broker serves a request, and then throttles
+the client until the bucket is no longer negative. A quota is set for an entity, such as a user or a
+client id. All connections with the same user or client id, as far as that entity names them, share
+one bucket.
 
 Source: KIP-13, KIP-55 (precedence), KIP-546, KIP-599, KIP-612.
 """

@@ -1,4 +1,8 @@
-"""The ACLs, users and quotas that are in force, and the rights of one connection."""
+"""The ACLs, users and quotas that a broker enforces, and the permissions of one connection.
+
+`Rules` is shared by all connections. `Rights` answers whether the principal of one connection may
+perform an operation, and caches its answers until the ACLs change.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The permissions of share groups on topics. The declarations have those on groups.
+"""Checks the ACLs of the topics in the requests of share groups (KIP-932).
+
+The ACLs of the group itself need no code here: the declaration of each API lists them.
 
 Source: Kafka `KafkaApis`.
 """

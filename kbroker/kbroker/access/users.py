@@ -1,7 +1,9 @@
-"""Users and their credentials: stored SCRAM credentials, and passwords from the users file.
+"""Users who log in with a password: SCRAM credentials from ZooKeeper, and the broker's users file.
 
-A stored credential replaces the password of its user, except for the user of the brokers. The
-SCRAM users of Kafka's settings behave like stored ones: a deletion is recorded and outlasts starts.
+If a user has both, the credential in ZooKeeper replaces the password in the file. The user with
+which brokers log in to each other is an exception, and keeps its password. SCRAM users that the
+broker's Kafka settings define behave like those in ZooKeeper: the deletion of such a user is
+stored, so the user does not return at the next start.
 
 Source: RFC 5802, section 3.
 """

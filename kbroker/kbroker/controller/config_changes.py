@@ -1,4 +1,4 @@
-"""Apply a request to change settings (IncrementalAlterConfigs, AlterConfigs). Pure.
+"""Computes the new settings of a resource from an (Incremental)AlterConfigs request. No I/O.
 
 Source: Kafka `ConfigAdminManager.prepareIncrementalConfigs`.
 """

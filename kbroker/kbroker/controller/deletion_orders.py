@@ -1,9 +1,12 @@
-"""Decides what becomes of a log that the metadata does not assign to its broker. Pure.
+"""Decides whether a broker deletes or keeps a log that the metadata no longer assigns to it.
 
-The absence of something is never a reason to delete: a removed znode, a restored zkserver or a
-mixed-up volume looks the same as a deleted topic. The controller therefore records an
-`DeletionOrder`, in the transaction that deletes a topic or ends a move. The broker carries it out,
-and then removes it. A log with records and without an order is set aside.
+A missing assignment is never a reason to delete: a znode that somebody removed, ZooKeeper restored
+from a backup, or a wrong volume looks the same as a deleted topic. The controller therefore writes
+an explicit *deletion order*, a znode for one broker, in the transaction that deletes a topic or
+completes a reassignment. The broker deletes the log, and then removes that znode.
+
+A log that has records and no deletion order is *set aside*: its directory is renamed and kept for
+an operator. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -89,7 +92,7 @@ class UnassignedLog(NamedTuple):
 
 
 class Fate(Enum):
-    """What becomes of a log."""
+    """Whether an unassigned log is deleted or set aside, and why."""
 
     DELETE_WITH_TOPIC = auto()
     DELETE_AFTER_MOVE = auto()

@@ -1,4 +1,8 @@
-"""Decides whether the cluster can raise its feature levels. Pure."""
+"""Decides whether the cluster can raise its feature levels (KIP-584). No I/O.
+
+Every broker must support a new level. A broker that has replicas and is not registered prevents the
+upgrade, because it may return with an older release.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Feature levels: the kinds of records and requests that every broker of the cluster understands.
 
-A broker writes a new kind of record only if the image has its level. Reading does not depend on the
-level, because the image of another broker can be newer. Levels never decrease. Pure.
+A broker writes a new kind of record only if its metadata says that the cluster has the level of
+that record. A broker reads all kinds at any level, because another broker may have learned of a new
+level earlier. Levels never decrease. This module does no I/O.
 
 Source: KIP-584, KIP-1022.
 """

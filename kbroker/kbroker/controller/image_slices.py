@@ -1,4 +1,8 @@
-"""Divides the partitions of an image, so that the controller decides about few at a time. Pure."""
+"""Divides the partitions of the cluster metadata into small slices. No I/O.
+
+The controller elects the leaders of one slice at a time, so a large cluster does not block its
+event loop.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Changes of an ISR that the leader of the partition requests. Pure.
+"""Validates a leader's change of its ISR, and computes the partition's new state. No I/O.
 
 Source: KIP-497 (AlterPartition), KIP-903 (broker epochs in the ISR).
 """

@@ -1,15 +1,20 @@
-"""Choose the leader and the ISR of a partition. Pure.
+"""Chooses the leader and the ISR of a partition. No I/O.
 
-A member of the ISR is *steady* if it has been registered without interruption since it joined the
-ISR. A member that has registered again was possibly restarted: the leader may not know yet that it
-has to fetch the last records again. Replicas are tried in the order of the assignment.
+The preferred candidates are the members of the ISR that still have the broker epoch with which they
+joined it. A member with a newer broker epoch has registered again and may have restarted, so it may
+lack records that the leader believes it has. Among equal candidates, the order of the assignment
+decides.
 
-A member that was killed since it joined is *unproven*: its directory can be a copy from the time
-when it ran. It leads only after a comparison with the logs of all members that run, and
-only with a second complete one while a member is absent.
+A member is *unproven* if its process was killed since it joined the ISR: somebody may have replaced
+its directory with a copy that was taken while it ran. It is elected only after its log end was
+compared with those of all running members. While a member is down, the comparison needs at least
+two complete logs.
 
-A replica that has lost records still competes with the end of its log. A silent broker is never
-elected, and no replica leaves the ISR in its favour.
+A replica that has lost records still reports its log end, and takes part in that comparison.
+
+A broker is *silent* if it is registered, but has not yet shown that it is alive
+(`metadata_image.with_silence`). A silent broker is never elected, and no other replica is removed
+from the ISR in its favour.
 
 Source: Kafka `PartitionLeaderElectionAlgorithms`; KIP-903, KIP-966.
 """
@@ -61,7 +66,7 @@ def isr_with_current_epoch(
 
 
 def awaits_answer(partition: PartitionImage, brokers: Mapping[int, BrokerInfo]) -> bool:
-    """Return whether the state must stay, because all steady members may be dead."""
+    """Return whether no election may happen, because all of `isr_with_current_epoch` are silent."""
     current_isr = isr_with_current_epoch(partition, brokers)
     return bool(current_isr) and all(brokers[each].is_silent for each in current_isr)
 
@@ -86,11 +91,12 @@ def next_election(
 ) -> Election:
     """Return the leader and the ISR that an existing partition should have.
 
-    The leader stays if it is steady. Otherwise the leader is, in this order: a steady member of the
-    ISR; a member that has registered again with a complete log; an eligible leader replica with a
-    complete log; the result of `_by_comparison`; if `unclean`, that of `unclean_election`. A broker
-    that stops or has a full disk leads only if no other can. Without a candidate the partition has
-    no leader, and the ISR stays unchanged, because its members have all acknowledged records.
+    The leader stays if it is in `isr_with_current_epoch`. Otherwise the leader is, in this order:
+    another member of that list; a member that has registered again with a complete log; an eligible
+    leader replica with a complete log; the result of `_by_comparison`; if `unclean`, that of
+    `unclean_election`. A broker that stops or has a full disk leads only if no other can. Without a
+    candidate the partition has no leader, and the ISR stays unchanged, because its members have all
+    acknowledged records.
 
     `loses_unsynced`: the topic acknowledges records before they are synced, so a member has no
     complete log after a failure of its machine.

@@ -1,22 +1,26 @@
-"""The lifecycle of this broker in its cluster: whether it is registered, and what it may do. Pure.
+"""The state machine of this broker's registration in ZooKeeper, and what it may do. No I/O.
 
-    stage      the broker
-    FENCED     has no registration. It refuses records, and has no role beside other replicas
-    JOINING    has a registration, and reads the metadata. It is still fenced
-    SERVING    is registered, and has the roles of the metadata
-    SESSION_LOST   has lost its session, and keeps its roles; no ISR can change
+    stage          the broker
+    FENCED         is not registered. It refuses records, and leads no replicated partition
+    JOINING        is registered, and reads the metadata. It still refuses records
+    SERVING        is registered, and leads or follows as the metadata says
+    SESSION_LOST   has lost its ZooKeeper session, but still leads and follows; no ISR can change
 
-    from                event              to          effects
-    FENCED              Registered         JOINING
-    JOINING             METADATA_APPLIED   SERVING     SERVE
-    JOINING             SESSION_LOST       FENCED
-    SERVING             SESSION_LOST       SESSION_LOST    KEEP_ROLES, WATCH_PEERS
-    SESSION_LOST            ROUND_BEGUN        FENCED      FENCE
-    all                 Fenced             FENCED      FENCE, unless it was fenced
-    all                 INTERRUPTED        the same, with `must_compare`
-    all                 COMPARING          the same, without it
+    from           event              to             effects
+    FENCED         Registered         JOINING
+    JOINING        METADATA_APPLIED   SERVING        SERVE
+    JOINING        SESSION_LOST       FENCED
+    SERVING        SESSION_LOST       SESSION_LOST   KEEP_ROLES, WATCH_PEERS
+    SESSION_LOST   ROUND_BEGUN        FENCED         FENCE
+    all            Fenced             FENCED         FENCE, unless it was fenced
+    all            INTERRUPTED        the same, and sets `must_compare`
+    all            COMPARING          the same, and clears `must_compare`
 
-`outage_verdict` decides whether a detached broker is fenced before zkserver returns.
+ROUND_BEGUN means that the broker has a session again. `must_compare` means that the broker must
+check whether ZooKeeper was restored from a backup before it trusts the metadata.
+
+While ZooKeeper is unreachable, `outage_verdict` decides from the answers of the other brokers
+whether this broker must stop leading.
 """
 
 from __future__ import annotations
@@ -41,7 +45,7 @@ class BrokerStage(Enum):
 
 
 class Registered(NamedTuple):
-    """The broker has created its registration, after a comparison of its generations."""
+    """The broker has created its registration, after a comparison of the directory generations."""
 
     broker_epoch: int
 
@@ -86,7 +90,7 @@ class BrokerLifecycle(NamedTuple):
     refusal: str | None = "the broker has not registered yet"
     """Reason to refuse records; None in SERVING and SESSION_LOST."""
     must_compare: bool = False
-    """The broker must compare its generations before it believes the metadata."""
+    """The broker must check that zkserver was not restored before it trusts the metadata."""
 
     @property
     def is_registered(self) -> bool:
@@ -126,7 +130,7 @@ UNREGISTERED: Final = BrokerLifecycle()
 
 
 class Verdict(Enum):
-    """What one round of questions tells a detached broker."""
+    """What a broker without a session concludes from the metadata of the other brokers."""
 
     REPLACED = auto()
     """zkserver works, and has ended the registration."""

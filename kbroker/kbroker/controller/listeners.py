@@ -1,4 +1,4 @@
-"""Listeners in Kafka's notation, NAME://HOST:PORT, for settings and registrations. Pure.
+"""Listeners in Kafka's notation, NAME://HOST:PORT, for settings and registrations. No I/O.
 
 Source: KIP-103.
 """

@@ -34,7 +34,7 @@ NO_LOG: Final = LogEnd(-1, -1)
 
 
 class DefectReport(NamedTuple):
-    """A log that lacks records before its end."""
+    """A broker's report to the controller on a log that lacks records before its end."""
 
     later_start: int
     """Its start offset if its oldest records are missing, else 0."""
@@ -110,10 +110,10 @@ class BrokerInfo(NamedTuple):
 
 
 def with_silence(brokers: Mapping[int, BrokerInfo], own_epoch: int) -> dict[int, BrokerInfo]:
-    """Mark the brokers that have not written their registration since that of this broker.
+    """Set `is_silent` for brokers that have not written their znode since this one registered.
 
-    A registration is no sign of life: zkserver keeps it over a restart, and in a copy of its data.
-    So each broker answers a newer registration by writing its own again.
+    A registration does not prove that its broker is alive: zkserver keeps it over a restart, and in
+    a backup. Each broker therefore rewrites its own registration when it sees a newer one.
     """
     return {
         key: each._replace(is_silent=True) if 0 <= each.written_zxid < own_epoch else each

@@ -1,4 +1,4 @@
-"""Plan the requests CreatePartitions and ElectLeaders. Pure.
+"""Plan the requests CreatePartitions and ElectLeaders. No I/O.
 
 Source: Kafka `ZkAdminManager.createPartitions`,
 `KafkaController.processReplicaLeaderElection`.

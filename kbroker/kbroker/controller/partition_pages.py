@@ -1,4 +1,4 @@
-"""The pages of DescribeTopicPartitions. Pure.
+"""Selects the partitions for one page of a DescribeTopicPartitions response. No I/O.
 
 Source: Kafka `DescribeTopicPartitionsRequestHandler`; KIP-966.
 """

@@ -1,12 +1,12 @@
-"""Move partitions to other brokers. Pure.
+"""Plans the steps of a partition reassignment, which moves replicas to other brokers. No I/O.
 
     begin       the partition gets the new replicas in addition to the original ones
     complete    all new replicas are in sync: the others are removed, also as the leader
     cancel      the added replicas are removed
 
-Each step is one write of the partition's state, so the next controller can continue. Each step
-begins a leader epoch: a broker can only fetch, and join the ISR, once it knows the newest
-assignment, and will not delete its log because of an older one.
+Each step is one write of the partition's state znode, so the next controller can continue. Each
+step also raises the leader epoch. A broker can therefore fetch, and join the ISR, only once it
+knows the newest assignment, and it never deletes its log because of an older assignment.
 
 Source: KIP-455; Kafka `KafkaController.onPartitionReassignment`.
 """

@@ -1,4 +1,4 @@
-"""Choose the brokers that hold the replicas of new partitions. Pure.
+"""Choose the brokers that hold the replicas of new partitions. No I/O.
 
 Source: Kafka `AdminUtils.assignReplicasToBrokers`.
 """

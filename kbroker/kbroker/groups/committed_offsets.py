@@ -1,11 +1,11 @@
 """The committed offsets of one group.
 
-Only `apply` and `update` change the offsets. A commit is pending until the log has acknowledged its
-records, or until its transaction ends. This class counts the pending commits of each partition. An
-offset with a pending commit is not stable and must not expire.
+Only `apply` and `update` change the offsets. A commit is pending until its records in
+`__consumer_offsets` are acknowledged, or until its transaction ends. This class counts the pending
+commits of each partition. An offset with a pending commit is not stable and must not expire.
 
-An offset belongs to the id of its topic. Clients never get the offset of a deleted topic, even
-before its tombstone is written.
+Each offset is stored with the id of its topic. Clients therefore never get the offset of a deleted
+topic, even before the tombstone of that offset is written.
 
 Source: Kafka `GroupMetadata.offsets`, `GroupMetadataManager.getOffsets`.
 """

@@ -1,4 +1,7 @@
-"""Objects that all groups of a partition share."""
+"""The settings, clock, timers and record writer that groups get from their coordinator.
+
+All groups in one partition of `__consumer_offsets` share one `GroupContext`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The settings of one group, which override those of the broker (config resource GROUP). Pure.
+"""The settings of one group, which override those of the broker (config resource GROUP). No I/O.
 
 Source: Kafka `GroupConfig`; KIP-848, KIP-932.
 """

@@ -1,8 +1,11 @@
-"""Writes the records of a group whose state changes before the log has acknowledged them.
+"""Writes the records of one consumer group or share group to `__consumer_offsets`.
 
-A heartbeat decides on the result of the previous one, so the state in memory is ahead of the log.
-No response may show that state: each one waits in `when_stored`. A group has one append in flight,
-and repeats it until it succeeds. The log therefore always has a prefix of the group's records.
+Such a group changes its state in memory at once, because each heartbeat depends on the result of
+the previous one. The state in memory is therefore newer than the log. A client must not see state
+that could be lost, so each response waits in `when_stored` until the records are acknowledged.
+
+A group has at most one append in flight, and repeats it until it succeeds. The log therefore always
+has a prefix of the group's records.
 """
 
 from __future__ import annotations

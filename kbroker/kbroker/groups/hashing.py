@@ -1,4 +1,4 @@
-"""The partition of `__consumer_offsets` that stores a group.
+"""Maps a group id to the partition of `__consumer_offsets` that stores it, as Kafka does.
 
 Source: Kafka `GroupMetadataManager.partitionFor`, Java `String.hashCode`.
 """

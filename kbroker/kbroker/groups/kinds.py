@@ -1,7 +1,10 @@
-"""The kinds of groups besides the classic one. All kinds share one namespace of group ids.
+"""The common interface of the group types other than classic: consumer groups and share groups.
 
-The replay passes the last value of each key to its kind, in any order. Compaction removes earlier
-records too, so a kind must not depend on their order; it derives its indexes in `start`.
+A type is called a *kind* here. All kinds share one namespace of group ids.
+
+When a coordinator loads `__consumer_offsets`, it passes the last value of each key to the group, in
+any order. Compaction also removes earlier records. A kind must therefore not depend on the order of
+its records; it builds its derived data in `start`, after the last record.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Records of open transactions in a compacted topic, which take effect with a commit marker.
+"""Holds the offsets that open transactions have committed, until a transaction marker arrives.
 
-Of two records with the same key, the later one in the log counts, whichever is committed first.
-Compaction keeps the same one.
+A commit marker makes them effective, and an abort marker discards them. If two records have the
+same key, the later one in the log wins, whichever transaction commits first. Compaction keeps the
+same record.
 
 Source: Kafka `GroupMetadata.completePendingTxnOffsetCommit`.
 """

@@ -1,6 +1,7 @@
-"""The limits of a topic for the batches of its clients. Pure; the build compiles this module.
+"""Checks a producer's record batch against the settings of its topic, such as its maximum size.
 
-Every batch of a client passes `BatchLimits.check`, on a fast path and on the normal path.
+Every batch of a client passes `BatchLimits.check`, whichever code has decoded its request. The
+module does no I/O, and the build compiles it with mypyc.
 
 Source: Kafka `UnifiedLog.analyzeAndValidateRecords`, `LogValidator`.
 """

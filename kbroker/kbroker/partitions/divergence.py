@@ -1,4 +1,4 @@
-"""Where the logs of a leader and a follower diverge, found by their leader epochs. Pure.
+"""Finds where the logs of a leader and a follower diverge, by their leader epochs. No I/O.
 
 A follower sends the epoch of its last record with each fetch. If the leader's log does not contain
 that epoch up to the fetch offset, the leader answers with the end of the largest epoch that both

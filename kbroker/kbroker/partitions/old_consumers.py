@@ -1,4 +1,7 @@
-"""Consumers that use old versions of Fetch, which cannot read the records of every topic.
+"""Decides whether an old version of Fetch may read a topic, and returns the error code if not.
+
+Old consumers cannot read a topic with zstd compression. The oldest ones also need a conversion to
+the old message format, which a topic can forbid.
 
 Source: Kafka `KafkaApis.handleFetchRequest`.
 """

@@ -1,14 +1,14 @@
-"""State of one partition on this broker: role, in-sync replicas and high watermark. Pure.
+"""State of one partition on this broker: role, in-sync replicas and high watermark. No I/O.
 
     (created) -> not leading     initial state
     not leading -> leading       `lead`: the metadata names this broker as leader
     leading -> leading           `lead`: this broker is the leader in a newer leader epoch
     leading -> not leading       `leave`: another broker leads the partition, or none
 
-A record counts as stored on a broker when it is synced (`durability=fsync`) or appended
-(`durability=replicated`). Followers report the end of their stored records with every fetch. The
-high watermark is the smallest stored end offset of the maximal ISR: the replicas in sync, and
-those whose addition is being written.
+The topic setting `durability` decides when a record counts as stored on a broker: once it is synced
+to disk (`fsync`), or once it is appended (`replicated`). Followers report the end of their stored
+records with every fetch. The high watermark is the smallest stored end offset of the maximal ISR:
+the replicas in sync, and those whose addition to the ISR is being written to ZooKeeper.
 
 Source: Kafka `Partition`; KIP-101, KIP-497 (maximal ISR), KIP-903 (broker epochs), KIP-966 (no
 progress below `min.insync.replicas`).

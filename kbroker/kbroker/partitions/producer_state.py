@@ -1,10 +1,10 @@
-"""State of the idempotent producers of one partition; detects duplicate and missing batches. Pure.
+"""State of the idempotent producers of one partition; detects duplicate and missing batches.
 
-It has the epoch and the last five batches of each producer id. `check` examines a batch before it
-is appended, and changes nothing. `replay` records a batch that is in the log, during normal
-operation and recovery, and never refuses it.
+The state has the epoch and the last five batches of each producer id. `check` examines a batch
+before it is appended, and changes nothing. `replay` records a batch that is in the log, during
+normal operation and recovery, and never refuses it.
 
-It also has the open transactions, which determine the last stable offset.
+The state also has the open transactions, which determine the last stable offset.
 
 No check depends on a clock (KAFKA-8803). `expire` removes idle producers. Their idle time depends
 on the appends that this broker saw, not on the timestamps in the records.

@@ -1,4 +1,4 @@
-"""Delayed operations: requests that wait for acknowledgements or data, each with a deadline. Pure.
+"""Delayed operations: requests that wait for acknowledgements or data, each with a deadline.
 
 Each operation is completed once: by a change of one of its keys, or at its deadline. One heap
 holds all deadlines, so that an operation needs no timer and no task. Source: Kafka

@@ -1,7 +1,9 @@
-"""Limits the rate at which replicas that are not in sync copy records. Pure.
+"""The replication throttle: limits the rate at which replicas outside the ISR copy records.
 
-The rate is a setting of the broker. It applies to the sum of all replicas that the settings of
-their topics name. Source: KIP-73.
+The rate is a setting of the broker. It limits the sum of all replicas that the topic settings
+`leader.replication.throttled.replicas` or `follower.replication.throttled.replicas` list.
+
+Source: KIP-73.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The values of the TLS and SASL settings, and the files that they name. `config` checks them."""
+"""The broker's TLS and SASL settings, and the key stores and password files that they name."""

@@ -1,4 +1,7 @@
-"""Reads the files that the security settings name. Errors never contain their content."""
+"""Reads the files that the security settings name: the users' passwords, keys and certificates.
+
+An error message never contains the content of such a file.
+"""
 
 from __future__ import annotations
 

@@ -1,0 +1,1 @@
+"""The running broker: everything that uses sockets, timers, threads or ZooKeeper."""

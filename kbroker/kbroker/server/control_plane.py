@@ -160,11 +160,11 @@ class DataPlane(Protocol):
         ...
 
     def on_lifecycle(self, lifecycle: BrokerLifecycle) -> None:
-        """Apply a new lifecycle of the broker.
+        """Apply a new state of the broker's registration.
 
-        Detached, it keeps its roles: no ISR changes, and each record waits for all replicas in
-        sync. Fenced, it refuses produce requests with a retriable error, and stops leading the
-        partitions that have other replicas, because their clients must find the new leaders.
+        In SESSION_LOST, it keeps its roles: no ISR changes, and each record waits for all replicas
+        in sync. In FENCED, it refuses produce requests with a retriable error, and stops leading
+        the partitions that have other replicas, because their clients must find the new leaders.
         """
         ...
 

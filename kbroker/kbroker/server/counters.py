@@ -1,7 +1,7 @@
-"""Counters of requests and durations, as plain integers.
+"""Counters of requests and histograms of their durations, for the broker's metrics.
 
-The code that serves requests only adds to them. `kbroker.server.metrics.values` computes everything
-else when the metrics are requested.
+The code that serves a request only increments integers, which is cheap.
+`kbroker.server.metrics.values` derives the metrics from these integers when they are scraped.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Loads `later_apis` after the start of a daemon, so that its first record need not wait for them.
+"""Imports the coordinators and admin APIs (`later_apis`) after the broker has started to serve.
 
-The first request for one of these APIs, the first internal topic, or a timer begins the loading.
-Each turn of the event loop imports a few modules.
+The broker can thus accept its first record sooner. The import begins with the first request for one
+of these APIs, with the first internal topic, or after a timer. Each turn of the event loop imports
+only a few modules, so that requests are served meanwhile.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Creates the parts of a broker that need neither its ports nor zkserver: logs and replicas."""
+"""Creates a broker's log manager, replica manager, log cleaner and purgatory, and connects them.
+
+These parts need neither an open port nor ZooKeeper, so they exist before both.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Reads and checks the settings of `config.py`, also in the forms of Kafka."""
+"""Reads Kafka's `server.properties`, JAAS settings and variables into a `BrokerConfig`."""

@@ -1,4 +1,8 @@
-"""Checks the options that Kafka's scripts would pass to the JVM against the broker's settings."""
+"""Stops the start if a JVM option for Kafka's security would be ignored by this broker.
+
+Kafka's scripts pass options such as `-Djavax.net.ssl.trustStore` to the JVM. kbroker has no JVM,
+and would be less secure than its operator expects if it ignored such an option silently.
+"""
 
 from __future__ import annotations
 

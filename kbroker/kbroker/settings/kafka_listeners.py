@@ -1,4 +1,7 @@
-"""The listeners in Kafka's settings, before they are checked. `BrokerConfig` reports the errors."""
+"""Parses Kafka's `listeners`, `advertised.listeners` and `listener.security.protocol.map`.
+
+The parser accepts invalid values. `BrokerConfig` checks them later, and reports the errors.
+"""
 
 from __future__ import annotations
 

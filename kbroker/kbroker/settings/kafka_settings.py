@@ -1,7 +1,8 @@
-"""The table of Kafka's broker settings (3.9 and 4.4) that are not fields of `BrokerConfig`.
+"""The table of Kafka's broker settings (3.9 and 4.4) that kbroker does not have under that name.
 
-Such a setting is converted, has no effect, or stops the start. The first row that matches a name
-decides. The table is also docs/reference/other-kafka-settings.md.
+Each row says what happens if a configuration has the setting: it is converted to a setting of
+kbroker, it has no effect, or it stops the start. The first row that matches a name decides.
+docs/reference/other-kafka-settings.md is generated from the table.
 """
 
 from __future__ import annotations

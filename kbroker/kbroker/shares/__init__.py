@@ -1,1 +1,1 @@
-"""Pure parts of share groups (KIP-932): members, acquired records, sessions, stored state."""
+"""The partition leader's side of share groups (KIP-932), without I/O: record locks and sessions."""

@@ -1,7 +1,8 @@
-"""Selects the records of a share fetch from batches of the log. Reads only batch headers.
+"""Selects the records for a ShareFetch response from batches of the log, by their headers alone.
 
-Markers, aborted batches and the offsets between batches never reach a member. A member reports the
-offsets that compaction has removed from a batch as gaps.
+A consumer never receives transaction markers, batches of aborted transactions, or offsets that lie
+between two batches. The headers do not show which offsets compaction has removed inside a batch;
+the consumer acknowledges those as gaps.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The records of one partition that a share group has begun and not finished.
+"""The delivery state of the records that a share group has in flight in one partition.
 
     AVAILABLE -> ACQUIRED    a member fetches the record; its delivery count grows
     ACQUIRED  -> DONE        the member accepts or rejects it

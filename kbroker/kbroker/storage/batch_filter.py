@@ -2,15 +2,15 @@
 
 A record is kept if no newer record has its key. A tombstone, which is a record without a value, is
 kept for `delete.retention.ms` after the compaction that first found it to be the newest record of
-its key. Records without a key are removed, because only a topic that was not compacted before can
-contain them. A batch without remaining records is removed, except for two that stay as a header:
-the last batch of an active producer, which has its sequence number, and the last batch of a
-segment, so that the offsets of two segments always join. A transaction marker in one of these
-places stays complete.
+its key. Records without a key are removed; they exist only if the topic was not compacted before.
 
-A batch whose records are invalid stays unchanged; earlier releases accepted such batches. Some
-consumers can read a part of it, so the tombstones after it stay too. Deleted keys would otherwise
-return.
+A batch without remaining records is removed, with two exceptions, which keep their header. The last
+batch of an active producer stays, because it has the sequence number. The last batch of a segment
+stays, so that no offsets are missing between two segments. If such a batch is a transaction marker,
+it stays whole.
+
+A batch with invalid records, which earlier releases accepted, stays unchanged. Some consumers can
+read a part of it, so the tombstones after it stay too. Otherwise deleted keys would return.
 
 Source: Kafka `LogCleaner` (`Cleaner.cleanInto`, `shouldRetainRecord`), KIP-534.
 """

@@ -302,7 +302,7 @@ class Compaction:
 
         Opens the file again, because the file object of the log belongs to another thread.
         """
-        sound_bytes = 0
+        valid_bytes = 0
         next_offset, end_offset = source.info.base_offset, source.info.end_offset
         file = self._files.open(source.segment.path)
         try:
@@ -315,11 +315,11 @@ class Compaction:
                 self._read_bytes += size_bytes
                 yield batch
                 next_offset = last_offset + 1
-                sound_bytes += size_bytes
+                valid_bytes += size_bytes
         finally:
             file.close()
-        if sound_bytes != source.size_bytes:
-            raise CorruptRecordError(source.segment.path, sound_bytes, "no valid batch")
+        if valid_bytes != source.size_bytes:
+            raise CorruptRecordError(source.segment.path, valid_bytes, "no valid batch")
 
 
 def _is_aborted(

@@ -1,4 +1,4 @@
-"""Decide whether a log needs compaction, and which part of it. Pure.
+"""Decide whether a log needs compaction, and which part of it. No I/O.
 
     |<- clean ->|<- dirty: to be compacted ->|<- not yet ->|<- active segment ->|
                 ^ first_dirty_offset         ^ end_offset

@@ -1,7 +1,7 @@
-"""Checks the batches that a read takes from files, and remembers where a log is damaged.
+"""Verifies the batches that a fetch reads from segment files, and remembers where a log is corrupt.
 
-The checksum of a batch covers neither its offset nor its leader epoch, so both are compared with
-what the log knows.
+The checksum of a batch covers neither its base offset nor its leader epoch. These two fields are
+therefore compared with the offsets and epochs that the log expects at that place.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ class Damage:
         if self.on_found is not None:
             self.on_found(error)
 
-    def sound_end(self, start_offset: int, end_offset: int) -> int:
+    def readable_end(self, start_offset: int, end_offset: int) -> int:
         """Return the offset up to which a read meets no known damage. Raises CorruptRecordError."""
         if error := self.places.get(start_offset):
             raise CorruptRecordError(error.path, error.position, error.problem)
@@ -95,7 +95,7 @@ class Expected(NamedTuple):
     generation: int
 
 
-def sound_prefix(data: Buffer, offset: int, end_offset: int, expected: Expected) -> tuple[int, int]:
+def valid_prefix(data: Buffer, offset: int, end_offset: int, expected: Expected) -> tuple[int, int]:
     """Return the size and the end offset of the valid batches at the start of `data`.
 
     The first batch must end after `offset`, and no batch after `end_offset`.

@@ -1,9 +1,10 @@
 """The leader epochs of one log, with their start offsets, in memory and in a file.
 
 The file `leader-epoch-checkpoint` has Kafka's format: the version `0`, the number of epochs, then
-one line `epoch start_offset` for each epoch. A new epoch must be written before a segment is sealed
-or the log is closed: recovery reads the epochs of the active segment from its batches. So an
-election needs no sync. A truncation of the log also removes the epochs after its new end.
+one line `epoch start_offset` for each epoch. A new epoch needs to be in the file only before the
+active segment is rolled or the log is closed, because recovery reads the epochs of the active
+segment from its batches. A leader election therefore needs no sync. A truncation of the log also
+removes the epochs after its new end.
 
 Source: KIP-101, KIP-279, Kafka `LeaderEpochFileCache`; KAFKA-7415, KAFKA-10706.
 """

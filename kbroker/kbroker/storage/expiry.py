@@ -1,8 +1,11 @@
-"""Delete the oldest segments of a log, as `retention` decides.
+"""Deletes the oldest segments of a log when `retention` decides that they have expired.
 
-The work runs in steps (`duolog_runtime.steps`), between which the log serves appends and reads. No
-truncation or compaction of the log may start meanwhile. Hiding and deleting are separate, so that
-many logs can share one write of the checkpoint in between.
+There are two phases. `hide_expired` raises the log start offset, and `delete_hidden` removes the
+segments below it. Between them, the caller writes the checkpoint of log start offsets, once for
+many logs.
+
+Both functions are generators (`duolog_runtime.steps`) that pause at each blocking call, while the
+log serves appends and reads. No truncation or compaction of the log may start meanwhile.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""The parts of a log that are not durable yet, and the two ways to make them durable.
+"""Tracks the appends and files of a log that are not synced to disk yet, and makes them durable.
 
-The log creates a `FlushTarget` in its own thread, another thread calls `sync`, and the log then
-takes the target back and updates `durable_end_offset`. A target covers only what was appended
-before it was created. Small appends to a segment with a token file can go to the journal instead.
+The usual way is a sync of the files. The log creates a `FlushTarget` in its own thread, another
+thread calls `sync`, and the log then takes the target back and updates `durable_end_offset`. A
+target covers only what was appended before it was created.
+
+Small appends can instead be copied to a write-ahead file that all logs share (`journal`).
 """
 
 from __future__ import annotations

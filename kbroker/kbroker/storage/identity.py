@@ -1,7 +1,9 @@
-"""Whose directory this is. `meta.properties` names the owner, and each log repeats it.
+"""Determines to which broker and cluster a log directory belongs.
 
-A broker can therefore recognize a volume of another broker, and a log under another partition's
-name, also after `meta.properties` was removed or edited. The functions block and raise OSError.
+`meta.properties` names this owner. The `partition.metadata` of each log repeats the owner and adds
+the partition's name; these lines are the log's *label*. A broker can therefore recognize a volume
+of another broker, and a log under another partition's name, even if `meta.properties` was removed
+or edited. The functions block and raise OSError.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ _LINES: Final = re.compile(
 
 
 class Label(NamedTuple):
-    """The lines of `partition.metadata` after Kafka's."""
+    """The partition's name and owner, which follow Kafka's lines in `partition.metadata`."""
 
     name: str
     """TOPIC-PARTITION."""
@@ -59,7 +61,7 @@ def read_label(files: Files, directory: str) -> Label | None:
 def owner_of(
     directory: str, stated: MetaProperties | None, named: Iterable[MetaProperties]
 ) -> MetaProperties | None:
-    """Return the owner of a directory; None if nothing names one. Pure.
+    """Return the owner of a directory; None if nothing names one. No I/O.
 
     `stated` is the content of `meta.properties`, and `named` has the owners that the logs name.
     Single logs may come from other brokers. Raises DataDirectoryError if all of them do.

@@ -1,12 +1,12 @@
-"""The journal: makes small appends to many logs durable with one write.
+"""The journal: a write-ahead file that makes small appends to many logs durable with one write.
 
-Every batch is written to its segment at once. The journal has a durable copy until the segment is
-synced; `replay` writes the copies into the segments at the next start.
+Every batch is written to its segment at once, without a sync. The journal holds a durable copy
+until the segment is synced. After a power failure, `replay` writes the copies into the segments.
 
-An entry names its segment by the token of a `TokenFile`, an empty file beside the segment. A log
-deletes the token file before it changes bytes that it has written. So each entry with a token file
-is correct, whatever its age, and the two files of the journal are overwritten without being
-cleared.
+An entry refers to its segment by a random token. The token is valid while an empty *token file*
+with that name lies beside the segment. A log deletes the token file before it truncates or compacts
+the segment, which invalidates all entries for it. Replaying a valid entry is therefore always safe,
+however old it is, and the journal's two files can be overwritten without being cleared.
 
 Source: the journal of Apache BookKeeper. FORMAT.md has the bytes.
 """
@@ -34,7 +34,10 @@ _SHORT_BYTES: Final = 256 * 1024
 
 
 class TokenFile:
-    """Lets entries of the journal refer to one segment. Recovery deletes all `.tmp` files."""
+    """An empty file that keeps the journal entries of one segment valid while it exists.
+
+    Recovery deletes it with all other `.tmp` files.
+    """
 
     __slots__ = ("path", "segment", "token")
 

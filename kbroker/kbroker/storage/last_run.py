@@ -1,8 +1,8 @@
-"""The file `last-run`: how far the broker had come when it last wrote to this directory.
+"""The file `last-run`, with which a broker detects that its directory is a restored older copy.
 
-A copy of a directory has every file of its original, so it cannot prove that it is current. The
-broker therefore writes a growing *generation* here and then to zkserver. The side with the lower
-generation was restored from an older copy.
+A copy of a directory has every file of its original, so the directory alone cannot prove that it is
+current. The broker therefore writes an increasing counter, the *directory generation*, to this file
+and then to ZooKeeper. The side with the lower generation was restored from an older copy.
 
 The file has two slots that are overwritten in turn, so a write needs no space on a full disk, and a
 torn write leaves the other slot. FORMAT.md has the bytes.
@@ -26,7 +26,7 @@ _VERSION: Final = 1
 _SLOT: Final = Struct(">HQqqqqqI?")
 
 DirectoryGeneration = tuple[int, int]
-"""A broker epoch, and the number of earlier generations in that epoch."""
+"""A broker epoch, and a counter of the writes in that epoch."""
 NO_GENERATION: Final[DirectoryGeneration] = (-1, 0)
 
 

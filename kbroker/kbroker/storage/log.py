@@ -1,4 +1,4 @@
-"""The log of one partition: appends and reads, and the parts that do the rest.
+"""The log of one partition: appends batches to its segments, and reads them.
 
 A log consists of segments in the order of their offsets. Only the last segment, the active one, is
 appended to. After a crash, the log is a prefix of what it was.
@@ -328,7 +328,7 @@ class Log:
             return self.tail.read(start_offset, max_bytes, end_offset, min_one_batch=min_one_batch)
         damage, segments = self.damage, self.segments
         if damage.places:
-            end_offset = damage.sound_end(start_offset, end_offset)
+            end_offset = damage.readable_end(start_offset, end_offset)
         try:
             found = segments.reader.read(
                 segments.items, start_offset, max_bytes, end_offset, min_one_batch=min_one_batch

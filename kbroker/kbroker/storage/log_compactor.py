@@ -1,8 +1,8 @@
-"""Compaction of a log: plans it, starts it, and installs the new segments.
+"""The log's side of a compaction: plans it, starts it, and swaps the compacted segments in.
 
-`Compaction` does the work in another thread. Between two of its slices, `take_slice` lets the log
-read from a segment that is complete. Truncation and closing call `stop` first, so that
-only one thread renames the files of a log.
+`Compaction` copies the records in another thread, in short slices of work. After each slice,
+`take_slice` replaces old segments with a new one if that is complete. Truncation and closing call
+`stop` first, so that only one thread renames the files of a log.
 """
 
 from __future__ import annotations

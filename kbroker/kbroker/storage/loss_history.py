@@ -1,11 +1,13 @@
-"""The file `log-continuity`: since which broker epochs the logs have lost no records.
+"""Records when the logs of a broker last lost records, as broker epochs in `log-continuity`.
 
-The registration of the broker has these epochs, so that the controller does not elect a replica
-that has lost acknowledged records. A new directory has lost all records. A directory has lost its
-unsynced records if the machine has booted since a broker ended without a clean shutdown. A killed
-process alone loses nothing, because the page cache survives it. A single log is lost if it has a
-checkpoint but no directory, or if it is damaged. A directory that is an older copy counts as new;
-`last_run` tells that.
+The broker publishes these epochs in its registration, so that the controller does not elect a
+replica that has lost acknowledged records. These events count as losses:
+
+- A new directory has lost all records. So has one that was restored from an older copy, which
+  `last_run` detects.
+- All logs have lost their unsynced records if the broker ended without a clean shutdown, and the
+  machine has rebooted since. A killed process alone loses nothing, because the page cache survives.
+- A single log has lost records if it is damaged, or if it has a checkpoint but no directory.
 
 Source: KIP-966, which counts every unclean shutdown as a loss.
 """

@@ -1,9 +1,10 @@
 """Overwrites the damaged bytes of a segment with the batches of another replica.
 
-Two logs have the same bytes for an offset and a leader epoch, unless only one is compacted there. A
-`Patch` walks through the segment and the other replica's batches together, from a sound batch
-before the damage. It is complete only if both agree again after the damage, so it never overwrites
-a valid batch with another one. An interrupted write leaves a batch that is still damaged.
+Two replicas have the same bytes for an offset and a leader epoch, unless compaction has changed
+only one of them. A `Patch` compares the segment with the other replica's batches, starting at a
+valid batch before the damage. It succeeds only if both agree again after the damage, so it never
+overwrites a valid batch with a different one. If the write is interrupted, the batch is merely
+still damaged.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ class Patch:
         """Whether the damage can have misled a recovery of producers and transactions."""
 
     def start_at(self, position: int) -> None:
-        """Skip the sound batches before the damage. `position` is that of an earlier batch."""
+        """Skip the valid batches before the damage. `position` is that of an earlier batch."""
         for start in (position, 0):
             at = start
             for _, _, header in read_batches(self._file, start, self._size_bytes):

@@ -1,7 +1,7 @@
 """Find the batches of a fetch in segment files. Reads headers only.
 
-Caches the file positions at which the next fetches will start, and limits the number of sealed
-segments whose indexes are in memory.
+The reader caches the file positions at which the next fetches will probably start. It also limits
+the number of inactive segments whose indexes are in memory.
 """
 
 from __future__ import annotations

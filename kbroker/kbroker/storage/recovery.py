@@ -1,14 +1,15 @@
-"""Open a log: by its ends after a clean shutdown, else by checking all batches that may be damaged.
+"""Opens a log at the start of the broker, and recovers it after a crash.
 
-The recovery point is the offset up to which the log was synced. It is written after the sync, and
-lowered before a truncation. Therefore:
+After a clean shutdown, only the end of each segment is checked. Otherwise every batch that may be
+damaged is checked. The recovery point is the offset up to which the log was synced. It is written
+after the sync, and lowered before a truncation. Therefore:
 
-- Damage at or above the recovery point comes from the crash. The log ends there.
-- Damage below it is a loss of synced data. A batch that still joins its neighbours stays in the
-  log, and reads refuse it. At other damage the log ends too, if the caller can record the loss.
-  Otherwise the log is refused with `CorruptRecordError`.
-- Valid batches after the end of the log are set aside, never deleted.
-- A log without its oldest segments starts later, as in Kafka.
+- Damage at or above the recovery point comes from the crash. The log is cut there.
+- Damage below it is a loss of synced data. A corrupt batch whose offsets still fit between its
+  neighbours stays in the log, and reads of it fail. At other damage the log is cut, if the caller
+  can report the loss to the controller. Otherwise opening fails with `CorruptRecordError`.
+- Valid batches after the cut are moved to a separate directory (`set_aside`), never deleted.
+- A log without its oldest segments starts at a later offset, as in Kafka.
 - Indexes, leader epochs and producer state are rebuilt for the part that is checked.
 
 Recovering a log twice gives the same result. Source: Kafka `LogLoader`, KAFKA-3919.

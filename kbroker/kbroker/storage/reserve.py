@@ -1,4 +1,4 @@
-"""The file `reserve`: disk space that the broker keeps for the time when its disk is full.
+"""The file `reserve`, which only occupies disk space. Deleting it frees room on a full disk.
 
 Source: CockroachDB's ballast file.
 """

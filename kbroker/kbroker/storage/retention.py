@@ -1,6 +1,6 @@
 """Decide which segments of a log `retention.ms`, `retention.bytes` and the log start offset remove.
 
-The segments to delete are always the oldest ones, and end at or below the high watermark. Pure.
+The segments to delete are always the oldest ones, and end at or below the high watermark. No I/O.
 
 Source: Kafka `UnifiedLog.deleteOldSegments`.
 """

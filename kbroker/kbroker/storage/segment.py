@@ -1,8 +1,9 @@
 """One segment of a log: a file of batches without gaps between them, and two sparse indexes.
 
-The indexes of the active segment are in memory; they are written when the segment is sealed or
-closed. Those of a sealed segment are loaded when a search needs them. No index is trusted: a search
-compares the batch with the index entry, and a wrong index is rebuilt from the log file.
+The indexes of the active segment are in memory. They are written to their files when the log is
+closed, or when the segment is *sealed*: the log rolls, and appends no more to it. The indexes of a
+sealed segment are loaded when a search needs them. No index is trusted: a search compares the batch
+with the index entry, and a wrong index is rebuilt from the log file.
 
 Source: Kafka `LogSegment`.
 """
@@ -532,7 +533,7 @@ class Segment:
             try:
                 first_timestamp = self.first_timestamp
             except CorruptRecordError:
-                return True  # appends continue in a sound segment
+                return True  # appends continue in an intact segment
         if first_timestamp != NO_TIMESTAMP and max_timestamp != NO_TIMESTAMP:  # noqa: PLR1714
             age_ms = max_timestamp - first_timestamp
         else:

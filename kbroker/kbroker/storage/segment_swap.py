@@ -115,14 +115,14 @@ def _end_offset(files: Files, path: str) -> int:
     file = files.open(path)
     try:
         size_bytes = file.size()
-        sound_bytes = end_offset = 0
+        valid_bytes = end_offset = 0
         for position, header in scan_batches(file, 0, size_bytes):
-            sound_bytes = position + header.size_bytes
+            valid_bytes = position + header.size_bytes
             end_offset = header.next_offset
     finally:
         file.close()
-    if not end_offset or sound_bytes != size_bytes:
-        raise CorruptRecordError(path, sound_bytes, "the compacted segment is damaged")
+    if not end_offset or valid_bytes != size_bytes:
+        raise CorruptRecordError(path, valid_bytes, "the compacted segment is damaged")
     return end_offset
 
 

@@ -1,7 +1,10 @@
-"""Keeps the records that must leave a log although `removal` has no reason to delete them.
+"""Sets records aside: moves them out of a log into a separate directory, instead of deleting them.
 
-Each copy is a directory beside the logs, `TOPIC-PARTITION.TIME-CAUSE`, with ordinary segment files.
-A whole log or a whole segment is renamed; only the end of a segment is copied.
+A broker does this if it must drop records that may exist nowhere else, for example from a damaged
+log or after an unclean election. An operator can then still read them.
+
+Each such *copy* is a directory beside the logs, `TOPIC-PARTITION.TIME-CAUSE`, with ordinary segment
+files. A whole log or a whole segment is moved by renaming it; only a part of a segment is copied.
 """
 
 from __future__ import annotations
@@ -93,7 +96,7 @@ class Tail(NamedTuple):
 
 
 def other_name(name: str, token: int, suffix: str) -> str:
-    """Return a new name for the directory of a partition, shortened to the maximum length."""
+    """Return a unique name for a partition directory, shortened to the maximum length."""
     topic, _, partition = name.rpartition("-")
     end = f"-{partition}.{token:016x}{suffix}"
     return topic[: MAX_NAME_BYTES - len(end)] + end

@@ -1,7 +1,9 @@
-"""Decides when records that are set aside may leave the disk. Pure.
+"""Decides when records that a broker has moved out of a log (`set_aside`) may be deleted. No I/O.
 
-A copy is part of its topic, so the orders of users apply to it. Only its retention has another
-clock, which starts when the copy is set aside: an operator needs time, also for old records.
+Such a copy is deleted once the log is shown to have all its records. It also still belongs to its
+topic, so DeleteRecords and `retention.ms` apply to it. Its retention time counts from the moment
+when it was set aside, not from the timestamps of its records, so that an operator has time to
+rescue old records too.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Find a record by its timestamp, for ListOffsets.
 
-The header of a batch has only the largest timestamp, so another thread reads its records. Batches
-that were stored without validation can have a wrong header: after `MAX_BATCHES_DECODED` batches
-without a match, and for records that cannot be decoded, the search trusts the header. The result
-can then be before the record, but never after it.
+The header of a batch has only the largest timestamp, so the search decodes the records of the
+batch, in another thread. A batch that was stored without validation can have a wrong header. To
+limit its work, the search trusts the header after `MAX_BATCHES_DECODED` batches without a match,
+and for records that it cannot decode. The returned offset can then be too low, but never too high.
 """
 
 from __future__ import annotations

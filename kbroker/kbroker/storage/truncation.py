@@ -1,8 +1,9 @@
 """Delete the newest records of a log, or all of them, durably.
 
-A truncation syncs several files, and may read the whole active segment to restore the producers.
-It therefore runs in steps (`duolog_runtime.steps`). Until the last one, `Log.is_truncating` is set:
-the log returns no records, and its owner must neither append nor start a leader epoch.
+A truncation syncs several files, and may read the whole active segment to restore the producer
+state. It is therefore a generator that passes its blocking calls to a thread
+(`duolog_runtime.steps`). Until it ends, `Log.is_truncating` is set: the log returns no records, and
+the caller must neither append nor start a leader epoch.
 
 An empty file in the directory names the segments that a truncation deletes, so that recovery can
 tell an interrupted truncation from a lost segment.
@@ -35,7 +36,7 @@ T = TypeVar("T")
 
 
 class Keep(NamedTuple):
-    """The place and the cause for a truncation that sets its records aside."""
+    """Tells a truncation to set its records aside: where, and with which cause."""
 
     set_aside: SetAside
     cause: Cause

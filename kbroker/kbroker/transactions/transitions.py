@@ -13,7 +13,8 @@ Version 2 (KIP-890) differs in EndTxn:
     Empty, Complete*  -- EndTxn that aborts ---------------> PrepareAbort, next epoch
     Prepare*          -- markers with the last epoch ------> Complete*, new producer id
 
-A function returns an error code if the request needs no record; NONE answers a retry.
+A function returns the new state to store, or an error code if there is nothing to store. The code
+NONE means that the request repeats one that has succeeded.
 
 Source: Kafka `TransactionCoordinator`, `TransactionMetadata`, KIP-98, KIP-890.
 """

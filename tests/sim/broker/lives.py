@@ -38,7 +38,7 @@ from tests.harness import lifecycles
 from tests.harness.log_managers import log_manager
 from tests.sim.violation import Violation
 
-from .disk_lanes import DiskLanes
+from .disk_workers import DiskWorkers
 
 DIRECTORY: Final = "/data"
 LIVES: Final = 4
@@ -135,7 +135,7 @@ class BrokerLives(ABC):
     async def _boot(self) -> None:
         self.epoch += 1
         self.broker_epoch = self.epoch
-        self.work = DiskLanes(random.Random(f"{self.seed} lanes {self.epoch}"))
+        self.work = DiskWorkers(random.Random(f"{self.seed} lanes {self.epoch}"))
         self.cleaner_work = InlineDisk(immediate=False)
         self.pauses: list[Callable[[], None]] = []
         """Delayed calls of the cleaner."""

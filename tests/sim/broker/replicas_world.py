@@ -57,7 +57,7 @@ from tests.harness import lifecycles
 from tests.harness.log_managers import log_manager
 from tests.sim.violation import Violation
 
-from .disk_lanes import DiskLanes
+from .disk_workers import DiskWorkers
 
 KEY: Final = TopicPartition("t", 0)
 IDS: Final = (1, 2, 3)
@@ -120,7 +120,7 @@ class Machine:
 
     def start(self) -> None:
         self.log = RecordingLogger()
-        self.work = DiskLanes(random.Random(self.world.rng.random()))
+        self.work = DiskWorkers(random.Random(self.world.rng.random()))
         self.purgatory = Purgatory(1_000)
         self.changes: dict[TopicPartition, tuple[Replica, IsrChange]] = {}
         self.connections: dict[int, Connection] = {}

@@ -16,7 +16,7 @@ A batch is *committed* once it is below the high watermark of any replica.
 
 "Stores" means synced with `durability=fsync`, and appended with `durability=replicated`. Only an
 unclean election ends these promises, or a loss of data on the only replica. A copy of a running
-broker that is restored after a kill is *hidden*: it ends them too if no sound replica is in sync.
+broker that is restored after a kill is *hidden*: it ends them too if no healthy replica is in sync.
 After zkserver was restored, the unclean election must keep them.
 
 Source: the TLA+ specification of Kafka's replication (hachikuji/kafka-specification); KIP-966.
@@ -154,7 +154,7 @@ class Ledger:
             raise self.violation("HighWatermarkRises", text)
         self._compared[replica] = high_watermark
         for header, batch in batches_of(log, compared, high_watermark):
-            if broker_id in self.flipped and not is_sound(header, batch):
+            if broker_id in self.flipped and not is_intact(header, batch):
                 continue
             if header.base_offset == len(self.values):
                 self._commit(header, batch)
@@ -210,7 +210,7 @@ class Ledger:
             raise self.violation("LeaderComplete", f"broker {broker_id} ends at {end_offset}")
 
 
-def is_sound(header: BatchHeader, batch: bytes) -> bool:
+def is_intact(header: BatchHeader, batch: bytes) -> bool:
     return crc32c(batch[CRC_START:]) == header.crc
 
 

@@ -333,7 +333,7 @@ _mutant(
     "damaged_batch_is_served",
     "A read does not check the checksums of its batches.",
     disk_scenarios.leader_has_flipped_bit,
-    Edit(log_types, "sound_prefix", "crc32c(view[at + CRC_START : end]) != crc", "False"),
+    Edit(log_types, "valid_prefix", "crc32c(view[at + CRC_START : end]) != crc", "False"),
 )
 _mutant(
     "damaged_leader_stays",

@@ -25,7 +25,7 @@ from kbroker.server.replication.replica import Replica
 from .clients import CONNECTION, Clients
 from .disks import Disks
 from .history import BrokerLog, History
-from .ledger import Ledger, batches_of, is_sound
+from .ledger import Ledger, batches_of, is_intact
 from .observer import Observer
 
 IDS: Final = (1, 2, 3)
@@ -308,7 +308,7 @@ class Stage(History):
         logs = [found.log for each in IDS if (found := self.replica(each, ledger.key))]
         start = max(log.log_start_offset for log in logs)
         copies = {tuple(batches_of(log, start, log.log_end_offset)) for log in logs}
-        damaged = {each for each in copies if not all(is_sound(*batch) for batch in each)}
+        damaged = {each for each in copies if not all(is_intact(*batch) for batch in each)}
         if len(copies - damaged) != 1 or len(damaged) > len(ledger.flipped):
             raise ledger.violation("ReplicasAgree", "the logs differ after the recovery")
         if start > ledger.deleted_below and len(self.observer.history_of(ledger.key)) == 1:

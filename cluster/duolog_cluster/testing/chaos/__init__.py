@@ -1,1 +1,1 @@
-"""Chaos: faults for unchanged tests, selected by a seed."""
+"""Chaos mode: injects faults into a user's unchanged tests. A random seed selects the faults."""

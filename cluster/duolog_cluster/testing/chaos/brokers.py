@@ -1,4 +1,8 @@
-"""The faults that any request can meet: of its connection, its leader and its broker."""
+"""The faults that chaos mode can inject into any request to a broker.
+
+They close the request's connection, lose or delay its response, move the partition's leader, or
+restart the broker.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,10 @@
-"""Chaos: what a healthy cluster does to its clients, at the moments when it matters.
+"""Chaos mode: injects into a test the faults that clients meet in a healthy production cluster.
 
-This module switches chaos on and off, and passes each request to the part for its subject. `plan`
-selects the faults.
+Examples are leader changes, lost responses and rebalances. Each is triggered by a request of the
+tested program, so it occurs while that program has work in progress.
+
+This module switches chaos on and off, and passes each request to the module for producers,
+consumers, starting clients or ZooKeeper. `plan` selects the faults from a random seed.
 """
 
 from __future__ import annotations
@@ -47,7 +50,10 @@ _TRANSACTION_MOMENTS: Final = {
 
 
 class Chaos:
-    """The hooks run on the threads of the servers."""
+    """Chaos mode of one cluster.
+
+    Its hooks run on the threads of the servers.
+    """
 
     def __init__(
         self, cluster: ChaosTarget, findings: Findings, members: ObservedConsumers, workers: Workers

@@ -1,15 +1,16 @@
-"""The faults of consumers, timed by their work.
+"""The faults that chaos mode injects into consumers, timed to occur while they hold records.
 
-A member learns of a rebalance from a heartbeat, every 3 s with most clients. By then a test has
-done its work. An interruption therefore goes through these steps:
+A member learns of a rebalance from a heartbeat, every 3 s with most clients. A short test would
+have finished by then. An *interruption*, which is a rebalance or the eviction of the member,
+therefore has these steps:
 
     a fetch has records      its response waits for the member's next heartbeat
     the heartbeat arrives    the member gets half of the records; the heartbeat waits a moment
     the heartbeat runs       the rebalance begins, or the member is evicted
     the member joins again   until then, its fetches have returned nothing
 
-A handover replaces the assignments that the group's leader sends, and is followed by a second
-interruption that restores them.
+The fault `handover` rewrites the assignments that the group's leader sends, so that another member
+gets the partitions. A second interruption later gives them back.
 """
 
 from __future__ import annotations
@@ -83,7 +84,10 @@ class _Loan:
 
 
 class ConsumerChaos:
-    """The hooks run on the threads of the brokers."""
+    """Injects faults into fetches, commits and the membership requests of groups.
+
+    Its hooks run on the threads of the brokers.
+    """
 
     def __init__(
         self,

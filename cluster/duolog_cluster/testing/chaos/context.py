@@ -1,4 +1,8 @@
-"""The state that all parts of chaos share: the plan, and the actions on the cluster's loop."""
+"""The state that all modules of chaos mode share: the selected faults, and actions in progress.
+
+An action, such as the restart of a broker, runs on the event loop of the test cluster, after the
+earlier actions.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from .plan import Plan
 
 
 class ChaosContext:
-    """The threads of all servers use it at once."""
+    """The plan and the running actions. The threads of all servers use this object at once."""
 
     def __init__(self, log: Logger) -> None:
         self.plan: Plan | None = None

@@ -1,4 +1,7 @@
-"""Kills the workers at a request, and starts them again."""
+"""The crashes of chaos mode: kills the tested program's processes at a request, and restarts them.
+
+Only *workers* are killed: the processes that the test has started with `start_worker`.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ _WORK_SECONDS: Final = 0.005
 
 
 class Crashes:
-    """The brokers cannot tell processes apart, so a crash hits all workers."""
+    """Kills and restarts workers: always all, because brokers cannot tell processes apart."""
 
     def __init__(
         self,

@@ -1,6 +1,7 @@
-"""Watches what becomes of the records under chaos: the evidence for `verdicts`.
+"""Records what the faults of chaos mode did to a test's records, such as duplicates and delays.
 
-The threads of all brokers use this module at once.
+If the test fails, `verdicts` uses this evidence to tell a bug of the program from a too strict
+test. The threads of all brokers use this module at once.
 """
 
 from __future__ import annotations

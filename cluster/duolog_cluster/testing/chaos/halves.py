@@ -1,4 +1,7 @@
-"""Shortens the response to a fetch, so that a fault comes while work is left."""
+"""Removes half of the records, or all, from a Fetch response, for chaos mode.
+
+The consumer then still has records to fetch when the next injected fault occurs.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The kinds of faults that chaos injects, and their selection by users. It imports no server."""
+"""The table of the kinds of faults that chaos mode injects, and the parser of a user's selection.
+
+The module imports no server code, so it loads quickly.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,14 @@
-"""Selects the faults of a seed. It imports no server; the threads of all servers use it at once.
+"""Decides which fault chaos mode injects into which request, from a random seed.
 
-A moment is a type of request, such as a fetch. Its subject is a topic, a group or a session. The
-plan counts the requests of each moment and subject, and selects a fault from that count and the
-seed. The clock has no influence. Five consecutive seeds give the first request all five outcomes
-of its moment. Later requests meet faults with a falling probability. The request after a fault is
-spared, so that a retry succeeds.
+A *moment* is a type of request, such as a fetch. Its *subject* is the topic, group or session that
+the request concerns. The plan counts the requests of each moment and subject, and selects a fault
+from that count and the seed. The clock has no influence, so a seed repeats its faults.
+
+Each moment has five possible outcomes for its first request, and five consecutive seeds cover all
+of them. Later requests get a fault with a falling probability. The request after a fault gets none,
+so that a retry succeeds.
+
+The module imports no server code. The threads of all servers use it at once.
 """
 
 from __future__ import annotations

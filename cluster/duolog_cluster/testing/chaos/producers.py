@@ -1,4 +1,8 @@
-"""The faults of producers and transactions, and the data that production has beside theirs."""
+"""The faults that chaos mode injects into Produce requests and transactions.
+
+It also adds data that production topics have and tests usually lack, such as tombstones, aborted
+records and transaction markers, around the records of the tested program.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +53,10 @@ _COPIES: Final[dict[str, Callable[[Record], Record]]] = {
 
 
 class ProducerChaos:
-    """The hooks run on the threads of the brokers."""
+    """Injects faults into Produce requests and transactions.
+
+    Its hooks run on the threads of the brokers.
+    """
 
     def __init__(
         self,

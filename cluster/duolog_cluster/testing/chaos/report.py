@@ -1,4 +1,7 @@
-"""The seeds and the report of chaos, for `duolog run` and for pytest. It imports no server."""
+"""Parses the seeds of chaos mode, and describes the injected faults for `duolog run` and pytest.
+
+The module imports no server code, so it loads quickly.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""A member that joins a classic group of the program, takes its share of partitions, and leaves.
+"""A fault of chaos mode: an extra member joins the tested consumer group for a while, then leaves.
 
-The group's own leader assigns the partitions. The member reads no record and commits nothing, so
-the program still gets all records. It runs on the loop of the coordinator.
+The group uses the classic protocol, and its own leader assigns some partitions to the extra member.
+That member reads no record and commits nothing, so the tested program still gets all records in the
+end. It runs on the event loop of the group's coordinator.
 """
 
 from __future__ import annotations

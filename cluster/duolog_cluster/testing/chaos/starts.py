@@ -1,6 +1,7 @@
-"""The faults of the requests with which a client starts: metadata, offsets and positions.
+"""The faults that chaos mode injects into a client's start: Metadata, ListOffsets and OffsetFetch.
 
-None closes a connection: a client that cannot reach any broker at its start rightly gives up.
+None of these faults closes a connection, because a client may rightly give up if it cannot reach
+any broker at its start.
 """
 
 from __future__ import annotations
@@ -27,7 +28,10 @@ _END_SECONDS: Final = 4.0
 
 
 class StartChaos:
-    """The hooks run on the threads of the brokers."""
+    """Injects faults into the first requests of a client.
+
+    Its hooks run on the threads of the brokers.
+    """
 
     def __init__(self, context: ChaosContext, members: ObservedConsumers) -> None:
         self._context = context

@@ -1,4 +1,4 @@
-"""The part of `Cluster` that chaos uses."""
+"""The interface with the methods of the test `Cluster` that chaos mode calls to inject faults."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ..member import Member
 
 
 class ChaosTarget(Protocol):
-    """`Cluster` describes the methods."""
+    """The cluster into which faults are injected. `Cluster` describes the methods."""
 
     brokers: list[Member]
     zk_servers: list[Member]

@@ -1,7 +1,9 @@
-"""Decides who is to blame for a test that fails only under chaos. It imports no server.
+"""Decides whether a test that fails only with injected faults has found a bug in the program.
 
-The evidence is the failure, the faults that it needs, and their effects on the records. A failure
-is excused only if a rule explains it. Any other failure fails the run.
+Such a failure can also mean that the test expects too much, for example no duplicates from an
+at-least-once consumer. The evidence is the exception, the faults that are needed to cause it, and
+their effects on the records. A failure is excused only if one of the rules here explains it. Any
+other failure fails the pytest run. The module imports no server code.
 """
 
 from __future__ import annotations

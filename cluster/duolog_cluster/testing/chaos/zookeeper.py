@@ -1,7 +1,7 @@
-"""The faults of ZooKeeper's clients.
+"""The faults that chaos mode injects into the tested program's ZooKeeper clients.
 
-A request loses its response or its connection, or is slow. A session meets its fault once it has an
-ephemeral znode or a watch:
+A request loses its response or its connection, or is slow. A session is expired or disconnected
+only once it has an ephemeral znode or a watch. An expiry has these steps:
 
     the session pauses its requests   the requests of other sessions wait, so that the test does
                                       not end before the fault

@@ -1,1 +1,1 @@
-"""The faults that a test orders, and the interceptors that carry them out."""
+"""The faults that a test requests explicitly, and the hooks in the servers that inject them."""

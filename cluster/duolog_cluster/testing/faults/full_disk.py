@@ -1,4 +1,4 @@
-"""The disk of one server, which a test can fill."""
+"""Simulates a full disk for one server of a test cluster, by wrapping its file operations."""
 
 from __future__ import annotations
 

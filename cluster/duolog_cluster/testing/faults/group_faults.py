@@ -1,4 +1,8 @@
-"""Rebalances, evictions and redeliveries: the events themselves, in the group's coordinator."""
+"""Lets a test force a rebalance, evict a group member, or have records delivered again.
+
+The functions act directly on the state of the group's coordinator, so clients see the real event
+and not only its error code.
+"""
 
 from __future__ import annotations
 

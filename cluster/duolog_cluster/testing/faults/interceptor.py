@@ -1,7 +1,8 @@
-"""Stands between the connections of one broker and its handlers.
+"""Intercepts the requests to one test broker before their handlers run, to inject faults.
 
-Each request of the program is recorded, then offered to the ordered faults and to chaos. The
-requests of other brokers, of the registry and of the cluster's own clients pass untouched.
+Each request of the tested program is recorded. Then the faults that the test has requested, and
+those of chaos mode, may act on it. The requests of other brokers, of the schema registry and of the
+test cluster's own clients pass untouched.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _OWN_CLIENTS: Final = (OWN_CLIENT_ID, CHAOS_CLIENT_ID, "duolog-registry")
 
 
 class ChaosHooks(Protocol):
-    """The hooks of chaos."""
+    """The methods of chaos mode that an interceptor calls."""
 
     def on_request(self, exchange: Exchange) -> None:
         """Inject the fault of a request of the program."""

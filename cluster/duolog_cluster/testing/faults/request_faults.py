@@ -1,11 +1,11 @@
-"""Faults that a test orders for the requests of its program.
+"""Lets a test fail chosen requests of the tested program, or delay or drop their responses.
 
     fault = cluster.fail_requests("Produce", "NOT_LEADER_OR_FOLLOWER", topic="orders", count=2)
     ...
     assert fault.count == 2
 
-This module keeps the orders and selects requests. `interceptor` and `registry_thread` carry the
-orders out. The threads of all servers use it at once.
+This module keeps the requested faults, and matches requests against them. `interceptor` and
+`registry_thread` inject them. The threads of all servers use this module at once.
 """
 
 from __future__ import annotations

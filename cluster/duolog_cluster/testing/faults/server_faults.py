@@ -1,4 +1,4 @@
-"""Faults of whole servers: pauses, the network, the disk, and their connections."""
+"""Lets a test pause a server, isolate it from the others, fill its disk or drop its connections."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""`advance_time`: makes the data of a cluster older.
+"""Implements `advance_time`, with which a test makes a cluster's data older without waiting.
 
-The clients stay in the real time, so the brokers' clocks cannot stay ahead: sessions and tokens
-would expire, and each new record would look old. This module runs the jobs that depend on time
-with a clock that is ahead by the age of their data, and shortens the running timeouts.
+The clients stay in real time, so the brokers' clocks cannot stay ahead: sessions and tokens would
+expire, and each new record would look old. This module instead runs the jobs that depend on time,
+such as retention, with a clock that is ahead only during the job. It also shortens the running
+timeouts, such as those of transactions.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ class AheadClock:
 
 
 class TimeTravel:
-    """The ages of the data of one cluster."""
+    """Implements `advance_time`, and remembers by how much it has aged the data."""
 
     def __init__(
         self, brokers: Sequence[Member], clock: Clock, group_ages_ms: dict[str, int]

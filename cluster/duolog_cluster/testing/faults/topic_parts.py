@@ -1,4 +1,4 @@
-"""Finds the topics of a request, and refuses the part of a request that belongs to one topic."""
+"""Finds the topics of a request, so that an injected error can fail the part of one topic only."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Stands between the client connections of one zkserver and its core.
+"""Intercepts the client requests to one ZooKeeper server of a test cluster, to inject faults.
 
-Each request of the program is recorded, then offered to the ordered faults and to chaos. The
-requests of the brokers and of the cluster's own clients pass untouched.
+Each request of the tested program is recorded. Then the faults that the test has requested, and
+those of chaos mode, may act on it. The requests of the brokers and of the test cluster's own
+clients pass untouched.
 """
 
 from __future__ import annotations

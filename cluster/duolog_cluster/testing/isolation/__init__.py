@@ -1,1 +1,1 @@
-"""Keeps the servers apart from the test: its mocks, its forks, and if needed its process."""
+"""Protects test servers from the test's mocks and forks, if necessary in a child process."""

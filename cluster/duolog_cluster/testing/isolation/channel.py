@@ -1,10 +1,10 @@
-"""Calls the methods of a cluster in another process, for `isolated=True` and `duolog fault`.
+"""Remote calls to a test cluster in another process, for `isolated=True` and `duolog fault`.
 
 Each call has a connection to a Unix socket in a directory that only its owner can enter. Request
-and answer are pickles. Servers, faults and the issuer of tokens stay with the cluster, and cross
-the socket as references.
+and response are pickles. Objects that cannot be copied, such as servers, active faults and the
+issuer of OAuth tokens, stay in the cluster's process, and the caller gets references to them.
 
-The calling side imports little, and uses no function that a test is likely to replace.
+The calling side imports little, and uses no function that a test is likely to mock.
 """
 
 from __future__ import annotations

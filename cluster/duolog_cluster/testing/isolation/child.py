@@ -1,6 +1,7 @@
-"""Starts the child process of `isolated=True`, and keeps it for all clusters of this process.
+"""Starts the child process in which test clusters with `isolated=True` run their servers.
 
-It calls `posix` directly, because gevent, pyfakefs and mocks replace `os` and `subprocess`.
+One child serves all such clusters of this process. The module calls `posix` directly, because
+gevent, pyfakefs and mocks replace `os` and `subprocess`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""The side of `channel` that has the cluster, and the child process of `isolated=True`.
+"""Executes the remote calls of `channel` in the process that runs a test cluster.
 
-One child serves all clusters of its parent. It ends, and deletes their data, when its standard
-input closes; this also happens if the parent is killed.
+The module is also the main program of the child process for `isolated=True`. One child serves all
+clusters of its parent. It ends, and deletes their data, when its standard input closes; this also
+happens if the parent is killed.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""Keeps the mocks and forks of a test away from servers in the same process.
+"""Protects servers that run in a test's process from the test's mocks and forks.
 
-A mock replaces an attribute of `os` or `asyncio`. The servers get copies of both modules, with the
-functions from `posix` and from asyncio's submodules, which tests do not patch.
+A test may patch a function of `os` or `asyncio`. The servers therefore use private copies of both
+modules, with the original functions from `posix` and from asyncio's submodules, which tests do not
+patch.
 
-A forked child inherits the sockets and locks of the servers. It would keep the port of a killed
-server open, so it closes them before `fork` returns in the parent.
+A forked child inherits the sockets and file locks of the servers, and would keep the port of a
+killed server open. A fork handler therefore closes them in the child, before `fork` returns in the
+parent.
 """
 
 from __future__ import annotations

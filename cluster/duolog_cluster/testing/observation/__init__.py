@@ -1,1 +1,1 @@
-"""The questions of a test, and the findings of the brokers."""
+"""Lets a test inspect its cluster, and detects client mistakes in the requests that brokers get."""

@@ -1,6 +1,7 @@
-"""Findings about producers: duplicates, a changed order, and records at risk.
+"""Detects producer mistakes in a test's Produce requests: duplicates, reordering, possible loss.
 
-The caller holds the lock of `Findings` in the public methods.
+Each result is a *finding*, which the test's report shows. The caller holds the lock of `Findings`
+in the public methods.
 """
 
 from __future__ import annotations

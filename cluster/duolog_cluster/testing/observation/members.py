@@ -1,8 +1,8 @@
-"""Knows the members of consumer groups by their connections and requests.
+"""Works out which connection to a test broker belongs to which member of a consumer group.
 
-A fetch names no group, and client ids are shared defaults. A connection therefore belongs to the
-member that owns the partitions that it begins to fetch. The threads of all brokers use this module
-at once.
+A Fetch request names no group, and many clients have the same default client id. A connection is
+therefore attributed to the member that is assigned the partitions which the connection begins to
+fetch. The threads of all brokers use this module at once.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Findings about consumers: their commits, compared with the records that they have received.
+"""Detects consumer mistakes in a test, by comparing committed offsets with the delivered records.
 
-The caller holds the lock of `Findings` in the public methods.
+Each result is a *finding*, which the test's report shows. The caller holds the lock of `Findings`
+in the public methods.
 """
 
 from __future__ import annotations

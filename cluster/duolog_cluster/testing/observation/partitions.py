@@ -1,4 +1,7 @@
-"""Leaders and replicas of a test cluster, as all its brokers see them."""
+"""Lets a test look up a partition's leader, wait for its ISR, or move its leader.
+
+The methods wait until all serving brokers agree on the state of the partition.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Questions to a test cluster, so that no test sleeps or writes a consumer.
+"""Helpers with which a test produces and reads records, and waits for consumer groups.
 
-The answers come from the cluster's own clients, which log in as the administrator and meet no
-faults. A wait that times out raises Error with the last state that it saw.
+A test thus needs no sleep and no client of its own. The helpers use the test cluster's own clients,
+which log in as the administrator and are exempt from injected faults. A wait that times out raises
+Error with the last state that it saw.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The kinds of findings, each with its remedy in the words of the program's client."""
+"""The kinds of client mistakes that test brokers detect, each with advice on how to correct it.
+
+The advice names the settings of the client library that the tested program uses.
+"""
 
 from __future__ import annotations
 

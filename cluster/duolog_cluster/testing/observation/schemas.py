@@ -1,6 +1,7 @@
-"""Encodes and decodes the records of a test with the schemas of the registry.
+"""Encodes and decodes the records of a test with the schemas of the schema registry.
 
-It reads the registry's topic, so the faults of the registry do not affect it.
+It reads the schemas from the registry's Kafka topic, so faults that a test injects into the
+registry's HTTP requests do not affect it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The questions to the zkservers of a test cluster, and the end of a session.
+"""Lets a test read znodes, list the sessions of its ZooKeeper servers, and expire a session.
 
-The answers come from the cluster's own clients, which meet no faults.
+The methods use the test cluster's own clients, which are exempt from injected faults.
 """
 
 from __future__ import annotations

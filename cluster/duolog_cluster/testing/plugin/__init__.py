@@ -1,1 +1,1 @@
-"""The parts of the pytest plugin. They import no server before a test uses a fixture."""
+"""The parts of duolog's pytest plugin. They import no server code before a test uses a fixture."""

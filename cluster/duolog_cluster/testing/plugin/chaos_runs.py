@@ -1,6 +1,9 @@
-"""Runs tests under chaos: only their bodies meet faults, and each failure gets a verdict.
+"""The pytest hooks of chaos mode, which runs tests with injected faults.
 
-Every run of pytest imports this module, so it imports the rest only for a test under chaos.
+Faults are injected only during the body of a test, not during its fixtures. Each failure is then
+classified as a bug of the program or as a too strict test (`chaos.verdicts`).
+
+Every run of pytest imports this module, so it imports the rest only for a test in chaos mode.
 """
 
 from __future__ import annotations

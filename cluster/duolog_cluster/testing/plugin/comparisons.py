@@ -1,4 +1,8 @@
-"""Tells from a failed assertion whether its result lacks records, which no repetition explains."""
+"""Tells from the values of a failed assertion whether records are missing, and not only duplicated.
+
+Injected faults can cause duplicates in a correct program, so chaos mode may excuse those.
+Duplicates never explain a missing record.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Runs a failed test again, without faults and with some of them, and arrives at a verdict."""
+"""Finds the cause of a test's failure in chaos mode, by running the test again.
+
+The test runs once without faults, and then with subsets of the injected faults. `chaos.verdicts`
+then decides whether the program has a bug.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +30,7 @@ Rerun = Callable[[Sequence[str], float, bool], Run]
 
 
 class Diagnosis(NamedTuple):
-    """The result for a report."""
+    """The cause of a failure, for the test's report."""
 
     verdict: ChaosVerdict
     details: str

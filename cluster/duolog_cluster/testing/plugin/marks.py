@@ -1,4 +1,4 @@
-"""Reads the arguments of a cluster from the marks of a test."""
+"""Reads the arguments for a test's cluster from its `@pytest.mark.duolog` marks."""
 
 from __future__ import annotations
 

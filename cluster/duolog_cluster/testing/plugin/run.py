@@ -1,4 +1,4 @@
-"""One run of one test under chaos: its clusters, its faults, and how it has ended."""
+"""The state of one run of a test in chaos mode: its clusters, the injected faults, its outcome."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Repeats the tests for a range of seeds: all tests with the first seed, then with the next one.
+"""Repeats the tests for each seed of chaos mode: all tests with the first seed, then the next.
 
-A repetition is a copy of the test's item. Only reports show the seed, as in `test_x[chaos2]`. The
-test itself sees its usual name and id, from which suites derive the names of topics.
+A seed selects the faults that are injected. A repetition is a copy of the test's pytest item. Only
+reports show the seed, as in `test_x[chaos2]`. The test itself sees its usual name and id, because
+some suites derive the names of topics from them.
 """
 
 from __future__ import annotations

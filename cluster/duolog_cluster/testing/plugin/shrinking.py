@@ -1,4 +1,4 @@
-"""Finds the fewest faults that repeat the failure of a test, as Hypothesis does for its inputs."""
+"""Finds the fewest injected faults that still make a test fail, as Hypothesis does for inputs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The lines of chaos at the end of a run of pytest: one entry for each cause; with -v, all."""
+"""Prints the summary of chaos mode at the end of a pytest run: failures, client mistakes, faults.
+
+Failures with the same cause share one entry; with `-v`, all are listed.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Finds the body of a unittest test: pytest runs `setUp` and `tearDown` as a part of it.
+"""Lets chaos mode inject faults into a unittest test's method, but not its `setUp` and `tearDown`.
 
-Every runner must call the test's method, whatever its base class, so that method is wrapped.
+pytest runs all three as one call, so its hooks cannot tell them apart. This module therefore wraps
+the test method itself, which works with every base class.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Starts the group coordinators of a test cluster before their first client."""
+"""Creates `__consumer_offsets` in a test cluster, and waits until the coordinators have loaded it.
+
+The first consumer of a test then never gets NOT_COORDINATOR, which some clients do not retry.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The schema registry of a `Cluster`. It has its own thread, because serializers block."""
+"""Runs the schema registry of a test cluster on a thread of its own.
+
+Serializers call the registry with blocking HTTP requests, which would deadlock if it shared the
+test's event loop.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Returns a running test cluster to the state of its start, without a restart."""
+"""Resets a test cluster without a restart: removes the topics, groups and znodes of a test."""
 
 from __future__ import annotations
 

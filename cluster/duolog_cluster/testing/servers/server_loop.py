@@ -1,4 +1,4 @@
-"""The event loop of one server. It knows the server's connections, and can cut them."""
+"""The event loop of one test server. It can cut the connections to simulate a network partition."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Processes of the program that chaos may kill and start again."""
+"""Starts and stops *workers*: processes of the tested program that chaos mode may kill."""
 
 from __future__ import annotations
 

@@ -1,14 +1,14 @@
-"""Clients that sent FindCoordinator for a group and will probably join it.
+"""Tracks the clients that have sent FindCoordinator for a group, and will probably join it.
 
 A consumer normally joins its group within milliseconds after this request. If it joins after the
 first generation has begun, it must wait until the other members send their next heartbeat, which
-takes seconds. Therefore the first generation waits a short time for these clients (see
-`membership`).
+takes seconds. The first rebalance therefore waits a short time for these clients (`initial_delay`).
 
-Some clients repeat the request on each of their connections, and consumers of one program may have
-the same client id. So there are at least as many consumers as client ids, and at most as many as
-connections. librdkafka often closes its first connection before the answer, and repeats the request
-50 ms later: these two requests count as one.
+The number of consumers can only be estimated. Some clients repeat FindCoordinator on each of their
+connections, and consumers of one program may have the same client id. So there are at least as many
+consumers as client ids, and at most as many as connections. librdkafka often closes its first
+connection before the response, and repeats the request 50 ms later; these two requests count as
+one.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""The time for which an empty group collects members before its next generation.
+"""Delays the first rebalance of an empty group, so that more members can join it.
 
 The group first waits for `group.initial.rebalance.delay.ms`, and again while members keep joining
-(KIP-134). It then waits briefly for the clients that `arrivals` expects.
+(KIP-134). It then waits briefly for the clients that have sent FindCoordinator but have not joined
+yet (`arrivals`).
 """
 
 from __future__ import annotations

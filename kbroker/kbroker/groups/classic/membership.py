@@ -1,4 +1,4 @@
-"""The members of a group through its generations.
+"""The state machine of a group with the classic protocol: joins, rebalances and generations.
 
     Empty ---- a member joins ----------------------------> PreparingRebalance
     PreparingRebalance -- all members joined, or time up --> CompletingRebalance

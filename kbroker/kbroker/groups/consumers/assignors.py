@@ -1,6 +1,9 @@
-"""The assignors of the broker. Each one is a generator that yields the cost of its steps.
+"""The server-side partition assignors of the consumer protocol: `uniform` and `range`.
 
-Source: KIP-848 (`uniform`, `range`).
+Each assignor is a generator that yields the cost of the work it has just done, so that the caller
+can serve other requests during a long assignment.
+
+Source: KIP-848.
 """
 
 from __future__ import annotations

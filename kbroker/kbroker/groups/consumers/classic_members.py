@@ -1,8 +1,9 @@
-"""Serves members with the classic protocol in a consumer group.
+"""Serves members that still use JoinGroup and SyncGroup in a group with the protocol of KIP-848.
 
-The generation of such a member is its member epoch. A heartbeat asks it to join again when it can
-take a step towards its target; JoinGroup takes the step, and SyncGroup returns the partitions. No
-member is the leader.
+Such a member gets its member epoch as its generation. When its assignment can move closer to its
+target assignment, its heartbeat response asks it to join again. JoinGroup then changes the
+assignment, and SyncGroup returns the partitions. The broker assigns them, so no member is the
+group's leader.
 
 Source: KIP-848 (online migration).
 """

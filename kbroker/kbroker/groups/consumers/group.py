@@ -1,9 +1,11 @@
 """The state of a consumer group: its members, epochs, target assignment and owners of partitions.
 
 A change of the members, their subscriptions or their topics raises the group epoch. The assignor
-then computes the targets of that epoch, and each member moves to its target with its own requests
-(`member`). A partition has at most one owner. Each change adds its records to the `GroupStore`, in
-an order of which every prefix keeps that rule.
+then computes the target assignment of that epoch, and each member moves towards its target with its
+own heartbeats (`member`). A partition has at most one owner.
+
+Each change queues records for `__consumer_offsets` in the `GroupStore`. Their order ensures that no
+partition has two owners even if a crash keeps only the first of them.
 
 Source: KIP-848.
 """

@@ -1,4 +1,4 @@
-"""The requests of members that use the consumer protocol: heartbeats, and checks of their offsets.
+"""Handles ConsumerGroupHeartbeat, and checks the member epoch in offset commits and fetches.
 
 Source: KIP-848, KIP-1251.
 """

@@ -1,10 +1,13 @@
-"""A member of a consumer group, and its steps towards its target assignment.
+"""A member of a consumer group, and the reconciliation of its assignment with its target.
+
+A member is Stable if it has its whole target assignment. It is Unrevoked while it must give up
+partitions, and Unreleased while it waits for other members to give up partitions of its target.
 
     Stable, Unreleased -- the target lacks owned partitions ----------> Unrevoked (same epoch)
     any ----------------- other members still own some of the target -> Unreleased (new epoch)
     any ----------------- the member has its whole target ------------> Stable (new epoch)
 
-A member leaves Unrevoked only with a request that no longer reports the revoked partitions.
+A member leaves Unrevoked only with a request that no longer lists the revoked partitions as owned.
 
 Source: KIP-848 (reconciliation), KIP-1251 (epochs of partitions).
 """
@@ -53,7 +56,7 @@ class Profile(NamedTuple):
 
 
 class Progress(NamedTuple):
-    """The current assignment of a member. Each partition has the epoch since which it is owned."""
+    """The current assignment of a member, with the epoch in which it got each partition."""
 
     epoch: int
     previous_epoch: int

@@ -1,4 +1,7 @@
-"""Runs long work of a group in portions, between the requests of other clients."""
+"""Runs a long computation of a group, such as an assignment, in small portions.
+
+The event loop serves the requests of other clients between two portions.
+"""
 
 from __future__ import annotations
 

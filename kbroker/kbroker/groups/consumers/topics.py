@@ -1,4 +1,4 @@
-"""The topics to which the members of a consumer group subscribe, by name or by expression."""
+"""The topics to which a consumer group's members subscribe, by name or by regular expression."""
 
 from __future__ import annotations
 

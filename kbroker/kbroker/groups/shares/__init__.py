@@ -1,1 +1,1 @@
-"""Share groups (KIP-932): their members, their progress and its records."""
+"""The coordinator's side of share groups (KIP-932): their members and their delivery state."""

@@ -1,8 +1,8 @@
-"""The members of a share group and their partitions.
+"""The members of a share group, and the partitions that are assigned to them.
 
-Members may share a partition, so none waits for another: each heartbeat returns the assignment that
-follows from the current members and topics. The log stores members and subscriptions, but no
-assignments.
+Several members may read the same partition, so no member waits for another to give one up. Each
+heartbeat returns the assignment that is computed from the current members and topics.
+`__consumer_offsets` stores members and subscriptions, but no assignments.
 
 Source: KIP-932, Kafka `GroupMetadataManager.shareGroupHeartbeat`.
 """

@@ -1,8 +1,11 @@
-"""The durable progress of one share group in all its partitions.
+"""The stored delivery state of one share group in all its partitions, on the group's coordinator.
 
-The leader of a partition claims the state, gets a random number, and sends it with its numbered
-snapshots. A later claim or a reset ends the earlier claim, so a deposed leader changes nothing. The
-state belongs to the id of a topic, so a new topic with the same name starts without one.
+The leader of a partition first *claims* the state of that partition, and gets a random token. It
+then sends numbered snapshots of the state with that token. A later claim, or a reset of the
+offsets, invalidates the token, so a former leader cannot change anything.
+
+The state is stored under the id of the topic, so a new topic with the same name starts without
+state.
 
 Source: KIP-932, Kafka `ShareCoordinatorShard`.
 """

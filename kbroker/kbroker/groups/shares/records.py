@@ -1,6 +1,7 @@
 """The records of share groups in `__consumer_offsets`. `storage/FORMAT.md` has their layouts.
 
-The versions of the keys are duolog's own. Kafka stores other values, partly in another topic.
+The records differ from Kafka's, which keeps a part of this state in `__share_group_state`. Their
+keys therefore have version numbers that Kafka does not use.
 """
 
 from __future__ import annotations

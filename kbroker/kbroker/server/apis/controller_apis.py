@@ -1,7 +1,8 @@
 """Handlers of the requests that only the controller executes. Every broker accepts them.
 
-A broker passes the request of a Kafka client to the controller, after the check of the client's
-permissions. Native clients get NOT_CONTROLLER, and ask the controller themselves.
+A broker forwards the request of a Kafka client to the controller, after it has checked the client's
+permissions. A client with duolog's own protocol gets NOT_CONTROLLER instead, and then sends the
+request to the controller itself.
 
 Source: KIP-590; Kafka `ForwardingManager`.
 """

@@ -1,4 +1,6 @@
-"""The log level as a resource of Kafka: one logger, `root`. A restart resets it.
+"""Lets DescribeConfigs and IncrementalAlterConfigs read and change the broker's logging level.
+
+The config resource is BROKER_LOGGER, and it has one logger, `root`. A restart resets the level.
 
 Source: KIP-412; Kafka `RuntimeLoggerManager`.
 """

@@ -1,10 +1,10 @@
-"""Checks the records of large and of compressed batches without blocking the event loop.
+"""Validates the records of large or compressed Produce requests without blocking the event loop.
 
-An append checks all records of its batch at once. That is fast for a small, uncompressed request.
-For other requests, the validator walks the records first, if necessary over many turns of the loop,
-and passes the result on with the batch. Later requests of the same connection wait, so that the
-order of appends stays that of the requests. Messages in the old formats are converted in the same
-way.
+An append validates all records of its batch at once, which is fast for a small, uncompressed
+request. For other requests, this module decompresses and checks the records before the append, if
+necessary over many turns of the event loop, and passes the result on with the batch. Later requests
+of the same connection wait, so that appends keep the order of their requests. Messages in the
+formats before record batches are converted in the same way.
 """
 
 from __future__ import annotations

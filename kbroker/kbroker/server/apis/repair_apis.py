@@ -1,4 +1,7 @@
-"""Handler of ReadReplica."""
+"""Handler of ReadReplica, a request between duolog's brokers that Kafka does not have.
+
+A broker with a damaged batch sends it to get an intact copy from another replica.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Handlers of ListSetAside, ReadSetAside and DeleteSetAside."""
+"""Handlers of ListSetAside, ReadSetAside and DeleteSetAside, which Kafka does not have.
+
+A broker *sets aside* records that must leave a log but may be the only copy: it moves them to a
+separate directory. With these requests, an operator lists, reads and deletes such directories.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Creates and connects the parts of share groups."""
+"""Creates the request handlers of share groups (KIP-932), for the coordinator and for leaders."""
 
 from __future__ import annotations
 

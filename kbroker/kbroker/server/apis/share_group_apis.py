@@ -1,4 +1,4 @@
-"""Handlers of share groups on their coordinator: members, start offsets, stored progress.
+"""Handlers of the requests to a share group's coordinator: heartbeats, offsets, delivery state.
 
 Source: Kafka `KafkaApis`, `GroupCoordinatorService`.
 """

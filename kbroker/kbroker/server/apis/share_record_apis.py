@@ -1,7 +1,8 @@
 """Handlers of ShareFetch and ShareAcknowledge, on the leaders of the partitions.
 
-A response waits until its acknowledgements are durable. A session ends with its connection, which
-releases its records.
+The response is sent only after the coordinator has durably stored the acknowledgements of the
+request. A share session ends when its connection closes, and the records that it has acquired
+become available again.
 
 Source: Kafka `KafkaApis.handleShareFetchRequest`, `SharePartitionManager`.
 """

@@ -1,4 +1,4 @@
-"""Handlers of topics: metadata and settings.
+"""Handlers that describe topics: Metadata, DescribeTopicPartitions, and the settings of topics.
 
 Source: Kafka `KafkaApis`.
 """

@@ -1,7 +1,8 @@
-"""Administrative requests that wait for the control task, in the order of their arrival.
+"""The queue of administrative requests, such as CreateTopics, which one task executes in order.
 
-The timeout of a request limits only the wait for its answer: the work continues, also if the
-client disconnects. A long request has several steps, between which the controller elects leaders.
+The timeout of a request limits only the wait for its response: the work continues, also if the
+client disconnects. A long request is executed in several steps, so that the controller can elect
+leaders between them.
 
 Source: Kafka `ControllerEventManager`, `DelayedCreatePartitions`.
 """

@@ -1,4 +1,7 @@
-"""The control plane as the rest of the broker sees it: creates and connects its parts."""
+"""Creates the parts of the broker that use ZooKeeper, and gives request handlers one entry to them.
+
+`ClusterControl` implements the interfaces of `server.control_plane` by delegating to these parts.
+"""
 
 from __future__ import annotations
 

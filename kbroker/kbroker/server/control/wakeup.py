@@ -1,4 +1,7 @@
-"""Wakes the control task. Parts that exist before that task can hold this object."""
+"""A signal that wakes the broker's task for ZooKeeper (`controller_link`) when it has work.
+
+The signal is a separate object so that parts which are created before that task can hold it.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +16,6 @@ class Wakeup:
         self.is_round_due = True
 
     def for_round(self) -> None:
-        """Have the task read the changed znodes, and apply them, in another round."""
+        """Make the control task read the changed znodes and apply them."""
         self.is_round_due = True
         self.has_work.set()

@@ -1,4 +1,4 @@
-"""Helpers for writes to zkserver, which the controller and all other brokers use."""
+"""Two helpers for ZooKeeper: create a znode if it is missing, and raise a transaction's error."""
 
 from __future__ import annotations
 

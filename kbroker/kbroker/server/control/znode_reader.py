@@ -1,7 +1,8 @@
-"""Reads brokers, topics and partition states from zkserver, as parts of a `MetadataImage`.
+"""Reads brokers, topics and partition states from ZooKeeper, as parts of a `MetadataImage`.
 
-Invalid znodes of brokers are logged once and ignored. A topic with invalid znodes keeps its last
-valid state, or is offline if it has none: the brokers would set the logs of a missing topic aside.
+An invalid znode of a broker is logged once and ignored. A topic with invalid znodes keeps its last
+valid state, or is offline if it has none. It is never treated as missing, because the brokers would
+then take its logs out of service and rename their directories.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Hosts of groups and transactions, their internal topics, and transaction markers."""
+"""Runs the group and transaction coordinators on their internal topics, and serves share groups."""

@@ -1,9 +1,9 @@
 """Runs a coordinator for each partition of an internal topic that this broker leads.
 
-A pure coordinator makes the decisions; this module connects it to the log, the clock and the event
-loop. When the broker becomes the leader of a partition, it loads the state from the log in small
-portions. When it loses the partition, it forgets the state. All records that one turn of the event
-loop decides are appended as one batch.
+The coordinator of groups or transactions only decides, and does no I/O. This module connects it to
+the log, the clock and the event loop. When the broker becomes the leader of a partition, it loads
+the state from the log in small portions. When it loses the leadership, it discards the state. All
+records that the coordinator creates in one turn of the event loop are appended as one batch.
 
 Source: Kafka `CoordinatorRuntime`.
 """

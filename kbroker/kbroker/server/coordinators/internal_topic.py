@@ -1,4 +1,4 @@
-"""Access of a coordinator to `__consumer_offsets` or `__transaction_state`.
+"""Reads and appends the records of `__consumer_offsets` or `__transaction_state` for coordinators.
 
 Source: Kafka `GroupMetadataManager.appendForGroup`.
 """
@@ -102,7 +102,7 @@ class InternalTopic:
                 if not error.report():  # else the next read ends before the damage, or fails there
                     raise
             except CorruptRecordError:
-                # Without a sound copy, a refusal would end all groups of the partition for good.
+                # Without an intact copy, a refusal would end all groups of the partition for good.
                 # They repeat records instead. A transaction must not lose its decision.
                 state = self.image.partition(*key)
                 if self.name != CONSUMER_OFFSETS or state is None or len(state.replicas) > 1:

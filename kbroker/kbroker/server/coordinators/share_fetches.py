@@ -1,7 +1,9 @@
-"""A share fetch that waits for records, and acquires them for its member.
+"""A ShareFetch request that waits for records, and acquires them for its member.
 
-A fetch acquires records only after the coordinator has stored a snapshot that was sent after the
-fetch began. A deposed leader therefore cannot deliver a record that its successor has finished.
+The partition's leader sends snapshots of the delivery state to the group's coordinator, which
+refuses those of a former leader. A fetch acquires records only after the coordinator has stored a
+snapshot that was sent after the fetch began. A former leader therefore cannot deliver a record that
+was already acknowledged to its successor.
 
 Source: Kafka `DelayedShareFetch`.
 """

@@ -1,8 +1,12 @@
-"""Runs the window of each share group in each partition that this broker leads.
+"""Keeps the delivery state of each share group in each partition that this broker leads.
 
-A task claims the stored state, and then stores a snapshot after each change, one at a time. The
-window does not wait for it; only acknowledgements and deliveries do. The task ends when the
-partition has no member, no lock and no unstored change, or when its claim has ended.
+One task for each pair of group and partition loads the state from the group's coordinator, and
+thereby becomes its only writer. After each change, the task sends a snapshot to the coordinator,
+one at a time. The state in memory (`shares.window`) changes at once; only the responses to
+acknowledgements and fetches wait for the snapshot.
+
+The task ends when the partition has no member, no acquired record and no unstored change, or when
+the coordinator refuses this leader.
 
 Source: KIP-932, Kafka `SharePartitionManager`.
 """

@@ -1,4 +1,8 @@
-"""Calls of a partition's leader to the coordinator of a share group, which stores its progress."""
+"""Both ends of StoreShareState, a request between duolog's brokers that Kafka does not have.
+
+With it, the leader of a partition loads and stores a share group's delivery state on the group's
+coordinator. If both are the same broker, the request is a function call.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Writes the markers of decided transactions, on this broker and through other leaders.
+"""Writes the commit or abort markers of a transaction to all its partitions.
+
+The coordinator appends a marker itself if this broker leads the partition. Otherwise it sends
+WriteTxnMarkers to the leader.
 
 Source: Kafka `TransactionMarkerChannelManager`, `KafkaApis.handleWriteTxnMarkersRequest`.
 """

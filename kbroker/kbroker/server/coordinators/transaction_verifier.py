@@ -2,10 +2,11 @@
 
 A late batch of a transaction that has ended would otherwise open a transaction that no coordinator
 knows, and block `read_committed` consumers forever. The leader therefore asks the coordinator. The
-answer is valid only if the partition has got no marker of the producer since the question.
+answer is valid only if no marker of that producer has reached the partition in the meantime.
 
-With version 2 of transactions, the question also adds the partition. The epoch then protects the
-next transaction: the coordinator and the partition refuse a batch of an earlier one.
+With version 2 of transactions, the same request also adds the partition to the transaction. Each
+transaction then has its own producer epoch, so the coordinator and the partition refuse a late
+batch of an earlier transaction.
 
 Source: KIP-890, Kafka `AddPartitionsToTxnManager`, `VerificationGuard`.
 """

@@ -1,7 +1,7 @@
-"""Deletes records from the logs in the background: retention, truncation, and the files of both.
+"""Runs retention and truncation of logs in the background, and unlinks the deleted segment files.
 
-The steps of this work alternate between the event loop and the upkeep thread. A log has at most one
-such job at a time.
+Such a job alternates between the event loop, which decides, and a thread, which does the blocking
+file operations. A log has at most one job at a time.
 """
 
 from __future__ import annotations

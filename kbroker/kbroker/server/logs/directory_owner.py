@@ -1,4 +1,7 @@
-"""Checks whose log directory this is, before the broker writes to it. The functions block."""
+"""Checks that the log directory belongs to this broker and cluster, before the broker writes to it.
+
+The functions block.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The two interfaces through which `LogManager` and its parts call the rest of the broker."""
+"""The interfaces through which `LogManager` reports disk events and schedules delayed calls."""
 
 from __future__ import annotations
 

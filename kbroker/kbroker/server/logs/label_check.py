@@ -1,6 +1,8 @@
-"""Finds the logs whose directories somebody has swapped while the broker runs.
+"""Detects that somebody has swapped or replaced the directory of a partition while the broker runs.
 
 The broker opens files by their paths, so it would serve and overwrite another partition's records.
+This check therefore periodically reads the *label* of each log: the partition's name and the owning
+broker in `partition.metadata`.
 """
 
 from __future__ import annotations

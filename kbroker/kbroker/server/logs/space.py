@@ -1,10 +1,13 @@
-"""Whether the disk of the log directory is full.
+"""Tracks whether the disk of the log directory is full, and uses the broker's reserved space.
 
-    has room -> full    a write lacks space, except those of compaction and the journal
-    full -> has room    the reserve is complete, and as much space again is free
+The *reserve* is a file that only occupies space, and that the broker can delete in an emergency.
 
-Records of clients never get the space of the reserve. Any other write that lacks space does: those
-of the coordinators, of recovery and of checkpoints. Clients are then refused until there is room.
+    has room -> full    a write fails for lack of space, except one of compaction or the journal
+    full -> has room    the reserve file exists at its full size, and as much space again is free
+
+Records of producers never get the reserved space. If another write lacks space, such as one of a
+coordinator, of recovery or of a checkpoint, the broker deletes the reserve for it. It then refuses
+producers until the disk has room again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The threads of the log directory. Each kind of work has its own, so none waits for another."""
+"""The threads for blocking file operations on the log directory.
+
+Each kind of work, such as syncs, retention or searches by time, has its own thread, so that no kind
+waits for another.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""The HTTP endpoint of the metrics. It writes Prometheus' text format in short slices.
+"""The HTTP endpoint that serves the broker's metrics in Prometheus' text format.
 
-A broker with thousands of partitions has tens of thousands of numbers. Other clients are served
-between two slices.
+A broker with thousands of partitions has tens of thousands of values. The endpoint therefore
+renders them in short slices, and the broker serves other requests between two slices.
 """
 
 from __future__ import annotations

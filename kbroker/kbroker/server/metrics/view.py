@@ -1,4 +1,4 @@
-"""The parts of a broker that the metrics read."""
+"""The interface through which the metrics read the parts of a running broker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Choose the broker addresses that responses and the registration contain."""
+"""Chooses the host and port of a broker that responses and its registration advertise.
+
+A client gets the addresses of the listener to which it is connected.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The access control of one connection: each request passes login, permissions and quotas."""
+"""The access control of one client connection: checks login, ACLs and quotas for each request."""
 
 from __future__ import annotations
 

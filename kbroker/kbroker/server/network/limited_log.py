@@ -1,4 +1,7 @@
-"""Log events that clients can cause as often as they like, with a limited number of lines."""
+"""Rate-limits the logging of events that clients can cause at will, such as failed logins.
+
+Only the first events of each period are logged. One further line counts the omitted ones.
+"""
 
 from __future__ import annotations
 

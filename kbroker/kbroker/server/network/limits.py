@@ -1,4 +1,4 @@
-"""Limits of the connections of clients."""
+"""The limits of client connections: their number, idle time, request size, requests in flight."""
 
 from __future__ import annotations
 

@@ -1,14 +1,14 @@
-"""Places for other brokers and for operators, when clients have reached a limit of connections.
+"""Extra connection slots that let brokers and operators connect when clients have reached a limit.
 
-The address of a connection does not tell its purpose: a client can run on the machine of a broker.
-A connection above a limit therefore gets a reserved place until its requests show what it is:
+The address of a connection does not show its purpose: a client can run on the machine of a broker.
+A connection above a limit therefore gets a reserved slot until its requests show what it is:
 
     another broker                         stays
-    a tool with the native protocol        stays until it produces, consumes or joins a group
-    a client with Kafka's protocol         is refused, as by Kafka
-    no request within `SILENT_SECONDS`     is refused
+    a tool with duolog's own protocol      stays until it produces, consumes or joins a group
+    a client with Kafka's protocol         is closed, as by Kafka
+    no request within `SILENT_SECONDS`     is closed
 
-If all places are taken, the least important connection is refused.
+If all slots are taken, the least important of these connections is closed.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _OF_CLIENTS: Final = frozenset(
 
 
 class Purpose(IntEnum):
-    """What a connection has shown to be, in the order of importance."""
+    """The kind of peer that the requests of a connection show, in the order of importance."""
 
     UNKNOWN = 0
     OPERATOR = 1

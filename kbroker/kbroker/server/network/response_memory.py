@@ -1,4 +1,4 @@
-"""Limit of the memory for responses that clients have not read yet."""
+"""Limits the memory of large responses that clients have not read yet, by shrinking new fetches."""
 
 from __future__ import annotations
 

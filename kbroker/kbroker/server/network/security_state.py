@@ -1,7 +1,7 @@
-"""The access control that all connections share: listeners, rules, unfinished logins, counters.
+"""The security state that all connections share: listeners, ACLs, quotas, logins in progress.
 
-`authorizer` has the part of each connection. A broker without security settings and quotas has no
-authorizers, and does not import their modules.
+`authorizer` has the state of each single connection. A broker without security settings and quotas
+creates no authorizers, and does not import their modules.
 """
 
 from __future__ import annotations

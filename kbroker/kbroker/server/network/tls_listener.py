@@ -1,4 +1,4 @@
-"""TLS of one listener: its certificates, the users of client certificates, paced handshakes.
+"""TLS for one listener: its certificates, its handshakes, and the user of a client certificate.
 
 A handshake takes about a millisecond of CPU time. A thread computes one step of one
 handshake at a time, so that a thousand new connections do not delay the requests of the open ones.

@@ -1,1 +1,1 @@
-"""Replicas, their roles, the fetches of followers, and requests that wait."""
+"""The replicas of this broker: leading, following, repairs, and requests that wait for records."""

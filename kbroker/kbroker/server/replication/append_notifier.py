@@ -30,7 +30,7 @@ class AppendListener(Protocol):
 
 
 class AppendNotifier:
-    """Collects the partitions with new records for followers."""
+    """Collects the partitions with new records, and notifies the fetches that wait for them."""
 
     def __init__(
         self,

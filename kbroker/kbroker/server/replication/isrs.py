@@ -1,4 +1,4 @@
-"""Changes of the ISRs of the partitions that this broker leads.
+"""Shrinks and expands the ISRs of the partitions that this broker leads.
 
 `partitions.partition` decides each change. Source: Kafka `Partition.maybeShrinkIsr`.
 """

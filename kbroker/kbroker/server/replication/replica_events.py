@@ -1,7 +1,7 @@
 """Passes the events of replicas to the parts of the broker that act on them.
 
-An append wakes the waiting fetches of followers. A follower whose log has records that the leader
-lacks gets a defect, which starts its repair.
+An append wakes the waiting fetches of followers. If a follower's log has old records that its
+leader lacks, the log is reported as defective, which starts its repair.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The open replicas of this broker, with the metadata and the registration that they follow.
+"""The state that the replication modules share: open replicas, metadata, and the broker's state.
 
 `replica_roles` changes the table; the other modules only read it.
 """

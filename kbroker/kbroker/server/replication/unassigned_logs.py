@@ -1,6 +1,7 @@
-"""Deletes or sets aside the logs that an image does not assign to this broker.
+"""Deletes the logs that the metadata no longer assigns to this broker, or renames and keeps them.
 
-`controller.deletion_orders` decides. This module gives it the facts, and performs its decisions.
+`controller.deletion_orders` decides: a log with records is deleted only if the controller has
+explicitly ordered that. This module collects the facts about each log, and performs the decision.
 The methods of `UnassignedLogs` block.
 """
 

@@ -38,7 +38,7 @@ def test_every_cut_and_every_flipped_bit_is_noticed() -> None:
         assert producer_snapshot.decode(bytes(damaged)) is None
 
 
-def test_the_newest_sound_snapshot_is_loaded_and_the_others_go() -> None:
+def test_the_newest_valid_snapshot_is_loaded_and_the_others_go() -> None:
     files = MemoryFiles()
     for offset in (10, 20, 30):
         producer_snapshot.write(files, "d", offset, [(offset, *ROWS[0][1:])])

@@ -51,7 +51,7 @@ OTHER_FILES = {
     ],
     "storage/truncation.py": ["files.unlink(truncation_file)"],
 }
-"""The calls outside the door. They remove files without records, or give a segment a new name."""
+"""The calls outside `removal`. They remove files without records, or give a segment a new name."""
 
 
 def removing_calls(source):

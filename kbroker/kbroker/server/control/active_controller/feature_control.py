@@ -1,4 +1,7 @@
-"""Control plane: the controller raises the feature levels when every broker supports them."""
+"""Raises the cluster's feature levels (KIP-584) on the controller, once all brokers support them.
+
+The controller does so automatically, or for an UpdateFeatures request.
+"""
 
 from __future__ import annotations
 

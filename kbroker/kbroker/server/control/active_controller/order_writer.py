@@ -1,4 +1,7 @@
-"""Prepares the controller's orders, and adds them to its transactions.
+"""Writes the controller's deletion orders: znodes that each permit one broker to delete logs.
+
+A broker never deletes a log only because the metadata lacks it. This module adds the orders to the
+ZooKeeper transaction that deletes a topic or completes a reassignment.
 
 The methods raise the errors of `ZkClient`.
 """
@@ -25,7 +28,10 @@ Addressed = tuple[int, DeletionOrder]
 
 
 class OrderWriter:
-    """`on_written` gets the broker id, the name and the content of each order that is stored."""
+    """Creates deletion orders, and adds them to transactions.
+
+    `on_written` gets the broker id, the name and the content of each order that is stored.
+    """
 
     def __init__(self, zk: ZkClient, log: Logger) -> None:
         self._zk = zk

@@ -1,7 +1,6 @@
-"""Control plane: creation and reassignment of partitions, and preferred leaders.
+"""Executes CreatePartitions, partition reassignments and leader elections, on the controller.
 
-Only the controller makes these changes. On other brokers the methods raise NOT_CONTROLLER; see
-`apis.controller_apis`.
+On other brokers the methods raise NOT_CONTROLLER; `apis.controller_apis` forwards the requests.
 
 Source: Kafka `ZkAdminManager`, `KafkaController.processReplicaLeaderElection`.
 """

@@ -1,6 +1,7 @@
 """Creates and deletes topics, on the controller.
 
-The topics of one step are written side by side, and then share one election and one image.
+The controller takes several waiting topics at a time, and writes their znodes concurrently. It then
+elects their leaders and updates its metadata once for all of them.
 
 Source: Kafka `ZkAdminManager`, `TopicDeletionManager`.
 """

@@ -1,11 +1,12 @@
-"""Writes the decisions of `controller.planning` to zkserver, in transactions.
+"""Writes the controller's decisions (`controller.planning`) to ZooKeeper, in transactions.
 
 Each transaction checks the version of `/controller_epoch` and is sent only in the session in which
 this broker was elected. A former controller therefore cannot change anything (KAFKA-6082).
 
-A change that needs several transactions has an order that lets the next controller complete it: a
-topic is written before its partition states, and the request to delete a topic is removed last.
-The orders to delete logs are part of the transaction that takes the logs away.
+If a change needs several transactions, their sequence lets the next controller complete it: a topic
+is written before its partition states, and the request to delete a topic is removed last. The
+znodes that permit brokers to delete logs (`order_writer`) are written in the same transaction that
+deletes the topic or removes the replicas.
 """
 
 from __future__ import annotations

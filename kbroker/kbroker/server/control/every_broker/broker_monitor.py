@@ -1,14 +1,15 @@
-"""Detects dead brokers long before their zkserver sessions expire.
+"""Detects dead brokers long before their ZooKeeper sessions expire.
 
-zkserver keeps the session of a client whose connection is closed, because the client may return.
+ZooKeeper keeps the session of a client whose connection is closed, because the client may return.
 The brokers therefore watch each other: the controller has a connection to every other broker, and
 every other broker has one to the controller.
 
     the connection is closed, and a new one is refused    the process has ended
     no answer for `timeout_ms`                            the process or its machine hangs
 
-A broker counts as dead only if this one has reached it before in the same broker epoch. A broker
-that is merely unreachable from here can thus lose its registration once, but not repeatedly.
+A broker counts as dead only if the watching broker has reached it before, during its present
+registration. A broker that is alive but unreachable can thus lose its registration once, but not
+repeatedly.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The settings of this broker by Kafka's names, with all values of each setting.
+"""The settings of this broker under Kafka's names, with the value from each source.
 
 The effective value is the first of: the dynamic setting of this broker, the dynamic setting of all
 brokers, the static setting (flag, environment, file), the built-in default. This module does not

@@ -1,8 +1,10 @@
-"""Carries DeleteRecords to the records that are set aside, on whichever broker they are.
+"""Applies DeleteRecords also to records that a broker has moved out of a log and kept.
 
-A log's start offset cannot do that: retention raises it too, and a broker can have a copy without a
-replica. The leader therefore records each request in the znode of the partition, in the background,
-and a broker reads that znode for each of its copies.
+After a repair, any broker can have such a *set-aside copy* of a partition's records. The log start
+offset cannot tell that broker what a user has deleted: retention raises that offset too, and the
+broker may no longer have a replica. The leader therefore stores each DeleteRecords request in the
+partition's znode, in the background. Each broker reads that znode for each of its copies, and
+deletes the same records there.
 """
 
 from __future__ import annotations

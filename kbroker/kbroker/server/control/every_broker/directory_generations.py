@@ -1,11 +1,12 @@
-"""Finds out whether the data directory or the data of zkserver is an older copy.
+"""Detects that the broker's data directory, or ZooKeeper's data, was restored from an older copy.
 
-The broker writes a growing generation to its directory (`storage.last_run`) and then to zkserver:
-at each registration and each stop, after changes of the metadata, and with each checkpoint after
-appends.
+The broker writes an increasing counter, the *directory generation*, first to its directory
+(`storage.last_run`) and then to ZooKeeper. It does so at each registration and each stop, after
+changes of the metadata, and with each checkpoint after appends. A comparison shows which side is
+older:
 
-    zkserver has a higher generation         the directory is older: all its logs count as lost
-    zkserver lacks a confirmed generation    zkserver is older: the broker stops
+    ZooKeeper has a higher generation           the directory is older: its logs count as incomplete
+    ZooKeeper lacks a generation that it had    ZooKeeper's data is older: the broker stops
 """
 
 from __future__ import annotations
@@ -46,7 +47,10 @@ T = TypeVar("T")
 
 
 class GenerationTracker:
-    """Compares and writes the generations. Raises StorageError and the errors of `ZkClient`."""
+    """Compares and writes directory generations.
+
+    The methods raise StorageError and the errors of `ZkClient`.
+    """
 
     def __init__(
         self,

@@ -1,7 +1,8 @@
-"""Tells the controller what this broker knows about its disk: lost logs, log ends, lack of space.
+"""Reports the state of this broker's disk to the controller: lost logs, log ends, a full disk.
 
-The registration carries all of it. A loss needs a new broker epoch, so that no leader adds the
-replica to an ISR for a fetch that it has sent before the loss (KIP-903).
+The report is part of the broker's registration znode. After a loss of records, the broker registers
+again to get a new broker epoch. Otherwise a leader could add the replica to the ISR because of a
+fetch that it sent before the loss (KIP-903).
 """
 
 from __future__ import annotations

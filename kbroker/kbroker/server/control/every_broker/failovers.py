@@ -1,11 +1,12 @@
-"""Helps Kafka's clients to find the successor of a broker that has ended.
+"""Shortens the failover for Kafka's clients by timing the Metadata responses after a broker dies.
 
 A client asks for metadata as soon as its connection closes, before the controller has chosen new
-leaders. If the answer names the old leader or none, the client waits for its back-off: up to a
-second in librdkafka. So such an answer waits for the election instead, for a limited time.
+leaders. If the response names the old leader or none, the client waits for its retry back-off: up
+to a second in librdkafka. The broker therefore delays such a response until the election, for a
+limited time.
 
 librdkafka also loses a second or two if a broker leaves the metadata before its partitions have
-moved to their new leaders. The list of brokers therefore keeps it a little longer.
+moved to their new leaders. Responses therefore list the dead broker a little longer.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Keeps the settings of groups in the image equal to their znodes."""
+"""Reads the settings of groups (`/config/groups`) into the broker's metadata when they change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Writes ISRs for the partitions that this broker leads.
+"""Writes changes of the ISR to ZooKeeper, for the partitions that this broker leads.
 
 The controller and the leader both write the state of a partition. Each write names the version of
 the znode that it expects, so the slower one fails and reads the state again.

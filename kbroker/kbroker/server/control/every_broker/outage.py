@@ -1,8 +1,9 @@
-"""Decides whether a broker without a zkserver session may keep its roles.
+"""Decides whether a broker that has lost its ZooKeeper session may keep leading its partitions.
 
-Its records are safe in any case, because they wait for all replicas in sync. But its clients must
-leave if the others have replaced it. So it asks the other brokers, which it can reach directly;
-`controller.lifecycle` judges their answers.
+No acknowledged record is at risk, because the broker then acknowledges a record only when the whole
+ISR has it. But if another leader was elected, the clients must move there. The broker therefore
+asks the other brokers for their metadata. It stops leading if one of them no longer lists it, or if
+it cannot reach a majority (`controller.lifecycle.outage_verdict`).
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""The orders to delete logs that wait for this broker: reads them, and confirms them.
+"""Reads the deletion orders for this broker from ZooKeeper, and removes those it has executed.
 
-An order is written together with the change that takes a log away. Orders that are read after the
-topics therefore explain every log that the image no longer assigns. The methods raise the errors of
-`ZkClient`.
+A deletion order is a znode with which the controller permits a broker to delete logs. The
+controller writes it in the transaction that deletes the topic or removes the replica. The broker
+reads the orders after the topics, so it has the order for every log that has just left its
+metadata. The methods raise the errors of `ZkClient`.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from ..znode_reader import in_parallel
 
 
 class OwnOrders:
-    """The children of `znodes.orders_path`."""
+    """The deletion orders for this broker: the children of `znodes.orders_path`."""
 
     def __init__(
         self, zk: ZkClient, broker_id: Callable[[], int], watch: Callable[[WatchedEvent], None]

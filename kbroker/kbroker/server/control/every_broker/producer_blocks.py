@@ -1,4 +1,4 @@
-"""Keeps a block of producer ids ready, so that producers can start while zkserver is away."""
+"""Keeps a spare block of producer ids, so that producers can start while ZooKeeper is down."""
 
 from __future__ import annotations
 

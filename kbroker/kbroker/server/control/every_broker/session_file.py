@@ -1,7 +1,8 @@
-"""Stores the broker's zkserver session in the data directory, so that the next process closes it.
+"""Stores the broker's ZooKeeper session in its data directory, for a quick restart after a crash.
 
-The lock on the directory proves that the previous process has ended. Its registration would
-otherwise block the broker until the session expires.
+The next process closes that session. Otherwise the ephemeral registration of the dead process would
+keep the broker from registering until the session expires. Closing it is safe, because the lock on
+the directory proves that the previous process has ended.
 """
 
 from __future__ import annotations

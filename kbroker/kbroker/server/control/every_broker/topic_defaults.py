@@ -1,4 +1,7 @@
-"""Applies the dynamic defaults of topic settings to the replicas of this broker."""
+"""Applies dynamic broker settings that are defaults of topic settings to this broker's replicas.
+
+For example, a change of `log.retention.ms` reaches each topic that has no `retention.ms`.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The identity of a broker in zkserver, and the ACLs that close the cluster's znodes to others.
+"""How a broker authenticates to ZooKeeper, and the ACLs that protect the cluster's znodes.
 
 All brokers of a cluster need the same identity: the user of `zookeeper_digest_file` if there is
 one, otherwise the subject of their certificates or the user in the section `Client` of JAAS.

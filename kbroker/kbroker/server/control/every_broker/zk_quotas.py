@@ -1,8 +1,8 @@
-"""Finds the quotas of zkserver that can stop the writes of a cluster.
+"""Finds ZooKeeper quotas that could make the cluster's writes to its znodes fail.
 
-Before release 0.4.0, each client of zkserver could set them. A hard limit inside the cluster's
-znodes is removed. A limit on the chroot or its parents may be that of the ensemble's operator, so
-it is only reported.
+Before duolog 0.4.0, any client of its ZooKeeper server could set a quota. The broker removes a hard
+limit inside the cluster's znodes. A limit on the chroot or its parents may have been set by the
+operator of the ensemble, so the broker only reports it.
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@ class Notes:
         if lifecycle.stage is BrokerStage.SERVING:
             self.epochs.append(lifecycle.broker_epoch)
         self.fenced = (
-            "detached" if lifecycle.stage is BrokerStage.SESSION_LOST else lifecycle.refusal
+            "session lost" if lifecycle.stage is BrokerStage.SESSION_LOST else lifecycle.refusal
         )
 
 

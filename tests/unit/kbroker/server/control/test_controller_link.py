@@ -474,7 +474,7 @@ async def test_the_directory_of_another_cluster_ends_the_broker(world: World) ->
         await stranger.registered()
 
 
-async def test_without_zkserver_admin_is_refused_and_after_expiry_the_broker_is_detached(
+async def test_without_zkserver_admin_is_refused_and_after_expiry_the_broker_keeps_its_roles(
     world: World,
 ) -> None:
     broker = Broker(world.cluster.zookeeper, 1, None, session=0.7)
@@ -489,7 +489,7 @@ async def test_without_zkserver_admin_is_refused_and_after_expiry_the_broker_is_
         await broker.create("u")
     assert broker.notes.fenced is None
     await until(lambda: broker.zk.state is SessionState.LOST)
-    assert broker.notes.fenced == "detached"
+    assert broker.notes.fenced == "session lost"
     with pytest.raises(BrokerNotAvailableError, match="not registered"):
         await broker.create("u")
     await world.cluster.start_zk()

@@ -10,7 +10,7 @@ from duolog_runtime.logs import RecordingLogger
 from kbroker.partitions.topic_config import TopicConfig
 from kbroker.server.logs.workers import JOURNAL
 from tests.harness.log_managers import log_manager
-from tests.sim.broker.disk_lanes import DiskLanes
+from tests.sim.broker.disk_workers import DiskWorkers
 from tests.unit.kbroker.storage_support import append, batch
 
 
@@ -25,7 +25,7 @@ class Directory:
         self.start()
 
     def start(self):
-        self.work, self.log = DiskLanes(self.rng), RecordingLogger()
+        self.work, self.log = DiskWorkers(self.rng), RecordingLogger()
         self.halted, self.deferred, self.retries, self.acknowledged = [], [], [], {}
         self.manager = log_manager(
             self.disk,
@@ -48,8 +48,8 @@ class Directory:
         self.logs = [self.open(key) for key in self.keys]
 
     def _new_worker(self, name):
-        lane = self.work.new(name)
-        return QuickDisk(lane, lambda: 0.0) if self.is_quick and name == JOURNAL else lane
+        executor = self.work.new(name)
+        return QuickDisk(executor, lambda: 0.0) if self.is_quick and name == JOURNAL else executor
 
     def open(self, key):
         log, _, _ = self.manager.open_or_create(key, "A" * 22, self.config)

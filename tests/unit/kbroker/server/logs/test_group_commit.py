@@ -61,7 +61,7 @@ def test_a_quick_journal_leaves_the_event_loop_while_threads_use_the_disk(other_
         data.produce(large, size=100_000)
     data.produce(small)
     assert data.acknowledged[small] == (11 if other_work == "none" else 10)
-    data.work.lanes["journal"].run_pending()
+    data.work.executors["journal"].run_pending()
     assert data.acknowledged[small] == 11
 
 
@@ -81,7 +81,7 @@ def test_small_appends_wait_neither_for_large_ones_nor_for_upkeep():
     data.manager.checkpoint({})
     data.produce(large, size=100_000)
     data.produce(small)
-    data.work.lanes["journal"].run_pending()
+    data.work.executors["journal"].run_pending()
     assert data.acknowledged == {large: 2, small: 3}
 
 
@@ -117,7 +117,7 @@ def test_a_truncation_that_deletes_nothing_leaves_no_gap_after_a_refused_entry()
     data.produce()
     data.manager.deletions.truncate(log, truncation.truncate(log, 4), lambda: None)
     with mock.patch.object(PooledFile, "pwritev_durably", side_effect=OSError(errno.ENOSPC, "")):
-        data.work.lanes["journal"].run_pending()
+        data.work.executors["journal"].run_pending()
     data.work.run_pending()
     data.store()
     assert data.acknowledged == {log: 5}

@@ -7,16 +7,16 @@ import random
 from duolog_runtime.disk import InlineDisk
 
 
-class DiskLanes:
+class DiskWorkers:
     """Has the methods of `InlineDisk`. `submit` uses the upkeep thread."""
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
-        self.lanes: dict[str, InlineDisk] = {}
+        self.executors: dict[str, InlineDisk] = {}
         self.submit = self.new("upkeep").submit
 
     def new(self, name: str) -> InlineDisk:
-        return self.lanes.setdefault(name, InlineDisk(immediate=False))
+        return self.executors.setdefault(name, InlineDisk(immediate=False))
 
     def settings(self) -> dict:
         """Return arguments of `LogManager`, with limits that a short history reaches."""
@@ -28,10 +28,10 @@ class DiskLanes:
 
     @property
     def pending(self) -> int:
-        return sum(each.pending for each in self.lanes.values())
+        return sum(each.pending for each in self.executors.values())
 
     def _busy(self) -> list[InlineDisk]:
-        busy = [each for each in self.lanes.values() if each.pending]
+        busy = [each for each in self.executors.values() if each.pending]
         self._rng.shuffle(busy)
         return busy
 
@@ -46,5 +46,5 @@ class DiskLanes:
             pass
 
     def abandon(self) -> None:
-        for each in self.lanes.values():
+        for each in self.executors.values():
             each.abandon()
