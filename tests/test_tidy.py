@@ -6,7 +6,10 @@ import ast
 import re
 import subprocess
 import tomllib
+from collections import Counter
+from fnmatch import fnmatch
 from functools import cache
+from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -98,6 +101,14 @@ COORDINATION_CLIENT = {"duolog", "duolog.zk", "duolog.core"}
 TEST_DATA = ROOT / "tests" / "data"
 LAZY = {"structlog", "rich", "cramjam", "prometheus_client", "argparse", "difflib"}
 MAX_LINES = 700
+CODECS = ("protocol/duolog_protocol/*", "kbroker/kbroker/server/fast_paths/kafka_*")
+"""Patterns of the files that build messages from bytes, field by field."""
+RELEASED_TWICE = {
+    "duolog_protocol": {"DescribedAssignment", "DescribedTopic", "NamedPartitions"},
+}
+"""Names of two classes in one package that must stay, because their modules are public."""
+RELEASED_IMPORTS = {("duolog_cluster.sim.process", "duolog_cluster.sim.world")}
+"""Imports that close a circle and must stay: `SimMachine.world` is public, with its type."""
 
 
 def sources(package: str) -> list[Path]:
@@ -231,6 +242,64 @@ def test_folders_import_only_earlier_folders(parent: str) -> None:
         if is_below(module, parent):
             later = sorted(name for name in imports(path) if rank(name) > rank(module))
             assert not later, f"{module} imports {later}"
+
+
+def module_name(path: Path) -> str:
+    return ".".join(path.relative_to(ROOT).with_suffix("").parts[1:]).removesuffix(".__init__")
+
+
+def imported_modules(path: Path, modules: set[str]) -> set[str]:
+    """Return those of `modules` that a file imports. `from . import x` counts only for `x`."""
+    found = set()
+    for node in ast.walk(parsed(path)):
+        if isinstance(node, ast.Import):
+            found |= {alias.name for alias in node.names}
+        elif isinstance(node, ast.ImportFrom):
+            source, *names = sorted(_imported_from(path, node), key=len)
+            found |= {name if name in modules else source for name in names}
+    return found & modules
+
+
+@pytest.mark.parametrize("package", PACKAGES)
+def test_modules_do_not_import_each_other_in_a_circle(package: str) -> None:
+    """Imports inside functions and under `TYPE_CHECKING` count too."""
+    paths = {module_name(path): path for path in sources(package)}
+    modules = set(paths)
+    graph = {
+        name: {x for x in imported_modules(path, modules) if (name, x) not in RELEASED_IMPORTS}
+        for name, path in paths.items()
+    }
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError as error:
+        pytest.fail(" imports ".join(reversed(error.args[1])))
+
+
+@pytest.mark.parametrize("package", PACKAGES)
+def test_no_class_name_occurs_twice_in_a_package(package: str) -> None:
+    counts = Counter(
+        node.name
+        for path in sources(package)
+        for node in parsed(path).body
+        if isinstance(node, ast.ClassDef)
+    )
+    repeated = {name for name, count in counts.items() if count > 1}
+    assert repeated == RELEASED_TWICE.get(package, set())
+
+
+@pytest.mark.parametrize("package", PACKAGES)
+def test_only_codecs_build_named_tuples_without_their_class(package: str) -> None:
+    """`tuple.__new__` is faster than the class, but hides the fields from readers and mypy."""
+    for path in sources(package):
+        where = path.relative_to(ROOT).as_posix()
+        if not any(fnmatch(where, pattern) for pattern in CODECS):
+            assert not re.search(r"tuple\.__new__|\bnew_tuple\b", path.read_text()), where
+
+
+def test_the_modules_of_every_broker_do_not_import_those_of_the_controller() -> None:
+    for path in sources("kbroker"):
+        if "every_broker" in path.parts:
+            assert not [x for x in imports(path) if ".active_controller" in x], path
 
 
 def test_the_daemon_does_not_import_the_offline_tools() -> None:

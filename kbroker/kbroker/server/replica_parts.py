@@ -28,7 +28,7 @@ from .logs.log_cleaner import LogCleaner
 from .logs.log_manager import LogManager
 from .network.dialer import dialer_of
 from .replication.links import ReplicationLinks
-from .replication.replica_fetcher import FetchLimits
+from .replication.replica_fetcher import FollowerFetchLimits
 from .replication.replica_manager import ReplicaManager
 from .replication.replica_table import ReplicaTable
 from .timers import DeadlineTimer
@@ -120,7 +120,7 @@ class ReplicaParts:
             self.logs,
             clock=clock,
             log=log,
-            limits=FetchLimits(
+            limits=FollowerFetchLimits(
                 config.replica_fetch_wait_max_ms,
                 config.replica_fetch_max_bytes,
                 config.replica_fetch_response_max_bytes,

@@ -51,7 +51,7 @@ from kbroker.partitions.purgatory import Purgatory
 from kbroker.partitions.topic_config import TopicConfig
 from kbroker.server.apis.data_apis import DataApis
 from kbroker.server.replication.replica import Replica
-from kbroker.server.replication.replica_fetcher import FetchLimits, ReplicaFetcher
+from kbroker.server.replication.replica_fetcher import FollowerFetchLimits, ReplicaFetcher
 from kbroker.server.replication.replica_manager import ReplicaManager
 from tests.harness import lifecycles
 from tests.harness.log_managers import log_manager
@@ -181,7 +181,7 @@ class Machine:
                     clock=self.clock,
                     log=self.log,
                     on_ready=lambda: None,
-                    limits=FetchLimits(max_bytes=self.world.fetch_bytes),
+                    limits=FollowerFetchLimits(max_bytes=self.world.fetch_bytes),
                 )
             self.fetchers[leader_id].add(replica)
 

@@ -36,7 +36,7 @@ from kbroker.server.network.api_table import Apis
 from kbroker.server.network.connections import Connections
 from kbroker.server.network.limits import Limits
 from kbroker.server.replication.links import ReplicationLinks
-from kbroker.server.replication.replica_fetcher import FetchLimits
+from kbroker.server.replication.replica_fetcher import FollowerFetchLimits
 from kbroker.server.replication.replica_manager import ReplicaManager
 from kbroker.server.replication.replica_table import ReplicaTable
 from tests.harness import lifecycles
@@ -125,7 +125,7 @@ class World:
             self.logs,
             clock=clock,
             log=RecordingLogger(),
-            limits=FetchLimits(wait_max_ms=LONG_MS),
+            limits=FollowerFetchLimits(wait_max_ms=LONG_MS),
         )
         self.replicas = ReplicaManager(
             self.logs,
