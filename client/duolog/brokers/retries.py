@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from itertools import count
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from duolog_protocol.apis import AnyApi
 from duolog_protocol.errors import (
@@ -19,8 +19,11 @@ from duolog_protocol.errors import (
     TransportError,
 )
 
-if TYPE_CHECKING:
-    from .cluster_client import ClusterClient
+from ..clock import Clock
+from ..core.backoff import Backoff
+from .connection import ClusterSettings
+from .problems import Problems
+from .timers import Timers
 
 T = TypeVar("T")
 CONCURRENT_RETRY_MS: Final = 20
@@ -29,13 +32,33 @@ GRACE_MS: Final = 20
 """Time after its limit in which an attempt can raise its own error, which names the broker."""
 
 
+class RetryingClient(Protocol):
+    """The part of `ClusterClient` that `retry` uses."""
+
+    settings: ClusterSettings
+    clock: Clock
+    timers: Timers
+    backoff: Backoff
+    problems: Problems
+    failure: BaseException | None
+    is_started: bool
+
+    def request_refresh(self) -> None:
+        """Start to refresh the metadata."""
+        ...
+
+    async def refreshed(self) -> None:
+        """Wait for the requested refresh."""
+        ...
+
+
 def is_read(api: AnyApi) -> bool:
     """Return whether the requests of an API change nothing."""
     return api.name.startswith(("Describe", "List", "Read", "Metadata"))
 
 
 async def retry(
-    cluster: ClusterClient,
+    cluster: RetryingClient,
     attempt: Callable[[int], Awaitable[T]],
     *,
     timeout_ms: int | None,

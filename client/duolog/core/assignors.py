@@ -24,17 +24,17 @@ from typing import Final, NamedTuple, Protocol
 
 from duolog_protocol.broker.classic_subscriptions import (
     NO_GENERATION,
-    Reader,
     Subscription,
+    SubscriptionReader,
     encode_partitions,
 )
 from duolog_protocol.errors import DecodeError
 from duolog_protocol.types import TopicPartition
 
-from .sticky_assignment import Claim, assign_sticky
+from .sticky_assignment import FormerAssignment, assign_sticky
 
 
-class GroupMember(NamedTuple):
+class Subscriber(NamedTuple):
     """A member as the leader sees it."""
 
     member_id: str
@@ -72,7 +72,7 @@ class Assignor(Protocol):
         """Return what a member sends to the leader in addition to its topics."""
         ...
 
-    def assign(self, partitions: Partitions, members: Sequence[GroupMember]) -> Assignments:
+    def assign(self, partitions: Partitions, members: Sequence[Subscriber]) -> Assignments:
         """Return the partitions of each member; every member has an entry."""
         ...
 
@@ -86,7 +86,7 @@ class RangeAssignor:
     def user_data(self, _owned: Owned) -> None:
         """See `Assignor`."""
 
-    def assign(self, partitions: Partitions, members: Sequence[GroupMember]) -> Assignments:
+    def assign(self, partitions: Partitions, members: Sequence[Subscriber]) -> Assignments:
         """See `Assignor`."""
         found: Assignments = {each.member_id: [] for each in members}
         for topic, subscribers in _subscribers(_ordered(members)).items():
@@ -109,7 +109,7 @@ class RoundRobinAssignor:
     def user_data(self, _owned: Owned) -> None:
         """See `Assignor`."""
 
-    def assign(self, partitions: Partitions, members: Sequence[GroupMember]) -> Assignments:
+    def assign(self, partitions: Partitions, members: Sequence[Subscriber]) -> Assignments:
         """See `Assignor`."""
         ordered = _ordered(members)
         found: Assignments = {each.member_id: [] for each in members}
@@ -136,7 +136,7 @@ class StickyAssignor:
             return None
         return encode_partitions(owned.partitions) + struct.pack(">i", owned.generation_id)
 
-    def assign(self, partitions: Partitions, members: Sequence[GroupMember]) -> Assignments:
+    def assign(self, partitions: Partitions, members: Sequence[Subscriber]) -> Assignments:
         """See `Assignor`."""
         claims = {each.member_id: _former(each.subscription.user_data) for each in members}
         return assign_sticky(partitions, _topics(members), claims)
@@ -152,7 +152,7 @@ class CooperativeStickyAssignor:
         """See `Assignor`. The data are the generation, for leaders that read version 1 only."""
         return struct.pack(">i", owned.generation_id)
 
-    def assign(self, partitions: Partitions, members: Sequence[GroupMember]) -> Assignments:
+    def assign(self, partitions: Partitions, members: Sequence[Subscriber]) -> Assignments:
         """See `Assignor`. Leaves out partitions that another member still has to give up."""
         claims = {each.member_id: _owned(each.subscription) for each in members}
         found = assign_sticky(partitions, _topics(members), claims)
@@ -175,17 +175,17 @@ ASSIGNORS: Final[dict[str, Assignor]] = {
 }
 
 
-def _ordered(members: Sequence[GroupMember]) -> list[GroupMember]:
+def _ordered(members: Sequence[Subscriber]) -> list[Subscriber]:
     """Sort members as Kafka does: static ones first, by their instance ids."""
 
-    def key(member: GroupMember) -> tuple[bool, str]:
+    def key(member: Subscriber) -> tuple[bool, str]:
         instance_id = member.group_instance_id
         return instance_id is None, instance_id or member.member_id
 
     return sorted(members, key=key)
 
 
-def _subscribers(members: Sequence[GroupMember]) -> dict[str, list[str]]:
+def _subscribers(members: Sequence[Subscriber]) -> dict[str, list[str]]:
     """Return the ids of the members that subscribe to each topic, in the order of `members`."""
     found: dict[str, list[str]] = {}
     for each in members:
@@ -194,24 +194,24 @@ def _subscribers(members: Sequence[GroupMember]) -> dict[str, list[str]]:
     return found
 
 
-def _topics(members: Sequence[GroupMember]) -> dict[str, frozenset[str]]:
+def _topics(members: Sequence[Subscriber]) -> dict[str, frozenset[str]]:
     return {each.member_id: frozenset(each.subscription.topics) for each in _ordered(members)}
 
 
-def _former(user_data: bytes | None) -> Claim:
+def _former(user_data: bytes | None) -> FormerAssignment:
     """Decode the data of the sticky assignor; a member without readable data had no partitions."""
     if not user_data:
-        return Claim((), NO_GENERATION)
-    reader = Reader(user_data)
+        return FormerAssignment((), NO_GENERATION)
+    reader = SubscriptionReader(user_data)
     try:
         partitions = reader.partitions()
-        return Claim(partitions, NO_GENERATION if reader.is_at_end else reader.int32())
+        return FormerAssignment(partitions, NO_GENERATION if reader.is_at_end else reader.int32())
     except DecodeError:
-        return Claim((), NO_GENERATION)
+        return FormerAssignment((), NO_GENERATION)
 
 
-def _owned(subscription: Subscription) -> Claim:
+def _owned(subscription: Subscription) -> FormerAssignment:
     generation_id, data = subscription.generation_id, subscription.user_data
     if generation_id == NO_GENERATION and data is not None and len(data) >= 4:
         generation_id = int.from_bytes(data[:4], "big", signed=True)
-    return Claim(subscription.owned, generation_id)
+    return FormerAssignment(subscription.owned, generation_id)

@@ -52,7 +52,7 @@ from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.errors import DecodeError, Error, broker_error
 from duolog_protocol.types import TopicPartition
 
-from .assignors import ASSIGNORS, GroupMember, Owned
+from .assignors import ASSIGNORS, Owned, Subscriber
 from .backoff import Backoff
 
 COORDINATOR_MOVED: Final = frozenset({Code.COORDINATOR_NOT_AVAILABLE, Code.NOT_COORDINATOR})
@@ -180,7 +180,7 @@ class GroupMembership:
         self._protocol_name = ""
         self._joined: JoinGroupResponse | None = None
         """As the leader: the generation to which partitions are assigned."""
-        self._members: list[GroupMember] = []
+        self._members: list[Subscriber] = []
         self.group_partitions: dict[str, int] = {}
         """As the leader: the numbers of partitions on which the assignment is based, by topic."""
 
@@ -451,7 +451,7 @@ class GroupMembership:
         self.phase = Phase.ASSIGNING
         self._joined = response
         self._members = [
-            GroupMember(each.member_id, each.group_instance_id, _subscription(each.metadata))
+            Subscriber(each.member_id, each.group_instance_id, _subscription(each.metadata))
             for each in response.members
         ]
         topics = {topic for each in self._members for topic in each.subscription.topics}

@@ -21,7 +21,7 @@ from typing import NamedTuple
 from duolog_protocol.types import TopicPartition
 
 
-class Claim(NamedTuple):
+class FormerAssignment(NamedTuple):
     """The partitions that a member had, and the generation that assigned them."""
 
     partitions: tuple[TopicPartition, ...]
@@ -31,7 +31,7 @@ class Claim(NamedTuple):
 def assign_sticky(
     partitions: Mapping[str, int],
     topics: Mapping[str, frozenset[str]],
-    claims: Mapping[str, Claim],
+    claims: Mapping[str, FormerAssignment],
 ) -> dict[str, list[TopicPartition]]:
     """Return the partitions of each member.
 
@@ -48,7 +48,7 @@ def assign_sticky(
     }
 
 
-def _owners(claims: Mapping[str, Claim]) -> dict[TopicPartition, str]:
+def _owners(claims: Mapping[str, FormerAssignment]) -> dict[TopicPartition, str]:
     """Return the member with the newest claim on each partition.
 
     Two claims of the same generation contradict each other, and neither counts.

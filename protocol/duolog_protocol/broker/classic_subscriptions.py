@@ -66,7 +66,7 @@ def encode_subscription(value: Subscription) -> bytes:
 
 def decode_subscription(data: bytes) -> Subscription:
     """Decode a subscription of any version. Raises DecodeError."""
-    reader = Reader(data)
+    reader = SubscriptionReader(data)
     version = reader.int16()
     topics = tuple([reader.string() for _ in range(reader.count())])
     user_data = reader.data()
@@ -86,7 +86,7 @@ def decode_assignment(data: bytes) -> Assignment:
     """Decode an assignment of any version. Empty data means no partitions. Raises DecodeError."""
     if not data:
         return Assignment(())
-    reader = Reader(data)
+    reader = SubscriptionReader(data)
     reader.int16()
     return Assignment(reader.partitions(), reader.data())
 
@@ -111,7 +111,7 @@ def _data(value: bytes | None) -> bytes:
     return b"\xff\xff\xff\xff" if value is None else struct.pack(">i", len(value)) + value
 
 
-class Reader(FieldReader):
+class SubscriptionReader(FieldReader):
     """Reads a subscription or an assignment. Every method raises DecodeError."""
 
     __slots__ = ()

@@ -12,7 +12,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from ..apis import AnyApi, encode_event
 from ..codec import pack
@@ -21,9 +21,6 @@ from ..stream_decoder import LENGTH_BYTES
 from ..tuples import NamedTuple
 from ..types import KeeperState, Stat
 from .zk_messages import WATCH_EVENT, WATCH_EVENT_KEY, ZK_APIS, WatchEvent
-
-if TYPE_CHECKING:
-    from .zk_decoder import NativeDecoder
 
 REFUSED: Final = -1
 """API key of a request whose message is a `Refusal`."""
@@ -75,12 +72,18 @@ _ARRAY_4: Final = 0x94CE
 _ARRAY_5: Final = 0x95CE
 
 
+class _Decoder(Protocol):
+    """The part of `zk_decoder.NativeDecoder` that the codec uses."""
+
+    known_peer: bool
+
+
 class NativeCodec:
     """The codec of one client."""
 
     __slots__ = ("_decoder",)
 
-    def __init__(self, decoder: NativeDecoder) -> None:
+    def __init__(self, decoder: _Decoder) -> None:
         self._decoder = decoder
 
     @property

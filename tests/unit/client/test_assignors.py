@@ -11,7 +11,7 @@ from aiokafka.coordinator.assignors.range import RangePartitionAssignor
 from aiokafka.coordinator.assignors.roundrobin import RoundRobinPartitionAssignor
 from aiokafka.coordinator.protocol import ConsumerProtocol
 
-from duolog.core.assignors import ASSIGNORS, Assignments, GroupMember, Owned
+from duolog.core.assignors import ASSIGNORS, Assignments, Owned, Subscriber
 from duolog_protocol.broker.classic_subscriptions import NO_GENERATION, Subscription
 from duolog_protocol.types import TopicPartition
 
@@ -19,8 +19,8 @@ STICKY = ASSIGNORS["sticky"]
 COOPERATIVE = ASSIGNORS["cooperative-sticky"]
 
 
-def member(name: str, *topics: str, instance_id: str | None = None) -> GroupMember:
-    return GroupMember(name, instance_id, Subscription(topics))
+def member(name: str, *topics: str, instance_id: str | None = None) -> Subscriber:
+    return Subscriber(name, instance_id, Subscription(topics))
 
 
 def short(assignments: Assignments) -> dict[str, str]:
@@ -32,7 +32,7 @@ def short(assignments: Assignments) -> dict[str, str]:
 
 def after(
     assignments: Assignments, topics: dict[str, tuple[str, ...]], generation_id: int = 1
-) -> list[GroupMember]:
+) -> list[Subscriber]:
     """Return the members as they join again with what they had; a new one had nothing."""
     found = []
     for name, subscription in topics.items():
@@ -41,7 +41,7 @@ def after(
         # One subscription serves both assignors: `sticky` reads only the data, the other `owned`.
         data = STICKY.user_data(last)
         found.append(
-            GroupMember(name, None, Subscription(subscription, data, had, last.generation_id))
+            Subscriber(name, None, Subscription(subscription, data, had, last.generation_id))
         )
     return found
 
@@ -223,6 +223,6 @@ def test_kafkas_clients_read_the_user_data_of_the_sticky_assignor() -> None:
     assert COOPERATIVE.user_data(Owned((t0,), 7)) == b"\0\0\0\7"
     without_generation = data[:-4]  # the first version of the format
     found = STICKY.assign(
-        {"t": 3}, [GroupMember("a", None, Subscription(("t",), without_generation))]
+        {"t": 3}, [Subscriber("a", None, Subscription(("t",), without_generation))]
     )
     assert len(found["a"]) == 3
