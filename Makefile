@@ -70,11 +70,12 @@ help:
 	@printf '\nThe top of the Makefile lists the other targets.\n'
 
 # The installation compiles the modules of these lists if there is a C compiler.
+# An existing environment keeps its Python, because another one on top of it would break it: see `make clean`.
 LISTS := $(wildcard */*/compiled.txt)
 COMPILED := $(shell cut -d' ' -f1 $(LISTS) | tr . /)
 $(VENV)/ready: pyproject.toml requirements.lock $(LISTS) $(wildcard $(COMPILED:%=*/%.py))
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "duolog needs Python 3.11 or newer: make PYTHON=python3.11 ...")'
-	$(PYTHON) -m venv $(VENV)
+	@test -x $(PY) || $(PYTHON) -m venv $(VENV)
 	$(PY) -m pip install --quiet --disable-pip-version-check -r requirements.lock
 	$(PY) -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation -e .
 	@touch $@
