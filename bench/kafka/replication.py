@@ -39,13 +39,13 @@ FSYNC: Final = MIN_ISR | {"durability": "fsync"}
 
 @contextmanager
 def apache_cluster(
-    arguments: argparse.Namespace, directory: Path, count: int = SIZE
+    arguments: argparse.Namespace, directory: Path, count: int = SIZE, settings: str = ""
 ) -> Iterator[list[KafkaNode]]:
     """Start the nodes; kill them and delete their data at the end."""
     java, libs = arguments.java, arguments.kafka_libs
     nodes: list[KafkaNode] = []
     try:
-        for port, config in format_kafka(java, libs, directory, count).items():
+        for port, config in format_kafka(java, libs, directory, count, lambda *_: settings).items():
             nodes.append(KafkaNode(java, libs, port, config))
         yield nodes
     finally:

@@ -9,7 +9,8 @@ rate, and the claim refers to the operations per CPU second of the brokers. The 
 
 Apache Kafka acknowledges records before their fsync, so rows without "fsync" refer to
 `durability=replicated`. It gets each load until its figures are steady. `--limit` compares
-kbroker with `limit`, a broker that only answers.
+kbroker with `limit`, a broker that only answers. With `--equal-durability`, both brokers sync each
+write before their response.
 """
 
 from __future__ import annotations
@@ -94,7 +95,11 @@ IN_JAVA: Final = {
     "commits": partial(loads.in_java, load="commits", partitions=12),
     "fanout": partial(loads.in_java, load="round_trips", partitions=12, clients=20),
 }
-"""The shapes that `--secured` and `--java-clients` measure, with their loads in Java."""
+"""The shapes that the options for other settings and clients measure, with their loads in Java."""
+
+
+def _is_varied(arguments: argparse.Namespace) -> bool:
+    return bool(arguments.secured or arguments.java_clients or arguments.equal_durability)
 
 
 def shape_of(name: str, arguments: argparse.Namespace) -> Shape:
@@ -102,6 +107,8 @@ def shape_of(name: str, arguments: argparse.Namespace) -> Shape:
     shape = SHAPES[name]
     if arguments.java_clients:
         return Shape(f"{shape.what}, Java", IN_JAVA[name], {"replicated": 1})
+    if arguments.equal_durability:
+        return Shape(f"{shape.what}, both", shape.load, {"fsync": 1})
     if arguments.secured:
         return Shape(f"{shape.what}, SASL_SSL", shape.load, {"replicated": 1})
     return shape
@@ -123,7 +130,8 @@ def apache(session: Session, count: int) -> Iterator[Target]:
             security.create_acls(node.port)
             yield secured(session, node.port, node, port)
         return
-    with apache_cluster(session.arguments, session.directory / "kafka", count) as nodes:
+    settings = "log.flush.interval.messages=1\n" if session.arguments.equal_durability else ""
+    with apache_cluster(session.arguments, session.directory / "kafka", count, settings) as nodes:
         rdkafka.wait_for_brokers(nodes[0].port, count)
         yield Target(nodes[0].port, nodes, session.arguments)
 
@@ -232,7 +240,7 @@ def add_rows(
 def run(session: Session, arguments: argparse.Namespace) -> None:
     """Measure and fill the table."""
     os.environ["PYTHONPATH"] = str(HERE.parent)  # for the module `limit`
-    is_varied = arguments.secured or arguments.java_clients
+    is_varied = _is_varied(arguments)
     names, peak_mb = arguments.shapes or list(IN_JAVA if is_varied else SHAPES), 0.0
     if arguments.secured:
         SecurityFiles(session.directory / "security").create()
@@ -264,12 +272,15 @@ def main(arguments_given: list[str] | None = None) -> int:
     variant = options.add_mutually_exclusive_group()
     variant.add_argument("--secured", action="store_true", help="use SASL_SSL and 1,000 ACLs")
     variant.add_argument("--java-clients", action="store_true", help="use Kafka's Java clients")
+    variant.add_argument(
+        "--equal-durability", action="store_true", help="let Kafka sync each write"
+    )
     variant.add_argument("--limit", action="store_true", help="add the share of the limit")
     other = options.add_mutually_exclusive_group()
     other.add_argument("--alone", action="store_true", help="measure only kbroker")
     other.add_argument("--checkout", metavar="DIR", help="compare with the kbroker in DIR/.venv")
     arguments = options.parse_args(arguments_given)
-    known = IN_JAVA if arguments.secured or arguments.java_clients else SHAPES
+    known = IN_JAVA if _is_varied(arguments) else SHAPES
     if unknown := set(arguments.shapes) - set(known):
         options.error(f"unknown shape {min(unknown)!r}; choose from {', '.join(known)}")
     return claim("Many partitions and many clients", arguments, ["kafka_libs"], run)

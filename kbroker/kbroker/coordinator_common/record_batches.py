@@ -21,6 +21,9 @@ MAX_START_BYTES: Final = 12
 
 _NO_ATTRIBUTES_OR_DELAY: Final = b"\0\0"
 _VARINTS: Final[list[bytes]] = [encode_varint(each) for each in range(256)]
+_MAX_STARTS: Final = 1024
+_record_starts: Final[dict[int, bytes]] = {}
+"""The bytes before each of `record_ends`, which repeat with each commit."""
 
 
 def _varint(number: int) -> bytes:
@@ -42,8 +45,14 @@ def record_ends(records: Iterable[tuple[bytes, bytes | None]]) -> list[bytes]:
 
 
 def _record_start(offset_delta: int, end_bytes: int) -> bytes:
-    fields = _NO_ATTRIBUTES_OR_DELAY + _varint(offset_delta)
-    return _varint(len(fields) + end_bytes) + fields
+    key = end_bytes << 32 | offset_delta
+    found = _record_starts.get(key)
+    if found is None:
+        if len(_record_starts) >= _MAX_STARTS:
+            _record_starts.clear()
+        fields = _NO_ATTRIBUTES_OR_DELAY + _varint(offset_delta)
+        found = _record_starts[key] = _varint(len(fields) + end_bytes) + fields
+    return found
 
 
 def encode_batch(ends: list[bytes], timestamp_ms: int, producer: tuple[int, int] | None) -> bytes:

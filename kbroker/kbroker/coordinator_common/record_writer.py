@@ -21,6 +21,7 @@ MAX_SHARED_BATCH_BYTES: Final = 64 * 1024
 """Maximum size of a batch with the records of several decisions. The log refuses a batch as a
 whole. This limit is far below `max.message.bytes`, so that a large commit does not make others
 fail."""
+_OK: Final = KafkaErrorCode.NONE
 
 R = TypeVar("R")
 """A decoded record of the topic."""
@@ -162,7 +163,7 @@ class RecordWriter(Generic[R]):
             first = appended.popleft()
             assert first.error_code is not None
             for decision in first.decisions:
-                if first.error_code is KafkaErrorCode.NONE:
+                if first.error_code is _OK:
                     for record in decision.records:
                         self._apply(record)
                 decision.on_written(first.error_code)

@@ -111,7 +111,7 @@ class Commit:
         time: bytes = _AFTER_POSITION.pack(_EMPTY_METADATA, self._now_ms)
         befores, afters = layout.befores, layout.afters
         return [
-            befores[at] + position + time + afters[at]
+            b"".join([befores[at], position, time, afters[at]])
             for at, position in enumerate(self._positions)
         ]
 

@@ -59,10 +59,10 @@ class CoordinatorTopic(Protocol):
 
     def append(
         self, partition: int, batch: bytes, on_acknowledged: Callable[[KafkaErrorCode], None]
-    ) -> None:
-        """Append a batch with acks=all.
+    ) -> KafkaErrorCode | None:
+        """Append a batch with acks=all, and return the result if it is known at once.
 
-        `on_acknowledged` is called exactly once and never within this call: with NONE, or with the
+        Otherwise `on_acknowledged` gets the result in a later turn of the event loop: NONE, or the
         error, which is REQUEST_TIMED_OUT after `offsets.commit.timeout.ms`.
         """
         ...
@@ -246,16 +246,21 @@ class CoordinatorHost(ABC, Generic[C]):
 
     def _append_soon(self, led: LedPartition[C]) -> None:
         """Append in the next turn of the event loop, together with later decisions of this turn."""
-        self._loop.call_soon(self._append, led)
+        self._loop.call_soon(self._append, led, True)
 
     def append_now(self, partition: int) -> None:
         """Append the decided records of a partition that this broker leads."""
-        self._append(self._led[partition])
+        self._append(self._led[partition], may_report=False)
 
-    def _append(self, led: LedPartition[C]) -> None:
+    def _append(self, led: LedPartition[C], may_report: bool) -> None:
+        """Without `may_report`, the caller is not ready for a change of the state."""
         writer = led.coordinator.writer
         while (batch := writer.take_batch(self._clock.wall_ms())) is not None:
-            self.topic.append(led.number, batch.encoded, partial(writer.on_appended, batch))
+            code = self.topic.append(led.number, batch.encoded, partial(writer.on_appended, batch))
+            if code is not None and may_report:
+                writer.on_appended(batch, code)
+            elif code is not None:
+                self._loop.call_soon(writer.on_appended, batch, code)
 
     # ---- time ----------------------------------------------------------------------------------
 

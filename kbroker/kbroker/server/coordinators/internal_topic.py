@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import CorruptRecordError
@@ -22,6 +23,9 @@ from ..control.every_broker.topic_creation import TopicCreation
 from ..control_plane import ControlPlane
 from ..replication.replica import ACKS_ALL, Appended, Origin
 from ..replication.replica_manager import ReplicaManager
+
+_OK: Final = KafkaErrorCode.NONE  # Python 3.11 looks up the members of an enum slowly
+_COORDINATOR: Final = Origin.COORDINATOR
 
 
 class InternalTopic:
@@ -67,15 +71,28 @@ class InternalTopic:
 
     def append(
         self, partition: int, batch: bytes, on_acknowledged: Callable[[KafkaErrorCode], None]
-    ) -> None:
+    ) -> KafkaErrorCode | None:
         """See `coordinator_host.CoordinatorTopic`."""
-        self.append_to((self.name, partition), batch, on_acknowledged)
+        key = self.name, partition
+        appended = self._replicas.append_to(key, batch, ACKS_ALL, _COORDINATOR)
+        if not appended.error_code and self._replicas.acknowledgement(key, appended) == 0:
+            return _OK
+        self._wait(key, appended, on_acknowledged)
+        return None
 
     def append_to(
         self, key: tuple[str, int], batch: bytes, on_acknowledged: Callable[[KafkaErrorCode], None]
     ) -> None:
-        """Append as `append` does, to a partition of any topic: for transaction markers."""
-        appended = self._replicas.append_to(key, batch, ACKS_ALL, Origin.COORDINATOR)
+        """Append a transaction marker to a partition of any topic. The result follows later."""
+        appended = self._replicas.append_to(key, batch, ACKS_ALL, _COORDINATOR)
+        self._wait(key, appended, on_acknowledged)
+
+    def _wait(
+        self,
+        key: tuple[str, int],
+        appended: Appended,
+        on_acknowledged: Callable[[KafkaErrorCode], None],
+    ) -> None:
         operation = _Append(self._replicas, key, appended, on_acknowledged, self._loop)
         if operation.try_complete():
             return

@@ -27,17 +27,17 @@ def fetch(body):
     ]
     limits = map(body.get, ("MaxWaitMs", "MinBytes", "MaxBytes", "IsolationLevel"))
     session = body["SessionId"], body["SessionEpoch"]
-    return kb.FetchRequest(body["ReplicaId"], -1, *limits, *session, body["RackId"], listed)
+    return kb.FetchRequest(body["ReplicaId"], -1, *limits, *session, body.get("RackId", ""), listed)
 
 
 def commit(body):
     names = ("PartitionIndex", "CommittedOffset", "CommittedLeaderEpoch", "CommittedMetadata")
     listed = [
-        groups.OffsetCommitPartition(topic["Name"], *map(each.get, names))
+        groups.OffsetCommitPartition(topic["Name"], *[each.get(x, -1) for x in names])
         for topic in body["Topics"]
         for each in topic["Partitions"]
     ]
-    member = body["GenerationIdOrMemberEpoch"], body["MemberId"], body["GroupInstanceId"]
+    member = body["GenerationIdOrMemberEpoch"], body["MemberId"], None
     return groups.OffsetCommitRequest(body["GroupId"], *member, -1, listed)
 
 
