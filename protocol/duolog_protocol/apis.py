@@ -49,7 +49,16 @@ MAX_MESSAGE_CHARS: Final = 500
 class Api(Generic[Q, R]):
     """One API: its key, its versions, and the schemas of its request and response."""
 
-    __slots__ = ("_prefixes", "key", "max_version", "min_version", "name", "request", "response")
+    __slots__ = (
+        "_prefixes",
+        "_response_prefixes",
+        "key",
+        "max_version",
+        "min_version",
+        "name",
+        "request",
+        "response",
+    )
 
     def __init__(
         self,
@@ -68,6 +77,7 @@ class Api(Generic[Q, R]):
         self.min_version = min_version
         self.max_version = max_version
         self._prefixes: dict[int, bytes] = {}
+        self._response_prefixes: dict[int, bytes] = {}
 
     def __repr__(self) -> str:
         return f"<Api {self.name} {self.key}>"
@@ -88,7 +98,10 @@ class Api(Generic[Q, R]):
         self, correlation_id: int, context: int, message: R, version: int
     ) -> list[Piece]:
         """Return the pieces of a response frame that reports success."""
-        before = array_header(3 + self.response.count(version))
+        before = self._response_prefixes.get(version)
+        if before is None:
+            before = array_header(3 + self.response.count(version))
+            self._response_prefixes[version] = before
         return encode_frame(before, correlation_id, [0, context], self.response, message, version)
 
     def decode_response(self, values: tuple[Any, ...], version: int, cursor: Cursor) -> R:

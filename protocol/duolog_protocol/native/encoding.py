@@ -13,7 +13,7 @@ import msgpack
 
 from ..errors import LocalProtocolError
 from ..stream_decoder import LENGTH_BYTES
-from .framing import MAX_HEADER_BYTES, PREFIX
+from .framing import MAX_HEADER_BYTES, PREFIX, PREFIX_BYTES
 
 _pack_prefix: Final[Callable[[int, int], bytes]] = PREFIX.pack
 _pack_correlation: Final[Callable[[int, int], bytes]] = Struct(">BI").pack
@@ -135,3 +135,10 @@ def assemble(
         total += len(each)
     found[0] = _pack_prefix(total, len(header)) + header
     return found
+
+
+def renumbered(response: bytes, correlation_id: int) -> bytes:
+    """Return the frame of a response with another correlation id."""
+    at = PREFIX_BYTES + (1 if response[PREFIX_BYTES] != _ARRAY16 else 3)
+    packed = _pack_correlation(_UINT32, correlation_id)
+    return response[:at] + packed + response[at + len(packed) :]

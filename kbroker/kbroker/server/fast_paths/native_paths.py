@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from duolog_protocol.broker.broker_messages import FETCH, PRODUCE, FetchRequest, FetchResponse
 from duolog_protocol.broker.group_messages import OffsetCommitRequest
+from duolog_protocol.native.encoding import renumbered
 
 from ...groups.commits import POSITION
 from ..network.client_codecs import NativeCall, NativeCodec
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 
 _PRODUCE: Final[int] = PRODUCE.key
 _FETCH: Final[int] = FETCH.key
+_pack_position: Final = POSITION.pack
 _FETCH_HEAD_COUNT: Final[int] = FetchRequest._fields.index("partitions")
 _COMMIT_HEAD_COUNT: Final[int] = OffsetCommitRequest._fields.index("partitions")
 
@@ -71,6 +73,7 @@ class NativePaths(FastPaths):
         self._parts = parts
         self._known_image = parts.control.image
         self._paths: dict[int, _NativePath] = {}
+        self._commit_encoder = _RepeatedResponse(codec)
 
     def learn(self, frame: Any, call: NativeCall) -> bool:
         """See `FastPaths`."""
@@ -147,7 +150,7 @@ class NativePaths(FastPaths):
             key.append(each.topic)
             key.append(each.partition)
             try:
-                positions.append(POSITION.pack(each.offset, each.leader_epoch))
+                positions.append(_pack_position(each.offset, each.leader_epoch))
             except StructError:
                 raise FallBack from None
         known = sets.known.get(tuple(key))
@@ -155,7 +158,28 @@ class NativePaths(FastPaths):
             names = [(path.permitted(each.topic), each.partition) for each in partitions]
             known = sets.add(tuple(key), names)
         call.message = known.with_positions(positions)
-        requests.run(self._codec, call)
+        requests.run(self._commit_encoder, call)
+
+
+class _RepeatedResponse:
+    """Encodes a response only once, while the handler answers with the same immutable object."""
+
+    def __init__(self, codec: NativeCodec) -> None:
+        self._codec = codec
+        self._message: object = None
+        self._version = 0
+        self._frame = b""
+
+    def response(self, call: NativeCall, message: Any) -> list[Piece]:
+        """See `client_codecs.Encoder`."""
+        if message is not self._message or call.version != self._version:
+            self._frame = b"".join(self._codec.response(call, message))
+            self._message, self._version = message, call.version
+        return [renumbered(self._frame, call.correlation_id)]
+
+    def error(self, call: NativeCall, code: int, text: str) -> list[Piece]:
+        """See `client_codecs.Encoder`."""
+        return self._codec.error(call, code, text)
 
 
 class _NativeFetch(FetchForm):
