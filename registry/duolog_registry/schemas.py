@@ -1,4 +1,4 @@
-"""A schema with the schemas that it refers to, and the limits that apply before parsing."""
+"""A schema together with the schemas that it refers to, and the limits of their size."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Converts between JSON and Confluent's wire format.
 
-A key or value begins with a zero byte and the schema's id. Instead, a header can contain that
-prefix, or the byte 1 and the schema's guid. Protobuf's message indexes follow the id or guid.
+A key or value begins with a zero byte and the schema's id. Alternatively, a record header has that
+prefix, or the byte 1 followed by the schema's guid. Protobuf's message indexes follow the id or
+guid.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Metrics in Prometheus' text format, and the routes that serve them.
 
-A daemon counts in plain ints and passes a function that returns the rows on request. The text comes
-in pieces, so that a broker with tens of thousands of numbers can serve clients between them.
+A daemon counts in plain ints and passes a function that returns the current values at each scrape.
+The text is generated in pieces, so that a broker with tens of thousands of numbers can serve
+clients between them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Run zkserver and kbroker as child processes on this machine.
 
-This module owns the lifetime of the processes: start, the machine-readable first line, stop, and
-kill. Its context managers leave no process behind. `duolog up`, the demo and tests use it.
+This module owns the lifetime of the processes: it starts them, reads their addresses from the first
+line of their output, and stops or kills them. Its context managers leave no process behind. `duolog
+up`, the demo and tests use it.
 """
 
 from __future__ import annotations

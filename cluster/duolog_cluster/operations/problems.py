@@ -1,4 +1,7 @@
-"""Names the problems of a cluster from its state. Sends no request."""
+"""Finds the problems that `duolog cluster health` reports, in a state that was already read.
+
+It sends no request itself.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Back-pressure: stops reading from connections while too many requests are outstanding.
+"""Back-pressure: stops reading from client connections while too many requests are unanswered.
 
 There are limits per connection and for all connections together. Reading continues once the load is
 below half of each limit, so that connections are not paused and resumed all the time. Source:

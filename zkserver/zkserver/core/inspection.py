@@ -1,4 +1,4 @@
-"""Read-only access to sessions, ephemerals and watches, for administration commands.
+"""Read-only access to sessions, ephemerals and watches, for four-letter words and HTTP commands.
 
 Every list has a limit, and iteration stops when it is reached. Unlimited lists made ZooKeeper
 servers unavailable (CVE-2017-5637).

@@ -1,8 +1,8 @@
-"""Processes the requests that learners forward to the leader.
+"""Processes the requests that learners (followers and observers) forward to the leader.
 
 The leader validates each request with the identities of its client, logs it, and answers with its
-zxid before it proposes the Txn. It also remembers which learner each session is connected to, so
-that requests from a connection that the client has left are refused.
+zxid before it proposes the transaction. It also remembers which learner each session is connected
+to, so that requests from a connection that the client has left are refused.
 
 Source: ZooKeeper `LearnerHandler` (REQUEST, PING, REVALIDATE), `setOwner` and
 `SessionMovedException`.

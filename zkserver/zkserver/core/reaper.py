@@ -2,8 +2,8 @@
 
 A container expires when its last child is deleted, or after some minutes if it never had a child. A
 TTL node expires when it has no children and was not changed for its time to live. The deletion is
-an ordinary Txn. The age of a node is the difference between two wall clock times of leaders:
-`mtime` and the current time. Source: ZooKeeper `ContainerManager`.
+an ordinary transaction. The age of a node is the leader's wall clock time minus the node's `mtime`,
+which an earlier leader's clock may have set. Source: ZooKeeper `ContainerManager`.
 """
 
 from __future__ import annotations

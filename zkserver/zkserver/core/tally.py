@@ -1,4 +1,4 @@
-"""Count, sum, minimum and maximum of integers, like ZooKeeper's `AvgMinMaxCounter`."""
+"""Keeps count, sum, minimum and maximum of a metric, like ZooKeeper's `AvgMinMaxCounter`."""
 
 from __future__ import annotations
 

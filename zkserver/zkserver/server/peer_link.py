@@ -1,4 +1,4 @@
-"""One connection to another server, for the side that opens it and the side that accepts it.
+"""One connection to another server of the ensemble, on the side that opens or accepts it.
 
     outgoing    CONNECTING ─► (TLS handshake ─►) HELLO ─► OPEN ─► closed
                     └───────────────┴──────────────┴─► failed: unreachable, refused or timeout

@@ -1,7 +1,7 @@
 """Identity of a data directory (its ensemble and server id), and the epochs of its server.
 
 This module owns the files `identity`, `accepted_epoch` and `current_epoch`. An epoch changes first
-in its file, then in memory, and only then in messages to other servers (ZOOKEEPER-2307).
+in its file, then in memory, and only then do messages to other servers report it (ZOOKEEPER-2307).
 
 Invariant: current_epoch <= accepted_epoch, and the epoch of the last logged zxid is at most
 current_epoch. There is one exception: a learner that lost its leader before it had received the

@@ -2,7 +2,7 @@
 
 This module owns the read-only file interface and the check whether a server uses the directory. A
 tool takes a shared lock on the file for which a server takes an exclusive one. So the tool fails
-while a server runs, and no server can start while the tool reads. With `live` the tool takes no
+while a server runs, and no server can start while the tool reads. With `--live`, the tool takes no
 lock.
 """
 

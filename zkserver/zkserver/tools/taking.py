@@ -1,8 +1,8 @@
 """`zkserver snapshot take DIR`: writes a snapshot for a server that is stopped.
 
-Recovers the state as a start does, including the removal of a torn tail. Then it writes the
-snapshot, verifies it and purges old files. Use it for a faster next start, or to make the directory
-smaller before copying it.
+Recovers the state as a start does, which also removes an interrupted last write from the log. Then
+it writes the snapshot, verifies it and purges old files. Use it for a faster next start, or to make
+the directory smaller before copying it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The zxids in a log, stored as the last zxid of each epoch.
+"""Describes which zxids a log contains, by keeping only the last zxid of each epoch.
 
 Within an epoch, the zxids in a log are contiguous and begin at counter 0. So the last zxid of each
 epoch is enough to know whether a log contains a zxid. A leader uses this to find the point up to

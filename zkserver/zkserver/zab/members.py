@@ -1,4 +1,4 @@
-"""The members of an ensemble, as in the settings and in `/zookeeper/config`.
+"""Parses and formats the members of an ensemble, for the settings and `/zookeeper/config`.
 
     ID=HOST:PEER_PORT[:ELECTION_PORT][:participant|:observer][;[CLIENT_HOST:]CLIENT_PORT]
 

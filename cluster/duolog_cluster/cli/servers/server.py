@@ -1,4 +1,7 @@
-"""`duolog server`: a broker and its zkserver in one process. The image starts this command."""
+"""`duolog server`: run a broker and its zkserver in one process.
+
+This is the default command of duolog's container image.
+"""
 
 from __future__ import annotations
 
