@@ -28,7 +28,7 @@ class Features(NamedTuple):
     share_version: int = 0
     """1: share groups (KIP-932)."""
     deletion_version: int = 0
-    """1: each controller records an order for each log that it lets a broker delete (`orders`)."""
+    """1: each controller writes a deletion order for each log that it lets a broker delete."""
 
     @classmethod
     def of(cls, levels: Mapping[str, int]) -> Features:

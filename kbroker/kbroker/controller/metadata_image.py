@@ -213,7 +213,7 @@ class TopicImage(NamedTuple):
 
 
 class DeletionOrder(NamedTuple):
-    """The controller's permission for one broker to delete logs; `orders` has the rules."""
+    """The controller's permission for one broker to delete logs; see `deletion_orders`."""
 
     topic_id: str
     partition: int = -1
