@@ -7,7 +7,7 @@ import pytest
 
 from duolog import Error, TopicPartition
 from duolog_cluster.operations.restore import Restore
-from duolog_cluster.operations.restore_plan import Verdict
+from duolog_cluster.operations.restore_plan import RecordStatus
 from duolog_cluster.operations.set_aside import list_copies
 
 from .clients import CONNECTION
@@ -84,7 +84,10 @@ def test_only_committed_records_return_and_only_once():
                     await getattr(producer, f"{end}_transaction")()
         await story.send(b="6")
         first, second = await story.restore(), await story.restore()
-        assert (first.counts, second.counts) == ({Verdict.MISSING: 2}, {Verdict.PRESENT: 2})
+        assert (first.counts, second.counts) == (
+            {RecordStatus.MISSING: 2},
+            {RecordStatus.PRESENT: 2},
+        )
         assert (await story.records(), first.uncommitted_count) == ("a=1 b=6 a=2 t=4", 2)
 
     story.tell(history)
@@ -108,7 +111,7 @@ def test_no_newer_value_is_undone_also_if_it_arrives_during_the_restore():
             await story.send(carl="2")
         await story.send(anna="new", bob=None)
         done = await story.restore(new_producer=overtaken_producer)
-        assert done.counts == {Verdict.MISSING: 2, Verdict.REPLACED: 3}
+        assert done.counts == {RecordStatus.MISSING: 2, RecordStatus.REPLACED: 3}
         assert await story.records() == "carl=0 anna=new bob= dora=late dora=old carl=2 dora=late"
 
     story.tell(history)
@@ -131,7 +134,7 @@ def test_the_offsets_of_groups_only_move_forward():
             await commit(lost=5, reset=5, ahead=5)
         await commit(reset=0)
         done = await story.restore("__consumer_offsets")
-        assert done.counts == {Verdict.MISSING: 1, Verdict.REPLACED: 2}
+        assert done.counts == {RecordStatus.MISSING: 1, RecordStatus.REPLACED: 2}
         async with story.cluster.admin(**CONNECTION) as admin:
             for group_id, offset in {"lost": 5, "reset": 0, "ahead": 9}.items():
                 assert (await admin.list_consumer_group_offsets(group_id))[KEY].offset == offset
