@@ -7,12 +7,9 @@ checks a call with a single name would act on other names.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, TypeGuard, TypeVar
+from typing import Any, TypeGuard, TypeVar
 
 from duolog_protocol.types import Acl, TopicPartition
-
-if TYPE_CHECKING:
-    from .values import OffsetAndMetadata
 
 T = TypeVar("T")
 K = TypeVar("K")
@@ -93,24 +90,6 @@ def partitions(given: Partitions) -> tuple[TopicPartition, ...]:
 def each_partition(given: tuple[Partitions, ...]) -> tuple[TopicPartition, ...]:
     """Return the partitions of a call that takes them as arguments or as one list."""
     return partitions(given[0] if len(given) == 1 else given)  # type: ignore[arg-type]
-
-
-def committed_offsets(
-    given: Mapping[TopicPartition, int | tuple[int, str] | OffsetAndMetadata],
-) -> dict[TopicPartition, OffsetAndMetadata]:
-    """Return the offsets to commit in one form. Raises TypeError, ValueError."""
-    from .values import OffsetAndMetadata  # not needed by programs that use only `ZkClient`
-
-    found = {
-        TopicPartition(*tp): OffsetAndMetadata(*each)
-        if isinstance(each, tuple)
-        else OffsetAndMetadata(each)
-        for tp, each in entries("offsets", given)
-    }
-    for offset, *_ in found.values():
-        if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:
-            raise ValueError(f"offset must be an integer of at least 0, got {offset!r}")
-    return found
 
 
 def acl_entries(given: Acls) -> tuple[Acl, ...]:

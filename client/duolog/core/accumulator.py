@@ -10,7 +10,7 @@ from __future__ import annotations
 import random
 from collections import deque
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from duolog_protocol.broker.broker_messages import MAX_PARTITIONS_PER_REQUEST
 from duolog_protocol.errors import Error, UnknownTopicOrPartitionError
@@ -50,12 +50,16 @@ class TopicQueues:
         """Number of bytes until another partition becomes sticky; whole batches are subtracted."""
 
 
-class NodeRequest(NamedTuple):
+class NodeRequest:
     """Batches for one broker, at most one per partition."""
 
-    node_id: int
-    link: Any
-    batches: list[ProducerBatch]
+    __slots__ = ("batches", "link", "node_id", "size_bytes")
+
+    def __init__(self, node_id: int, link: object) -> None:
+        self.node_id = node_id
+        self.link = link
+        self.batches: list[ProducerBatch] = []
+        self.size_bytes = 0
 
 
 class Accumulator:
@@ -70,10 +74,10 @@ class Accumulator:
         "_ready",
         "_removed",
         "_rng",
-        "_settings",
         "leaders_missing",
         "producer_id",
         "producer_id_missing",
+        "settings",
         "topics",
         "used_bytes",
     )
@@ -84,7 +88,7 @@ class Accumulator:
         rng: random.Random,
         delay_ms: Callable[[int], int],
     ) -> None:
-        self._settings = settings
+        self.settings = settings
         self._rng = rng
         self._delay_ms = delay_ms
         self.topics: dict[str, TopicQueues] = {}
@@ -119,7 +123,7 @@ class Accumulator:
             self._removed += found.queues[count:]
             del found.queues[count:]
             for partition in range(len(found.queues), count):
-                queue = PartitionQueue(topic, partition, idempotent=self._settings.idempotent)
+                queue = PartitionQueue(topic, partition, idempotent=self.settings.idempotent)
                 found.queues.append(self._queues.setdefault((topic, partition), queue))
             found.topic_id = topic_id
         found.choices = [found.queues[each] for each in with_leader] or found.queues
@@ -149,7 +153,7 @@ class Accumulator:
             topic.sticky = choices[
                 choose_sticky([each.pending_count for each in choices], self._rng)
             ]
-            topic.sticky_left_bytes = self._settings.batch_size
+            topic.sticky_left_bytes = self.settings.batch_size
         return topic.sticky
 
     def close_full(self, queue: PartitionQueue) -> None:
@@ -168,20 +172,26 @@ class Accumulator:
 
     def has_room(self, record_bytes: int) -> bool:
         """Return whether there is memory for a batch with a record of at most this size."""
-        size = max(record_bytes, self._settings.batch_size)
-        return self.used_bytes == 0 or self.used_bytes + size <= self._settings.buffer_memory
+        size = max(record_bytes, self.settings.batch_size)
+        return self.used_bytes == 0 or self.used_bytes + size <= self.settings.buffer_memory
 
     def open_batch(
-        self, queue: PartitionQueue, record_bytes: int, now_ms: int, *, behind_full: bool = False
+        self,
+        queue: PartitionQueue,
+        record_bytes: int,
+        now_ms: int,
+        *,
+        behind_full: bool = False,
+        is_due: bool = False,
     ) -> ProducerBatch:
         """Open a batch and reserve memory for it until it has a result.
 
         With `behind_full` (a full batch was just closed) it waits for more records for at least
         STREAM_LINGER_MS, even without linger: more records are likely to follow, and every second
-        batch would otherwise hold only one.
+        batch would otherwise hold only one. With `is_due` it does not wait at all.
         """
         assert queue.open is None, (queue.topic, queue.partition)
-        settings = self._settings
+        settings = self.settings
         reserved = max(record_bytes, settings.batch_size)
         deadline_ms = now_ms + settings.delivery_timeout_ms
         batch = ProducerBatch(queue.topic, queue.partition, deadline_ms, reserved)
@@ -190,7 +200,7 @@ class Accumulator:
         self._active[queue] = None
         self._expiry_check_ms = min(self._expiry_check_ms, deadline_ms)
         linger_ms = settings.linger_ms or (STREAM_LINGER_MS if behind_full else 0)
-        if linger_ms == 0:
+        if linger_ms == 0 or is_due:
             self.make_due(queue)
         else:
             self._linger.append((now_ms + linger_ms, batch, queue))
@@ -240,8 +250,7 @@ class Accumulator:
         self.leaders_missing.clear()
         if not self._ready:
             return []
-        nodes: dict[int, tuple[object | None, list[ProducerBatch]]] = {}
-        sizes: dict[int, int] = {}
+        requests: dict[int, NodeRequest] = {}
         for queue in list(self._ready):
             if not queue.has_work:
                 del self._ready[queue]
@@ -250,17 +259,17 @@ class Accumulator:
             if node_id < 0:
                 self.leaders_missing.add(queue.topic)
                 continue
-            found = nodes.get(node_id)
-            if found is None:
-                found = nodes[node_id] = (link_of(node_id), [])
-            link, batches = found
+            request = requests.get(node_id)
+            if request is None:
+                request = requests[node_id] = NodeRequest(node_id, link_of(node_id))
+            link, batches = request.link, request.batches
             if link is None or queue.is_held or len(batches) >= MAX_PARTITIONS_PER_REQUEST:
                 continue
             if queue.needs_producer_id(self.producer_id):
                 self.producer_id_missing = True
                 continue
-            size = sizes.get(node_id, 0)
-            if batches and size + queue.next_size_bytes > self._settings.max_request_size:
+            size = request.size_bytes
+            if batches and size + queue.next_size_bytes > self.settings.max_request_size:
                 continue
             was_open = queue.open
             batch = queue.next_batch(now_ms, link, self.producer_id)
@@ -269,16 +278,12 @@ class Accumulator:
             if batch is was_open:
                 self._count_sticky(queue, batch)
             batches.append(batch)
-            sizes[node_id] = size + batch.size_bytes
+            request.size_bytes += batch.size_bytes
             # moved to the end, so that the other queues are served first next time
             del self._ready[queue]
             if queue.has_work:
                 self._ready[queue] = None
-        return [
-            NodeRequest(node_id, link, batches)
-            for node_id, (link, batches) in nodes.items()
-            if batches
-        ]
+        return [each for each in requests.values() if each.batches]
 
     @property
     def may_have_work(self) -> bool:
@@ -355,7 +360,8 @@ class Accumulator:
     def _after(self, queue: PartitionQueue, failed: Failed) -> Failed:
         for batch, _ in failed:
             self._release(batch)
-        self._ready[queue] = None
+        if queue.has_work:
+            self._ready[queue] = None
         return failed
 
     def _release(self, batch: ProducerBatch) -> None:

@@ -1,0 +1,169 @@
+"""Checks a record, chooses its partition and finds room for it in a batch, without waiting.
+
+`Producer.send` needs these steps whenever `Appender.try_append` declines a record, for example for
+the first record of each batch. The build compiles this module.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from duolog_protocol.broker.partitioning import partition_for_key
+from duolog_protocol.errors import MessageTooLargeError
+
+from ..arguments import whole_number
+from ..core.accumulator import Accumulator, TopicQueues
+from ..core.partition_queue import PartitionQueue
+from ..core.producer_batch import (
+    BATCH_HEADER_BYTES,
+    ESTIMATED_RECORD_OVERHEAD_BYTES,
+    MAX_RECORD_OVERHEAD_BYTES,
+    headers_size,
+)
+from .appender import TIMESTAMP_END, Appender
+from .buffer_waiters import BufferWaiters
+from .sender import Sender
+
+MAX_OPENED_UNSENT = 16
+"""Number of batches that consecutive `send` calls may open before the event loop runs once."""
+
+
+class NewRecord:
+    """A checked record that is not in a batch yet."""
+
+    def __init__(
+        self, value: Any, key: Any, partition: Any, timestamp_ms: Any, headers: Any, is_urgent: bool
+    ) -> None:
+        """Check the arguments of `send`. Raises TypeError and ValueError."""
+        self.value = _as_bytes("value", value)
+        self.key = _as_bytes("key", key)
+        if timestamp_ms is not None:
+            timestamp_ms = whole_number("timestamp_ms", timestamp_ms)
+            if abs(timestamp_ms) >= TIMESTAMP_END:
+                raise ValueError(f"timestamp_ms {timestamp_ms} is too large: give ms since 1970")
+        if partition is not None and not isinstance(partition, int):
+            raise TypeError(
+                f"partition must be int or None, got {type(partition).__name__} {partition!r}"
+            )
+        self.partition: Any = partition
+        self.timestamp_ms: Any = timestamp_ms
+        self.headers = headers
+        data_bytes = len(self.value or b"") + len(self.key or b"")
+        data_bytes += headers_size(headers) if headers else 0
+        self.size_bytes = ESTIMATED_RECORD_OVERHEAD_BYTES + data_bytes
+        self.bound_bytes = BATCH_HEADER_BYTES + MAX_RECORD_OVERHEAD_BYTES + data_bytes
+        """Maximum size of a batch that has only this record."""
+        self.is_urgent = is_urgent
+        """The caller waits for the result, so the batch is sent without linger."""
+        self.has_waited = False
+        """The record has waited for buffer memory, and is now first in line."""
+        self.follows_full_batch = False
+        self.needs_yield = False
+        """The caller must let the sender run, even if `send` never has to wait otherwise."""
+
+
+class Batcher:
+    """Puts checked records into batches."""
+
+    def __init__(
+        self,
+        accumulator: Accumulator,
+        appender: Appender,
+        sender: Sender,
+        waiters: BufferWaiters,
+        partitioner: Any,
+    ) -> None:
+        self._accumulator = accumulator
+        self._appender = appender
+        self._sender = sender
+        self._waiters = waiters
+        self._partitioner = partitioner
+        settings = accumulator.settings
+        self._batch_size = settings.batch_size
+        self._limit_bytes = min(settings.max_request_size, settings.buffer_memory)
+        self._opened_count = 0
+        """Number of batches opened since `send` last let the event loop run."""
+
+    def check_size(self, record: NewRecord) -> None:
+        """Raise MessageTooLargeError for a record that can never be sent."""
+        if record.bound_bytes > self._limit_bytes:
+            raise MessageTooLargeError(
+                f"a record of {record.bound_bytes} bytes is over the limit of {self._limit_bytes} "
+                "bytes (the smaller of max_request_size and buffer_memory)"
+            )
+
+    def queue_with_room(
+        self, queues: TopicQueues, record: NewRecord, now_ms: int
+    ) -> PartitionQueue | None:
+        """Return a queue whose open batch has room for a record; None if the buffer is full."""
+        accumulator = self._accumulator
+        queue = self._choose_queue(queues, record)
+        while (batch := queue.open) is not None:
+            if batch.size_bytes + record.size_bytes <= self._batch_size or not batch.records:
+                return queue
+            accumulator.close_full(queue)
+            self._sender.wake()
+            record.follows_full_batch = True
+            queue = self._choose_queue(queues, record)  # the sticky partition may have changed
+        if not self._waiters.admits(record.bound_bytes, is_retry=record.has_waited):
+            accumulator.make_all_due()
+            self._sender.wake()
+            return None
+        accumulator.open_batch(
+            queue,
+            record.bound_bytes,
+            now_ms,
+            behind_full=record.follows_full_batch,
+            is_due=record.is_urgent,
+        )
+        self._opened_count += 1
+        if not record.is_urgent:
+            self._sender.wake()
+        if record.has_waited:
+            self._waiters.wake()
+        return queue
+
+    def add(self, queue: PartitionQueue, record: NewRecord) -> Any:
+        """Add a record to the queue that `queue_with_room` has returned. Returns its future."""
+        batch = queue.open
+        assert batch is not None, (queue.topic, queue.partition)
+        future = self._appender.append(
+            batch, record.size_bytes, record.timestamp_ms, record.key, record.value, record.headers
+        )
+        has_backlog = record.follows_full_batch and len(queue.waiting) > 1
+        if record.is_urgent:
+            self._accumulator.make_due(queue)
+            self._sender.send_now()
+        elif has_backlog or self._opened_count >= MAX_OPENED_UNSENT:
+            self._opened_count, record.needs_yield = 0, True
+        return future
+
+    def _choose_queue(self, queues: TopicQueues, record: NewRecord) -> PartitionQueue:
+        key, partition = record.key, record.partition
+        if partition is None:
+            if self._partitioner is not None:
+                everything = list(range(len(queues.queues)))
+                with_leader = [each.partition for each in queues.choices]
+                partition = self._partitioner(key, everything, with_leader)
+            elif key is None:
+                return self._accumulator.sticky_queue(queues)
+            else:
+                partition = partition_for_key(key, len(queues.queues))
+        if not 0 <= partition < len(queues.queues):
+            raise ValueError(
+                f"topic {queues.name!r} has partitions 0 to {len(queues.queues) - 1}, "
+                f"not {partition}"
+            )
+        queue: PartitionQueue = queues.queues[partition]
+        return queue
+
+
+def _as_bytes(what: str, value: Any) -> bytes | None:
+    if value is None or type(value) is bytes:
+        return value
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        # copied, because the caller may change the buffer before the batch is encoded
+        return bytes(value)
+    raise TypeError(
+        f"{what} must be bytes or None, got {type(value).__name__}; set {what}_serializer"
+    )
