@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable
-from functools import partial
 from itertools import repeat
 from typing import Any, Final, TypeVar
 
@@ -109,7 +108,8 @@ def tuples_of(cls: type[T], *columns: Iterable[object]) -> list[T]:
 
     Unlike a call of `cls` for each row, this runs entirely in C.
     """
-    return list(map(partial(tuple.__new__, cls), zip(*columns)))  # noqa: B905 some are infinite
+    rows = zip(*columns)  # noqa: B905 some are infinite
+    return list(map(tuple.__new__, repeat(cls), rows))
 
 
 def decode_columns(
