@@ -104,7 +104,6 @@ MAX_LINES = 700
 CODECS = ("protocol/duolog_protocol/*", "kbroker/kbroker/server/fast_paths/kafka_*")
 """Patterns of the files that build messages from bytes, field by field."""
 RELEASED_TWICE = {
-    "duolog": {"GroupMember"},
     "duolog_protocol": {"DescribedAssignment", "DescribedTopic", "NamedPartitions"},
 }
 """Names of two classes in one package that must stay, because their modules are public."""

@@ -434,11 +434,12 @@ class ClientLink(Link):
         if self.closed:
             raise ConnectionLostError(f"the connection to {self.peer} is closed")
         pieces = self.endpoint.request(api, message, on_response, version)
-        if at_once and not self._flush_scheduled:
-            self._out += pieces
-            self.flush()
-        else:
+        if not at_once or not pieces:
             self.write(pieces)
+        elif len(pieces) <= 2 and len(pieces[-1]) < _JOIN_BYTES:
+            self.send_now(b"".join(pieces))
+        else:
+            self.write_now(pieces)
 
     async def call(
         self,

@@ -180,7 +180,7 @@ class Connections:
 
         Without one, starts an attempt to connect, unless the backoff forbids it.
         """
-        endpoint = self._endpoint(address, purpose)
+        endpoint = self._endpoints.get((address, purpose)) or self._endpoint(address, purpose)
         endpoint.is_used = True
         if endpoint.link is not None:
             is_throttled = endpoint.throttled_until_ms and self._throttle_ms(endpoint)
@@ -252,7 +252,7 @@ class Connections:
         link: ClientLink | None = None
         try:
             with self._timers.limit(timeout_ms):
-                link = await self.get(address, purpose)
+                link = self.ready(address, purpose) or await self.get(address, purpose)
                 return (await link.call(api, message, broker_error)).message
         except TimeoutError as cause:
             error = RequestTimeoutError(

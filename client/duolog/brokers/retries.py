@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from itertools import count
 from typing import Final, Protocol, TypeVar
 
 from duolog_protocol.apis import AnyApi
@@ -75,10 +74,10 @@ async def retry(
     clock, request_ms = cluster.clock, cluster.settings.request_timeout_ms
     deadline_ms = clock.now_ms() + (timeout_ms or 0)
     last: Error | None = None
+    failures, limit_ms = 0, request_ms if timeout_ms is None else timeout_ms
     try:
         with cluster.timers.limit(None if timeout_ms is None else timeout_ms + GRACE_MS):
-            for failures in count(1):
-                limit_ms = request_ms if timeout_ms is None else deadline_ms - clock.now_ms()
+            while True:
                 if cluster.failure is not None:
                     raise cluster.failure
                 if last is not None and limit_ms <= 0:
@@ -86,6 +85,7 @@ async def retry(
                 try:
                     return await attempt(max(limit_ms, 1))
                 except Error as error:
+                    failures += 1
                     is_safe = is_repeatable or error.definite
                     if not (error.retriable and is_safe) or is_final(error):
                         raise
@@ -101,6 +101,8 @@ async def retry(
                 await asyncio.sleep(delay_ms / 1000)
                 if needs_refresh:
                     await cluster.refreshed()
+                if timeout_ms is not None:
+                    limit_ms = deadline_ms - clock.now_ms()
     except TimeoutError:
         if timeout_ms is None:
             raise

@@ -10,11 +10,13 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from duolog_protocol.compiled import caused
 
 from ..clock import Clock
+
+_current_task: Final = asyncio.current_task
 
 
 class Timers:
@@ -81,7 +83,7 @@ class TimeLimit:
 
     def __enter__(self) -> None:
         if self._limit_ms is not None:
-            self._task = asyncio.current_task()
+            self._task = _current_task()
             self._cancel_count = self._task.cancelling()
             self._timers.start(self._task.get_loop(), self._limit_ms, self)
 

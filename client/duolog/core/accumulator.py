@@ -290,13 +290,17 @@ class Accumulator:
         """Return whether `drain` may find a batch to send."""
         return any(queue.has_work for queue in self._ready)
 
+    def queue_of(self, batch: ProducerBatch) -> PartitionQueue:
+        """Return the queue of a batch's partition."""
+        return self._queues[batch.topic, batch.partition]
+
     def on_success(self, batch: ProducerBatch) -> tuple[bool, Failed]:
         """Record that a batch was stored.
 
         Returns whether its result was still open, and failed batches.
         """
         waited = not batch.done
-        queue = self._queues[batch.topic, batch.partition]
+        queue = self.queue_of(batch)
         failed = queue.on_success(batch)
         if waited:
             self._release(batch)
@@ -307,7 +311,7 @@ class Accumulator:
 
         Returns the batches that failed finally.
         """
-        queue = self._queues[batch.topic, batch.partition]
+        queue = self.queue_of(batch)
         return self._after(queue, queue.on_failure(batch, error, now_ms, self._delay_ms))
 
     def expire(

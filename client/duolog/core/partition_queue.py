@@ -34,6 +34,7 @@ from typing import Final
 
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, Error, RequestTimeoutError
+from duolog_protocol.types import TopicPartition
 
 from .delivery_errors import DeliveryUnknownError, RecordExpiredError, is_definite
 from .producer_batch import NO_SEQUENCE, ProducerBatch
@@ -74,12 +75,14 @@ class PartitionQueue:
         "producer_epoch",
         "producer_id",
         "topic",
+        "topic_partition",
         "waiting",
     )
 
     def __init__(self, topic: str, partition: int, *, idempotent: bool) -> None:
         self.topic = topic
         self.partition = partition
+        self.topic_partition = TopicPartition(topic, partition)
         self._idempotent = idempotent
         self._is_transactional = False
         self.is_held = False
@@ -87,7 +90,7 @@ class PartitionQueue:
         self.open: ProducerBatch | None = None
         self.waiting: deque[ProducerBatch] = deque()
         """Closed batches without a sequence number, in order."""
-        self.numbered: deque[ProducerBatch] = deque()
+        self.numbered: list[ProducerBatch] = []
         """Batches that were sent at least once and have no result, in the order of their numbers.
         """
         self.in_flight_count = 0
@@ -293,7 +296,7 @@ class PartitionQueue:
         if batch.base_sequence != NO_SEQUENCE:
             self._needs_bump = True
             if clean:
-                for after in list(self.numbered)[self.numbered.index(batch) + 1 :]:
+                for after in self.numbered[self.numbered.index(batch) + 1 :]:
                     after.after_clean_hole = True
         self.numbered.remove(batch)
         if clean or not error.definite:

@@ -33,7 +33,9 @@ def read_columns(data: bytes, position: int, size: int, header: Any, read_run: A
     base_timestamp: int = header.base_timestamp
     if not 0 <= count <= (size - position) // MIN_RECORD_BYTES:
         raise ValueError(f"{count} records in {size - position} bytes")
-    timestamps: list[int] = []
+    timestamps: list[Any] = []
+    timestamp: object = base_timestamp
+    last_delta = 0
     keys: list[bytes | None] = []
     values: list[bytes | None] = []
     headers_at: dict[int, Headers] = {}
@@ -68,7 +70,9 @@ def read_columns(data: bytes, position: int, size: int, header: Any, read_run: A
             position += 3
         else:
             byte, position = _zigzag(data, position + 1, 64)
-        timestamps.append(base_timestamp + (byte >> 1 ^ -(byte & 1)))
+        if byte != last_delta:  # neighbours usually share one object
+            last_delta, timestamp = byte, base_timestamp + (byte >> 1 ^ -(byte & 1))
+        timestamps.append(timestamp)
 
         byte = data[position]
         if byte < 0x80:

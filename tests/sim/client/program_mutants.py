@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from duolog.consumer import group_member
-from duolog.consumer.group_member import GroupMember
+from duolog.consumer.group_member import LocalMember
 from duolog.consumer.hand_over import HandOver
 from tests.sim.planted import Edit, by_name, mutant
 
@@ -28,7 +28,7 @@ _ALL: Final = (
     mutant(
         "start_is_not_committed",
         "A partition without a committed offset moves, and its next owner starts at the end.",
-        Edit(GroupMember, "_commit_starts", "if starts:", "if False:"),
+        Edit(LocalMember, "_commit_starts", "if starts:", "if False:"),
     ),
 )
 MUTANTS: Final = by_name(_ALL, range(200))

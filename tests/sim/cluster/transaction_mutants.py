@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from duolog.consumer.group_member import GroupMember
+from duolog.consumer.group_member import LocalMember
 from duolog.core.partition_queue import PartitionQueue
 from duolog.producer.transactions import Transactions
 from kbroker.groups.committed_offsets import CommittedOffsets
@@ -219,12 +219,12 @@ _ALL: Final = (
     mutant(
         "consumer_not_rewound",
         "A consumer continues after the records of an aborted transaction.",
-        Edit(GroupMember, "rewind", "if start is not None and", "if False and"),
+        Edit(LocalMember, "rewind", "if start is not None and", "if False and"),
     ),
     mutant(
         "rebalance_unnoticed",
         "Records from before a rebalance are committed in the next generation.",
-        Edit(GroupMember, "transaction_offsets", "if gone:", "if False:"),
+        Edit(LocalMember, "transaction_offsets", "if gone:", "if False:"),
     ),
     GROUP_MUTANTS["ended_member_blocks_rebalance"]._replace(seeds=()),
     GROUP_MUTANTS["acknowledged_before_durable"]._replace(seeds=()),

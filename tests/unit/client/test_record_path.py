@@ -83,10 +83,39 @@ async def test_single_records_of_one_batch_obey_pause_seek_and_commit(scene) -> 
     assert [each async for each in consumer] == []
 
 
-RANDOM_SENDS = """
-import enum, random
+@simulated()
+async def test_single_records_continue_across_batches_and_markers(scene) -> None:
+    producer = await scene.producer("id")
+    for letters in ("ab", "c", "de"):
+        async with producer.transaction():
+            for each in letters:
+                await producer.send("t", each.encode())
+    await scene.world.sleep(1)
+    consumer = await scene.consumer(group_id="g")
+    found = [((await consumer.getone()).offset, await consumer.position(T0)) for _ in range(5)]
+    assert found == [(0, 1), (1, 2), (3, 4), (5, 6), (6, 7)]
+
+
+@simulated()
+async def test_a_producer_that_outruns_its_broker_stays_within_its_buffer(scene) -> None:
+    producer = await scene.producer(buffer_memory=20_000, batch_size=2_000)
+    accumulator, largest = producer._accumulator, 0
+    for number in range(3_000):
+        await producer.send("t", bytes([97 + number % 26]) * 100)
+        (queue,) = accumulator.topics["t"].queues
+        batches = filter(None, [*queue.numbered, *queue.waiting, queue.open])
+        held = sum(len(record[2]) for each in batches for record in each.records)
+        assert held <= accumulator.used_bytes <= 20_000
+        largest = max(largest, accumulator.used_bytes)
+    assert largest == 20_000
+    await producer.flush()
+    assert await scene.read() == "".join(chr(97 + number % 26) * 100 for number in range(3_000))
+
+
+RANDOM_CALLS = """
+import collections, enum, math, random, types
 from tests.unit.client.sim_support import simulated
-from duolog import NewTopic
+from duolog import NewTopic, OffsetAndMetadata, TopicPartition
 
 class Text(str): pass
 class Data(bytes): pass
@@ -100,25 +129,67 @@ def data():
 def seldom(usual, *odd):
     return usual if rng.random() < 0.8 else rng.choice(odd)
 
-@simulated()
+def number(usual):
+    return seldom(usual, float(usual), usual + 0.5, math.inf)
+def partition():
+    index = seldom(rng.randrange(5), True, Number.ONE, 9, -1, "0", None)
+    name = seldom("many", Text("many"), b"many")
+    return seldom(TopicPartition(name, index), (name, index), name)
+def offset():
+    plain = seldom(rng.randrange(20), Number.ONE, True, -1, 1.0, "1", None, 1 << 62)
+    return seldom(plain, (plain, Text("a")), OffsetAndMetadata(plain, "b", 0), (), [plain])
+def offsets():
+    found = {partition(): offset() for _ in range(rng.randrange(3))}
+    return seldom(found, None, collections.OrderedDict(found), types.MappingProxyType(found), [])
+
+async def show(call, *arguments, **named):
+    try:
+        found = call(*arguments, **named)
+        found = await found if hasattr(found, "__await__") else found
+        print(call.__name__, "future" if hasattr(found, "done") else found)
+    except Exception as error:
+        print(call.__name__, type(error).__name__, str(error)[:40])
+
+@simulated(limit_s=1000)
 async def story(scene):
     await scene.admin.create_topics(NewTopic("many", 5))
-    for codec in (None, "gzip"):
-        producer = await scene.producer(compression_type=codec, batch_size=seldom(16384, 5e4))
-        for _ in range(600):
-            try:
-                await producer.send(
-                    seldom("many", Text("many"), None, b"many"), data(), data(),
-                    seldom(None, 0, 4, 5, -1, True, Number.ONE, 1.0),
-                    seldom(None, 0, -1, 1e12, 1 << 40, 1 << 70, True, "now", Number.ONE),
-                    seldom(None, {"a": "b"}, [("ä", None), (Text("b"), Data(b"c"))], [], "a", [1]),
-                )
-            except Exception as error:
-                print(type(error).__name__, str(error)[:40])
+    for codec in (None, "gzip") * 4:
+        producer = await scene.producer(
+            compression_type=codec, batch_size=seldom(16384, 5e4), linger_ms=seldom(5, 0.5, 0),
+            buffer_memory=number(60_000), max_request_size=number(15_000),
+            delivery_timeout_ms=number(120_000), max_block_ms=number(60_000),
+            partitioner=seldom(None, lambda *_: seldom(1, True, Number.ONE, 7, None, 1.0)),
+        )
+        for _ in range(200):
+            await show(
+                seldom(producer.send, producer.send_and_wait),
+                seldom("many", Text("many"), None, b"many"), data(), data(),
+                seldom(None, 0, 4, 5, -1, True, Number.ONE, 1.0),
+                seldom(None, 0, -1, 1e12, 1 << 40, 1 << 70, True, "now", Number.ONE),
+                seldom(None, {"a": "b"}, [("ä", None), (Text("b"), Data(b"c"))], [], "a", [1],
+                       {"a": bytearray(2), "b": memoryview(b"c")}),
+            )
         await producer.stop()
     consumer = await scene.consumer("many")
     while found := await consumer.getmany(timeout_ms=500):
         print(sorted(found.items()))
+    for _ in range(6):
+        consumer = scene.cluster.consumer(
+            group_id="g", auto_offset_reset="earliest", enable_auto_commit=False,
+            check_crcs=seldom(True, 1, None), max_poll_records=number(7),
+            max_partition_fetch_bytes=seldom(20_000, 2e4), fetch_max_wait_ms=seldom(500, 99.5),
+            key_deserializer=seldom(None, len, bytearray, bytes.decode),
+        )
+        await consumer.start()
+        consumer.assign([TopicPartition(Text("many"), x) for x in (0, Number.ONE, 2, 3, 4)])
+        for _ in range(40):
+            await show(consumer.getone, timeout=seldom(1, 0.5, True))
+            limit = seldom(None, 2, True, Number.ONE, math.inf, -1, "1")
+            await show(consumer.getmany, timeout_ms=seldom(100, 0.5, 0), max_records=limit)
+            await show(consumer.commit, offsets(), timeout=seldom(None, 5, 5.5))
+            await show(consumer.committed, partition(), timeout=1)
+            await show(consumer.seek, partition(), offset())
+        await consumer.stop()
 
 story()
 """
@@ -128,9 +199,13 @@ story()
 def test_both_forms_give_the_same_records_and_errors() -> None:
     compiled, interpreted = (
         subprocess.check_output(
-            [sys.executable, "-c", RANDOM_SENDS], cwd=ROOT, env=os.environ | {"DUOLOG_COMPILE": x}
+            [sys.executable, "-c", RANDOM_CALLS],
+            cwd=ROOT,
+            env=os.environ | {"DUOLOG_COMPILE": x, "PYTHONHASHSEED": "0"},
         )
         for x in ("auto", "never")
     )
     assert compiled == interpreted
-    assert compiled.count(b"ConsumerRecord(") > 500 and b"TypeError" in compiled
+    assert compiled.count(b"ConsumerRecord(") > 500
+    for line in (b"send TypeError", b"commit ValueError", b"commit None", b"getone ConsumerRecord"):
+        assert line in compiled

@@ -1,0 +1,83 @@
+"""The partitions that a `Consumer` reads, and how they follow its subscription and the metadata.
+
+The partitions come from `assign`, from the metadata of the subscribed topics if the consumer has no
+group, or from the group. In the last case, `group_member.py` adds and removes them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from duolog_protocol.broker.broker_messages import EARLIEST_TIMESTAMP
+from duolog_protocol.types import TopicPartition
+
+from ..brokers.cluster_client import check_topic
+from ..core.cluster_metadata import ClusterMetadata
+from ..core.fetch_positions import PartitionPosition
+from ..core.subscription import Subscription
+
+
+class Assignment:
+    """The assigned partitions with their positions, and where a new partition starts."""
+
+    def __init__(self, reset_timestamp: int | None, *, has_group: bool) -> None:
+        self._reset_timestamp = reset_timestamp
+        self._has_group = has_group
+        self.states: dict[TopicPartition, PartitionPosition] = {}
+        self._first_counts: dict[str, int] = {}
+        """Number of partitions that each topic had when this consumer first saw it."""
+
+    def state(self, partition: TopicPartition) -> PartitionPosition:
+        """Return the position of a partition. Raises ValueError if it is not assigned."""
+        state = self.states.get(partition)
+        if state is None:
+            raise ValueError(f"{partition} is not assigned to this consumer")
+        return state
+
+    def require(self, partitions: Iterable[TopicPartition]) -> None:
+        """Raise ValueError unless all these partitions are assigned."""
+        if not all(map(self.states.__contains__, partitions)):
+            for each in partitions:
+                self.state(each)
+
+    def replace(self, partitions: Iterable[TopicPartition]) -> None:
+        """Replace the partitions. Those that were already assigned keep their position."""
+        wanted = [TopicPartition(*each) for each in partitions]
+        for topic, partition in wanted:
+            if not topic or not 0 <= partition < 1 << 31:
+                raise ValueError(f"invalid partition {partition} of topic {topic!r}")
+            check_topic(topic)
+        before = dict(self.states)
+        self.states.clear()
+        for tp in wanted:
+            known = before.get(tp)
+            if known is None or known.is_held:
+                known = PartitionPosition(*tp)
+                if self._has_group:
+                    known.wait_for_committed()
+                else:
+                    known.reset(self.reset_timestamp_of(tp))
+            self.states[tp] = known
+
+    def note_topics(self, subscription: Subscription, metadata: ClusterMetadata) -> None:
+        """Remember the number of partitions of subscribed topics that are new to this consumer."""
+        for name in filter(metadata.id_of, subscription.topics):
+            self._first_counts.setdefault(name, len(metadata.topics[name].partitions))
+
+    def partitions_without_group(
+        self, subscription: Subscription, metadata: ClusterMetadata
+    ) -> set[TopicPartition]:
+        """Return the partitions that a consumer without a group reads for a subscription."""
+        # A broker that has just started lacks topics, whose positions must not get lost.
+        missing = {name for name in subscription.names if not metadata.id_of(name)}
+        kept = {each for each in self.states if each.topic in missing}
+        return metadata.partitions_of(subscription.topics) | kept
+
+    def reset_timestamp_of(self, partition: TopicPartition) -> int | None:
+        """Return where a partition without a position starts.
+
+        A partition that was added while this consumer ran has only new records, so all are read.
+        """
+        count = self._first_counts.get(partition.topic)
+        is_added = count is not None and partition.partition >= count
+        return EARLIEST_TIMESTAMP if is_added and self._reset_timestamp else self._reset_timestamp
