@@ -166,7 +166,9 @@ async def follower_misses_its_removal(scene: Scene) -> None:
     scene.brokers[2].settings["replica_lag_time_max_ms"] = 30_000
     scene.kill(scene.brokers[2])
     await scene.restart(2)
-    await scene.admin.create_topics(NewTopic("other", replica_assignments={0: [3]}))
+    # A broker closes up to 100 logs at a time, so it deletes these before it closes that of `t`.
+    assignments = {number: [3] for number in range(100)}
+    await scene.admin.create_topics(NewTopic("other", replica_assignments=assignments))
     await scene.begin(2, 3)
     scene.pause(scene.brokers[3])
     await scene.admin.delete_topics("other")
