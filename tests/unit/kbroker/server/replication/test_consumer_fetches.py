@@ -207,7 +207,8 @@ async def test_kept_answers_equal_those_of_a_fetch_that_reads_everything(broker,
         broker.apis.on_fetch(incremental, changes)
         broker.purgatory.expire(broker.clock.now_ms() + 1)
         expected = []
-        for each in (limited, full):
+        # As from Kafka, a repeated partition gets one entry.
+        for each in (limited._replace(partitions=full.partitions), full):
             DelayedFetch(
                 each, broker.replicas, ColdReads(broker.disk), expected.append
             ).on_expired()
@@ -216,3 +217,17 @@ async def test_kept_answers_equal_those_of_a_fetch_that_reads_everything(broker,
         known = {key: each._replace(records=b"") for key, each in known.items() if key in sent}
         known |= {each[:2]: each for each in answers}
         assert known == {each[:2]: each for each in expected[1].partitions}
+
+
+async def test_a_second_fetch_of_a_connection_waits_and_leaves_no_state(broker):
+    client = Context()
+    for partition in (0, 1, 2):
+        assert broker.fetch(client, {partition: 0}, max_wait_ms=500) is None
+    broker.produce(b"a", partition=1)
+    assert [batches(each) for each in client.answers] == [{1: 1}]
+    assert len(client.attachments) == 2
+    for each in list(client.attachments.values()):
+        each.close()
+    assert [batches(each) for each in client.answers[1:]] == [{0: 0}, {2: 0}]
+    assert (broker.purgatory._listeners, len(broker.purgatory)) == ({}, 0)
+    assert not broker.apis._consumer_fetches.subscriptions
