@@ -232,8 +232,11 @@ class TransactionWorld(RequestWorld):
             leader = self._leader(key)
             if leader is None or leader.last_stable_offset < leader.log.log_end_offset:
                 return f"{key} has no leader, or an open transaction"
-            if key.topic in OUTPUTS and reader._state(key).position != leader.log.log_end_offset:
-                return f"the reader of {key} is at {reader._state(key).position}"
+            if (
+                key.topic in OUTPUTS
+                and reader._assignment.state(key).position != leader.log.log_end_offset
+            ):
+                return f"the reader of {key} is at {reader._assignment.state(key).position}"
         is_busy = any(each.result in ("open", "requested") for each in self._attempts.values())
         return self._unprocessed() or (is_busy and "a pipeline waits for a result")
 
@@ -311,7 +314,9 @@ class TransactionWorld(RequestWorld):
         positions.on_polled(inputs)
         attempt = self._attempts[machine] = self.ledger.begin(inputs)
         self._began_ms.setdefault(machine, self.world.elapsed_ms)
-        owned = {partition: consumer._state(("in", partition)) for partition, _ in inputs}
+        owned = {
+            partition: consumer._assignment.state(("in", partition)) for partition, _ in inputs
+        }
         try:
             async with producer.transaction(consumer):
                 for source in inputs:

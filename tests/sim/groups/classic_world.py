@@ -67,26 +67,32 @@ class _RecordedTopic(InternalTopic):
 
     def append(
         self, partition: int, batch: bytes, on_acknowledged: Callable[[KafkaErrorCode], None]
-    ) -> None:
+    ) -> KafkaErrorCode | None:
         """Append a batch and record it."""
         journal = self.world.journals[partition]
         log = self.world.logs.logs.get(TopicPartition(CONSUMER_OFFSETS, partition))
         before = end = 0 if log is None else log.log_end_offset
         journal.unanswered_count += 1
 
-        def acknowledged(code: KafkaErrorCode) -> None:
+        def note(code: KafkaErrorCode) -> None:
             journal.unanswered_count -= 1
             if code is KafkaErrorCode.NONE:
                 journal.acknowledged_end = max(journal.acknowledged_end, end)
             else:
                 journal.is_uncertain = True
                 self.world.mark(f"append failed {code.name}")
+
+        def acknowledged(code: KafkaErrorCode) -> None:
+            note(code)
             on_acknowledged(code)
 
-        super().append(partition, batch, acknowledged)
+        result = super().append(partition, batch, acknowledged)
         if log is not None and log.log_end_offset > before:
             end = log.log_end_offset
             self.world.on_appended(journal.append(batch, before, end))
+        if result is not None:
+            note(result)
+        return result
 
     async def read(self, partition: int, offset: int, max_bytes: int) -> bytes:
         """Read less at once than the coordinator asks for."""
