@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
 
 from duolog_protocol.errors import Error, FrameTooLargeError
 
@@ -14,15 +14,11 @@ class WrongServerError(Error):
     """The address belongs to a server of another kind: use the port of the right one."""
 
 
-class _Kind(NamedTuple):
-    description: str
-    port: int
-
-
 _KINDS: Final = {
-    KBROKER: _Kind("a Kafka broker (kbroker)", 9092),
-    ZKSERVER: _Kind("a ZooKeeper server (zkserver)", 2181),
+    KBROKER: ("a Kafka broker (kbroker)", 9092),
+    ZKSERVER: ("a ZooKeeper server (zkserver)", 2181),
 }
+"""The description and the default port of each kind of server."""
 _FIRST_BYTES: Final = {b"HTTP": "HTTP", b"\x15\x03": "TLS", b"\x16\x03": "TLS"}
 """First bytes of a response -> its protocol."""
 
@@ -30,7 +26,7 @@ _FIRST_BYTES: Final = {b"HTTP": "HTTP", b"\x15\x03": "TLS", b"\x16\x03": "TLS"}
 def wrong_service(address: str, found: str, wanted: str) -> WrongServerError:
     """Return the error for a server that has identified itself as `found`, not as `wanted`."""
     kind = _KINDS.get(found)
-    return _error(address, f"is {kind.description if kind else repr(found)}", wanted)
+    return _error(address, f"is {kind[0] if kind else repr(found)}", wanted)
 
 
 def wrong_protocol(
@@ -56,8 +52,8 @@ def wrong_protocol(
 
 
 def _error(address: str, problem: str, wanted: str) -> WrongServerError:
-    right = _KINDS[wanted]
+    description, port = _KINDS[wanted]
     return WrongServerError(
-        f"{address} {problem}, but this client needs {right.description}: use its port, which is "
-        f"{right.port} by default"
+        f"{address} {problem}, but this client needs {description}: use its port, which is "
+        f"{port} by default"
     )
