@@ -1,6 +1,7 @@
-"""ACLs and owners of quotas, as `Admin` takes and returns them.
+"""ACL bindings, ACL filters and quota entities, as `Admin` takes and returns them.
 
-Kinds are Kafka's names as texts, such as "DESCRIBE_CONFIGS". "DescribeConfigs" means the same.
+Operations and resource types are strings with Kafka's names, such as "DESCRIBE_CONFIGS". The
+spelling "DescribeConfigs" means the same.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Checks of arguments that are collections: one value counts as a list of one.
+"""Checks and converts the arguments of public calls.
 
-A string is a collection of its characters, and a `TopicPartition` one of its fields. Without these
-checks a call with a single name would act on other names.
+An argument that takes a collection also accepts a single value. This needs care, because Python
+iterates over the characters of a string and over the fields of a `TopicPartition`: a call with one
+topic name would otherwise act on each letter.
 """
 
 from __future__ import annotations

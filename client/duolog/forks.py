@@ -1,4 +1,4 @@
-"""Ends the running clients in the child process of a fork.
+"""Disables the running clients in the child process after a fork.
 
 A child shares the sockets, the producer ids and the sessions of its parent. Brokers would drop its
 records as duplicates, and its `close` would end the parent's session.

@@ -4,8 +4,9 @@ A native client begins with eight bytes: the magic `DUO1`, the version of the fr
 reserved bytes. Other protocols on the same port differ in their first bytes: TLS, ZooKeeper's
 four-letter words, ZooKeeper clients (jute) and Kafka clients.
 
-A client that does not know its server begins with an *offer*: the first frame of Kafka's or
-ZooKeeper's protocol, with the beginning of a native connection in bytes that Apache's servers skip.
+A client that does not know whether its server is duolog's or Apache's begins with an *offer*. This
+is a valid first frame of Kafka's or ZooKeeper's protocol, which also carries the start of a native
+connection in bytes that Apache's servers ignore.
 """
 
 from __future__ import annotations

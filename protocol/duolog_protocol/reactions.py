@@ -1,7 +1,7 @@
-"""The reaction of a client to each of Kafka's error codes. `BrokerError` takes its flags from here.
+"""Lists the error codes of Kafka after which a client retries or refreshes its metadata.
 
-A code that is not listed is raised. Source: the subclasses of `RetriableException` and
-`InvalidMetadataException` in Kafka's `Errors`.
+`BrokerError` takes its flags from these lists. The client raises every other code to the program.
+Source: the subclasses of `RetriableException` and `InvalidMetadataException` in Kafka's `Errors`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`Admin`: one file for each subject of its operations."""
+"""The administrative client `Admin`, with one module for each area of its operations."""
 
 from .admin import Admin
 from .topics import TOPICS_PER_REQUEST

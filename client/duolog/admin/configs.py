@@ -1,4 +1,4 @@
-"""The operations of `Admin` that change settings, and those on the settings of brokers."""
+"""The operations of `Admin` that alter configurations, and describe those of brokers."""
 
 from __future__ import annotations
 

@@ -2,13 +2,11 @@
 
 Owns connecting, the choice of the protocol, the login, reconnection with exponential backoff and
 jitter, the pauses that a quota requires (KIP-219), idle connections, and the timeouts of single
-requests.
+requests. It never repeats a request, because only the sender can decide whether that is safe.
 
-Fetches have connections of their own (`Purpose.FETCH`), because a
-broker may hold them back and later requests would wait behind them. So have the requests of group
-members (`Purpose.GROUP`): the broker may answer them after minutes, and a timeout closes the
-connection. Never repeats a request: only
-its sender can decide whether that is safe.
+Fetches have separate connections (`Purpose.FETCH`), because a broker may delay its response to a
+fetch, and later requests would wait behind it. The requests of group members have separate
+connections too (`Purpose.GROUP`): JoinGroup can take minutes, and a timeout closes the connection.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Requests about partitions, which only the leader of each partition can answer.
+"""Sends requests about partitions to the leaders of these partitions.
 
-Owns the distribution of the partitions to their leaders, and the repetition while leaders change.
+Groups the partitions by leader, and retries while leaders change.
 """
 
 from __future__ import annotations

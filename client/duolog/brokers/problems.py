@@ -1,4 +1,7 @@
-"""Errors that background tasks retry, so that no call raises them: their log lines and `Health`."""
+"""Logs the errors that a client keeps retrying in the background, and keeps them for `health()`.
+
+No call raises these errors, so a program would not notice them otherwise.
+"""
 
 from __future__ import annotations
 

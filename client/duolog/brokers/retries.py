@@ -1,7 +1,8 @@
-"""The one loop that repeats requests to brokers. `duolog_protocol.reactions` has its table.
+"""The retry loop for requests to brokers.
 
-The sender, the fetcher and the state machines of groups never wait in a loop. They read the same
-flags of an error, and schedule the next attempt.
+The flags of an error decide whether a request is retried; `duolog_protocol.reactions` sets them for
+each error code. The sender, the fetcher and the state machines of groups do not use this loop,
+because they must not wait. They read the same flags, and schedule their next attempt.
 """
 
 from __future__ import annotations

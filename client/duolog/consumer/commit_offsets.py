@@ -1,4 +1,7 @@
-"""The offsets of a commit, by a consumer or in a transaction. The build compiles this module."""
+"""Checks the offsets that a program commits, and records them after a successful commit.
+
+Consumers and transactions both use it. The build compiles this module.
+"""
 
 from __future__ import annotations
 

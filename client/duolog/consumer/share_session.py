@@ -1,4 +1,7 @@
-"""The share session of a `ShareConsumer` with one broker: its requests, one at a time (KIP-932)."""
+"""The share session of a `ShareConsumer` with one broker (KIP-932).
+
+It sends one ShareFetch or ShareAcknowledge request at a time.
+"""
 
 from __future__ import annotations
 

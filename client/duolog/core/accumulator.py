@@ -17,7 +17,7 @@ from duolog_protocol.errors import Error, UnknownTopicOrPartitionError
 
 from .partition_queue import Failed, PartitionQueue
 from .partitioner import choose_sticky
-from .producer_batch import FlushTicket, ProducerBatch
+from .producer_batch import PendingFlush, ProducerBatch
 
 STREAM_LINGER_MS: Final = 1
 NEVER_MS: Final = 1 << 61
@@ -141,7 +141,7 @@ class Accumulator:
         return failed
 
     def forget_producer_id(self) -> None:
-        """Request a new producer id, because another cluster may give the old one to a stranger."""
+        """Request a new producer id; another cluster may give the old one to a second producer."""
         self.producer_id = -1
         for queue in self._queues.values():
             queue.forget_producer_id()
@@ -218,16 +218,16 @@ class Accumulator:
             if queue.open is not None:
                 self.make_due(queue)
 
-    def flush(self, ticket: FlushTicket) -> None:
-        """Make all batches due and let the ticket count those without a result."""
+    def flush(self, flush: PendingFlush) -> None:
+        """Make all batches due and let `flush` count those without a result."""
         self.make_all_due()
         for queue in self._active:
             pending = [*queue.numbered, *queue.waiting]
             if queue.open is not None:
                 pending.append(queue.open)
             for batch in pending:
-                batch.tickets.append(ticket)
-            ticket.remaining += len(pending)
+                batch.flushes.append(flush)
+            flush.remaining += len(pending)
 
     # -- sending batches ----------------------------------------------------------------------
 

@@ -297,7 +297,7 @@ class PartitionQueue:
             self._needs_bump = True
             if clean:
                 for after in self.numbered[self.numbered.index(batch) + 1 :]:
-                    after.after_clean_hole = True
+                    after.follows_gap = True
         self.numbered.remove(batch)
         if clean or not error.definite:
             return [(batch, error)]
@@ -316,12 +316,12 @@ class PartitionQueue:
         """
         if self.in_flight_count or not self.numbered:
             return []
-        if not self._sequence_lost and not self.numbered[0].after_clean_hole:
+        if not self._sequence_lost and not self.numbered[0].follows_gap:
             return []
         assert self._needs_bump, (self.topic, self.partition)
         failed: Failed = []
         for batch in list(self.numbered):
-            if batch.unanswered_count and not batch.after_clean_hole:
+            if batch.unanswered_count and not batch.follows_gap:
                 assert batch.last_error is not None
                 failed += self._fail(batch, batch.last_error)
         while self.numbered:

@@ -24,7 +24,7 @@ PendingRecord = tuple[int, bytes | None, bytes | None, tuple[Header, ...]]
 """(timestamp_ms, key, value, headers)"""
 
 
-class FlushTicket:
+class PendingFlush:
     """Counts the batches that a flush waits for and calls `on_done` when all have a result."""
 
     __slots__ = ("on_done", "remaining")
@@ -45,13 +45,14 @@ class ProducerBatch:
     """Records of one partition that are sent together and have one result."""
 
     __slots__ = (
-        "after_clean_hole",
         "attempts",
         "base_sequence",
         "deadline_ms",
         "done",
         "due",
         "encoded",
+        "flushes",
+        "follows_gap",
         "handles",
         "in_flight",
         "last_error",
@@ -63,7 +64,6 @@ class ProducerBatch:
         "retry_at_ms",
         "sent_as_head",
         "size_bytes",
-        "tickets",
         "topic",
         "unanswered_count",
     )
@@ -92,7 +92,7 @@ class ProducerBatch:
         self.in_flight = False
         self.sent_as_head = False
         """When this batch was last sent, all numbered batches before it had a result."""
-        self.after_clean_hole = False
+        self.follows_gap = False
         """An earlier batch was certainly never stored. The broker therefore cannot have stored this
         one under its current sequence number."""
         self.retry_at_ms = 0
@@ -100,7 +100,7 @@ class ProducerBatch:
         self.done = False
         self.due = False
         """The linger time is over, or a caller waits for the result."""
-        self.tickets: list[FlushTicket] = []
+        self.flushes: list[PendingFlush] = []
 
     @property
     def record_count(self) -> int:
@@ -120,7 +120,7 @@ class ProducerBatch:
         assert not self.in_flight, (self.topic, self.partition, self.base_sequence)
         self.producer_id = self.producer_epoch = self.base_sequence = NO_SEQUENCE
         self.encoded = None
-        self.after_clean_hole = False
+        self.follows_gap = False
 
     def split(self) -> tuple[ProducerBatch, ProducerBatch]:
         """Split a batch that the broker rejected as too large; the halves keep its numbering."""
@@ -129,8 +129,8 @@ class ProducerBatch:
         share = self.reserved_bytes // 2
         first = self._part(0, middle, self.reserved_bytes - share)
         second = self._part(middle, len(self.records), share)
-        for ticket in self.tickets:
-            ticket.remaining += 1  # a flush now waits for two batches instead of one
+        for flush in self.flushes:
+            flush.remaining += 1  # a flush now waits for two batches instead of one
         self.done = True
         self.records, self.handles, self.encoded = [], [], None
         return first, second
@@ -145,9 +145,9 @@ class ProducerBatch:
             part.number(self.producer_id, self.producer_epoch, base_sequence)
         part.attempts = self.attempts
         part.unanswered_count = self.unanswered_count
-        part.after_clean_hole = self.after_clean_hole
+        part.follows_gap = self.follows_gap
         part.last_error = self.last_error
-        part.tickets = list(self.tickets)
+        part.flushes = list(self.flushes)
         return part
 
 

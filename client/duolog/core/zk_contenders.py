@@ -1,4 +1,4 @@
-"""The order of the contenders for a lock, and the distribution of items to members.
+"""Orders the clients that wait for a lock, and distributes the items of a `SetPartitioner`.
 
 Pure. A contender is a sequential znode named `<32 hex digits><kind><sequence>`, as in kazoo, so
 that locks of both libraries exclude each other.

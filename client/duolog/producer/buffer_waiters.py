@@ -1,4 +1,4 @@
-"""The calls of `Producer.send` that wait for buffer memory, in the order of their arrival."""
+"""Queues the calls of `Producer.send` that wait for buffer memory, first come, first served."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rules between the settings of idempotence and transactions."""
+"""Checks that a producer's settings for acks, idempotence and transactions fit together."""
 
 from __future__ import annotations
 

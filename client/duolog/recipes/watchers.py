@@ -32,11 +32,11 @@ class _States(Generic[State]):
         self,
         zk: ZkClient,
         read: Callable[[Change], Awaitable[State]],
-        marks: Callable[[State], object],
+        fingerprint: Callable[[State], object],
     ) -> None:
         self._zk = zk
         self._read = read
-        self._marks = marks
+        self._fingerprint = fingerprint
         self._change = Change(zk)
         self._is_current = False
         """The state was read and its watch set since the last change."""
@@ -61,9 +61,9 @@ class _States(Generic[State]):
                 await pauses.after(error)
                 continue
             self._is_current = True
-            marks = self._marks(state)
-            if marks != self._last:
-                self._last = marks
+            fingerprint = self._fingerprint(state)
+            if fingerprint != self._last:
+                self._last = fingerprint
                 return state
 
     async def aclose(self) -> None:
@@ -93,24 +93,24 @@ class Following(Generic[State]):
         path: str,
         read: Callable[[Change], Awaitable[State]],
         fields: Callable[[State], tuple[Any, ...]],
-        marks: Callable[[State], object],
+        fingerprint: Callable[[State], object],
     ) -> None:
         """`read` returns the state and sets the watch.
 
-        Two states with the same `marks` are equal.
+        Two states with the same `fingerprint` are equal.
         """
         self._zk = zk
         self._path = path
         self._read = read
         self._fields = fields
-        self._marks = marks
+        self._fingerprint = fingerprint
 
     def __aiter__(self) -> AsyncIterator[State]:
         """Start an iteration with the current state."""
         return self._states()
 
     def _states(self) -> _States[State]:
-        return _States(self._zk, self._read, self._marks)
+        return _States(self._zk, self._read, self._fingerprint)
 
     def __call__(self, func: Callable[..., Any]) -> Callable[..., Any]:
         """Call `func` with each state, in a task of the client. Returns `func`."""
@@ -147,11 +147,11 @@ def watch_data(zk: ZkClient, path: str) -> Following[DataState]:
                 if await zk.exists(path, change.watch(path)) is None:
                     return None, None
 
-    def marks(state: DataState) -> object:
+    def fingerprint(state: DataState) -> object:
         stat = state[1]
         return None if stat is None else (stat.czxid, stat.mzxid)
 
-    return Following(zk, path, read, lambda state: state, marks)
+    return Following(zk, path, read, lambda state: state, fingerprint)
 
 
 def watch_children(zk: ZkClient, path: str) -> Following[list[str] | None]:

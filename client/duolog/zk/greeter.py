@@ -1,4 +1,4 @@
-"""The first requests on a connection of `ZkClient`: protocol, session and identities."""
+"""The handshake of `ZkClient`: chooses the protocol, opens the session and sends credentials."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs the record walk over a batch, one chunk at a time.
+"""Runs the loops of `record_walk` over the records of a batch, one decompressed chunk at a time.
 
 A compressed batch of a megabyte can contain gigabytes. The generators here therefore yield after
 each chunk, so that their caller can let other work run, and they keep a limited number of bytes.

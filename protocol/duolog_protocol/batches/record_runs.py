@@ -7,7 +7,7 @@ layout is verified and one `struct.iter_unpack` returns the keys and values. Thi
 the time of decoding each varint.
 
 A run is only an optimization: at the first difference `read_run` stops or returns None, and
-`record_decoding` continues record by record. Source: the layout of Kafka's `DefaultRecord`.
+`record_columns` continues record by record. Source: the layout of Kafka's `DefaultRecord`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The loops that a broker runs for every record: checking, copying, and the table of keys.
+"""The loops that a broker runs for every record: validation, and the two passes of compaction.
+
+Compaction first collects the latest offset of each key in a hash table, and then copies the records
+that stay.
 
 The build compiles this module (`duolog_protocol.compiled`). Both forms must give the same results,
 so no `i64` may overflow.
@@ -327,14 +330,14 @@ class KeyTable:
         The keys with offsets from 0 to the largest one in the table must have been `put`, in order.
         """
         flags: list[int] = []
-        marks_count: i64 = 8 * len(self._replaced)
+        bits_count: i64 = 8 * len(self._replaced)
         for key in keys:
             offset: i64 = base + deltas[len(flags)]
             if key is None:
                 flags.append(0)
             elif 0 <= offset < _MARKED_END:
-                marks: i64 = self._replaced[offset >> 3] if offset < marks_count else 0
-                flags.append(marks >> (offset & 7) & 1 ^ 1)
+                bits: i64 = self._replaced[offset >> 3] if offset < bits_count else 0
+                flags.append(bits >> (offset & 7) & 1 ^ 1)
             else:
                 number, first, check = _hashes(key)
                 _, found = _find(self._parts[number], first, check)
@@ -345,8 +348,8 @@ class KeyTable:
         at = offset >> 3
         if at >= len(self._replaced):
             self._replaced += bytes(at - len(self._replaced) + 1024)
-        marks: i64 = self._replaced[at]
-        self._replaced[at] = marks | 1 << (offset & 7)
+        bits: i64 = self._replaced[at]
+        self._replaced[at] = bits | 1 << (offset & 7)
 
     def _grown(self, part: Any) -> Any:
         slots_count: i64 = len(part) // 2

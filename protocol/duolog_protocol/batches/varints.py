@@ -1,6 +1,6 @@
 """Zigzag variable-length integers of Kafka's records.
 
-This is the general form. `record_decoding` decodes one- and two-byte varints inline, and `records`
+This is the general form. `record_columns` decodes one- and two-byte varints inline, and `records`
 encodes small numbers with the table `VARINT`. Source: Kafka `ByteUtils`.
 """
 

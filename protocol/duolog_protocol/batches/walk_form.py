@@ -1,4 +1,4 @@
-"""Tells whether the record walk is compiled; `duolog_protocol.compiled` selects the form."""
+"""Reports whether this process uses the compiled form of `record_walk`."""
 
 from __future__ import annotations
 

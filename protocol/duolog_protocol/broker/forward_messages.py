@@ -1,6 +1,7 @@
 """The message with which a broker passes an administrative request to the controller.
 
-The sender has checked the permissions of its client, and has removed what the client may not do.
+The forwarding broker has already checked the ACLs, and has removed the parts of the request for
+which its client is not authorized.
 
 Source: KIP-590 (Envelope).
 """

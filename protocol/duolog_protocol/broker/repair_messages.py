@@ -1,4 +1,7 @@
-"""The request with which a broker fetches batches to repair its replica. Kafka has none."""
+"""The request with which a broker fetches intact batches to repair a damaged replica.
+
+Kafka has no such request.
+"""
 
 from typing import Annotated, Final
 

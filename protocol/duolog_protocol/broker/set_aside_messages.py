@@ -1,4 +1,7 @@
-"""Messages about the records that one broker has set aside. Kafka has no such requests."""
+"""Administrative requests for records that a broker has removed from a log but kept on disk.
+
+The manual calls these records *set aside*. Kafka has no such requests.
+"""
 
 from typing import Annotated, Final
 

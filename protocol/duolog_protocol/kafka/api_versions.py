@@ -1,4 +1,8 @@
-"""Kafka's form of ApiVersions, with feature levels (KIP-584) and the check of KIP-1242."""
+"""The ApiVersions messages of Kafka's protocol.
+
+They carry feature levels (KIP-584), and let a broker check that the client has reached the intended
+cluster and broker (KIP-1242).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Error responses for whole requests: those of the declarations, with codes that clients retry."""
+"""Builds the response that reports one error for a whole request in Kafka's protocol.
+
+Kafka has no general error response, so each API declares its own. This module chooses error codes
+after which Kafka's clients retry.
+"""
 
 from __future__ import annotations
 

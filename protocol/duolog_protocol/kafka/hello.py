@@ -1,4 +1,4 @@
-"""A client's first request in Kafka's protocol. It needs none of the compiled codecs."""
+"""Encodes ApiVersions, a client's first request in Kafka's protocol, without loading the codec."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Functions for the compiled codecs: variable-length integers, tagged fields, topic ids, errors."""
+"""Helpers of the generated encoders and decoders: varints, tagged fields, topic ids, errors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests that a learner forwards although a frame of a native client may be unable to hold them.
+"""Schemas for forwarding oversized requests from a follower or observer to the leader.
 
     fields = one msgpack array: the request's fields in order, including strings and data
 

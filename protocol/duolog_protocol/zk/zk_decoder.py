@@ -76,7 +76,7 @@ class NativeDecoder(StreamDecoder[NativeRequest]):
         form_of, known, version_of = FORMS.get, recent.messages.get, VERSION
         last_length, last_head = 0, b""
         while position <= stop:
-            length, head, correlation_id, mark = unpack_begin(chunk, position)
+            length, head, correlation_id, prefix = unpack_begin(chunk, position)
             form = form_of(head)
             if length == last_length and head == last_head and form is not None:
                 last_length = 0  # after a run, the next search needs two more equal frames
@@ -87,20 +87,20 @@ class NativeDecoder(StreamDecoder[NativeRequest]):
             else:
                 last_length, last_head = length, head
             if form is not None and correlation_id:
-                api_key, expected_mark, expected_length, start, path_end = form
+                api_key, expected_prefix, expected_length, start, path_end = form
                 path_end += position
                 if length == expected_length and path_end < size:  # path and watch
                     end = path_end + 1
                     key = chunk[position + PATH_AT : end]
-                    message = known(key)  # a cached key includes the mark, so it needs no check
-                    if message is None and mark == expected_mark:
+                    message = known(key)  # a cached key includes the prefix, so it needs no check
+                    if message is None and prefix == expected_prefix:
                         path_bytes = chunk[position + start : path_end]
                         message = recent.decode(key, path_bytes, chunk[path_end])
                     if message is not None:
                         append((api_key, correlation_id, message))
                         position = end
                         continue
-                elif mark == expected_mark and api_key == SET_DATA_KEY:
+                elif prefix == expected_prefix and api_key == SET_DATA_KEY:
                     # A path, data whose length takes one byte, a version of one byte.
                     data_start = path_end + 2
                     data_bytes = length + expected_length

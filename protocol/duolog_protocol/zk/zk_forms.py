@@ -1,7 +1,8 @@
-"""The usual encodings of GetData, Exists, GetChildren and SetData by native clients.
+"""A lookup table that speeds up the decoding of native GetData, Exists, GetChildren and SetData.
 
-The length of a header and its first six bytes determine the tag of the path. A table of these
-*forms* leaves only comparisons to the decoder, which are faster in Python than arithmetic.
+The table lists the usual encodings of these requests, by the length of the header and its first six
+bytes. Each entry gives the msgpack type byte that the path must have. The decoder then only
+compares values, which is faster in Python than computing them.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from ..stream_decoder import LENGTH_BYTES
 from .zk_messages import EXISTS, GET_CHILDREN, GET_DATA, SET_DATA
 
 _BEGIN: Final = struct.Struct(">I10sIH")
-"""Frame length; header length and the first six bytes of the header; correlation id; mark of the
+"""Frame length; header length and the first six bytes of the header; correlation id; prefix of the
 path."""
 BEGIN_BYTES: Final = _BEGIN.size
 unpack_begin = _BEGIN.unpack_from
@@ -44,9 +45,9 @@ _VERSIONS: Final = {
 }
 
 Form = tuple[int, int, int, int, int]
-"""(API key, mark of the path, length of the frame, start and end of the path in the frame).
+"""(API key, prefix of the path, length of the frame, start and end of the path in the frame).
 
-The mark consists of the two bytes at `PATH_AT`: tag and slash of a short path, tag and length of a
+The prefix consists of the two bytes at `PATH_AT`: tag and slash of a short path, tag and length of a
 longer one. The watch follows the path; in a SetData, the length of the data and the version follow,
 one byte each.
 
@@ -64,13 +65,13 @@ def _forms() -> dict[bytes, Form]:
         head = array_header(3 + fields) + pack(api.key) + b"\x00\xce"
         for size in range(1, _STR8_BYTES):
             is_short = size < _FIXSTR_BYTES
-            mark = (_FIXSTR | size) << 8 | ord("/") if is_short else _STR8 << 8 | size
+            prefix = (_FIXSTR | size) << 8 | ord("/") if is_short else _STR8 << 8 | size
             start = PATH_AT + (1 if is_short else 2)
             header_bytes = start + size + fields - 1 - _HEADER_AT
             length = LENGTH_BYTES + header_bytes
             begin = header_bytes.to_bytes(LENGTH_BYTES, "big") + head
             expected_length = length if api is not SET_DATA else -length
-            found[begin] = (api.key, mark, expected_length, start, start + size)
+            found[begin] = (api.key, prefix, expected_length, start, start + size)
     return found
 
 

@@ -57,18 +57,18 @@ def _decode_reads(
     requests: list[tuple[int, int, Any]],
 ) -> int:
     """Decode reads and return their number."""
-    api_key, expected_mark, _, start, path_end = form
+    api_key, expected_prefix, _, start, path_end = form
     begin = bytes(frames[:_BEGIN_BYTES])
-    mark = expected_mark.to_bytes(2, "big")
+    prefix = expected_prefix.to_bytes(2, "big")
     layout = _layout_of_reads(path_end + 1 - PATH_AT)
     known, append = recent.messages.get, requests.append
     before = len(requests)
     for its_begin, correlation_id, key in layout.iter_unpack(frames):
         if its_begin != begin or not correlation_id:
             break
-        message = known(key)  # a cached key includes the mark, so it needs no check
+        message = known(key)  # a cached key includes the prefix, so it needs no check
         if message is None:
-            if key.startswith(mark):
+            if key.startswith(prefix):
                 message = recent.decode(key, key[start - PATH_AT : -1], key[-1])
             if message is None:
                 break
@@ -80,11 +80,11 @@ def _decode_sets(
     frames: memoryview, length: int, form: Form, requests: list[tuple[int, int, Any]]
 ) -> int:
     """Decode SetData requests whose data length and version take one byte; return their number."""
-    api_key, expected_mark, expected_length, start, path_end = form
+    api_key, expected_prefix, expected_length, start, path_end = form
     data_bytes = length + expected_length
     begin = bytes(frames[:_BEGIN_BYTES])
     is_short = start < BEGIN_BYTES
-    expected_tag = expected_mark >> 8 if is_short else expected_mark
+    expected_tag = expected_prefix >> 8 if is_short else expected_prefix
     layout = _layout_of_sets(is_short, path_end - start, data_bytes)
     append, before = requests.append, len(requests)
     with suppress(UnicodeDecodeError):
