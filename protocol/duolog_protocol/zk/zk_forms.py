@@ -47,7 +47,7 @@ _VERSIONS: Final = {
 Form = tuple[int, int, int, int, int]
 """(API key, prefix of the path, length of the frame, start and end of the path in the frame).
 
-The prefix consists of the two bytes at `PATH_AT`: tag and slash of a short path, tag and length of a
+The prefix is the two bytes at `PATH_AT`: tag and slash of a short path, tag and length of a
 longer one. The watch follows the path; in a SetData, the length of the data and the version follow,
 one byte each.
 

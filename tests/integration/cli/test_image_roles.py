@@ -197,7 +197,7 @@ def test_a_mechanism_of_a_listener_has_its_own_lifetime():
 
 
 def test_a_broker_that_was_not_compiled_logs_the_remedy(tmp_path, capfd):
-    hidden = "import duolog_protocol.compiled as c; c._binaries = lambda: ('', {})"
+    hidden = "import duolog_protocol.compiled as c; c._binaries = lambda: ''"
     (tmp_path / "sitecustomize.py").write_text(hidden)
     words = ["duolog", "server", "--data", str(tmp_path / "data"), "--port", "0"]
     with in_background(*words, DUOLOG_COMPILE="auto", PYTHONPATH=str(tmp_path)) as server:
