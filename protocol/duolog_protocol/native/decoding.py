@@ -40,6 +40,9 @@ class Cursor:
         self.position = position
         self.end = end
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return Cursor, (self.buffer, self.position, self.end)
+
     def take(self, size_bytes: int) -> int:
         """Advance past an attachment and return its start position."""
         start = self.position

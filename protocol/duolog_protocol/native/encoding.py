@@ -81,7 +81,8 @@ class ListWriter(Writer):
         """See `Writer`."""
         if value is None:
             return None
-        if self._inline_count is None or len(value) <= self._inline_count:
+        inline_count = self._inline_count
+        if inline_count is None or (inline_count >= 0 and len(value) <= inline_count):
             return self._elements(value, pieces)
         inner: list[Any] = []
         encoded = pack(self._elements(value, inner))

@@ -16,10 +16,10 @@ _LENGTH_BYTES: Final = 4
 _unpack_prefix: Final[Callable[[Any, int], tuple[int, int]]] = PREFIX.unpack_from
 
 
-def frame_at(buffer: Any, position: int, max_frame_bytes: int) -> Any:
+def frame_at(buffer: Any, position: int, max_frame_bytes: Any) -> Any:
     """Return the `Frame` at `position`, or None if it is not complete yet.
 
-    Raises FrameTooLargeError and RemoteProtocolError.
+    The limit may be any number, such as 1e6. Raises FrameTooLargeError and RemoteProtocolError.
     """
     left = len(buffer) - position
     if left < PREFIX_BYTES:
@@ -42,7 +42,7 @@ def frame_at(buffer: Any, position: int, max_frame_bytes: int) -> Any:
     return buffer, header_start, header_start + header_bytes, end
 
 
-def split_frames(chunk: bytes, max_frame_bytes: int) -> list[Any]:
+def split_frames(chunk: bytes, max_frame_bytes: Any) -> list[Any]:
     """Return the complete frames at the start of `chunk`. Raises as `frame_at` does."""
     frames: list[Any] = []
     position = 0

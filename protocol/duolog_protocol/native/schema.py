@@ -29,6 +29,12 @@ class Schema(Generic[M]):
         self._writer = StructureWriter([writer_of(field.attach) for field in fields])
         self._spiller = StructureWriter([writer_of(x.spill or x.attach) for x in fields])
 
+    def __copy__(self) -> Schema[M]:
+        return self  # it never changes, and `copy` cannot create a compiled object
+
+    def __deepcopy__(self, _memo: object) -> Schema[M]:
+        return self
+
     def count(self, version: int) -> int:
         """Return the number of fields in a version."""
         order = self._order

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from contextlib import asynccontextmanager
 
 import pytest
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
@@ -9,6 +10,7 @@ from aiokafka.record.default_records import DefaultRecordBatchBuilder
 from duolog import Consumer, Producer, ShareConsumer, TopicPartition
 from duolog.zk import ZkClient
 from duolog_protocol.broker import broker_messages as kb
+from duolog_protocol.broker import group_messages as groups
 from duolog_protocol.broker import security_messages as m
 from duolog_protocol.broker import transaction_messages as txn
 from duolog_protocol.errors import BrokerError, ConnectionLostError, broker_error
@@ -331,3 +333,110 @@ async def test_a_fetch_that_waits_in_a_fast_path_ends_with_its_permission(tmp_pa
         await world.set_acls(acl("ALLOW ALL TOPIC a", "bob"))
         await ask(world.admin, kb.PRODUCE, produce("a"))
         assert [await waiting, await fetch(alice)] == [(0, False), (29, False)]
+
+
+def commit(topic, group="g"):
+    offsets = (groups.OffsetCommitPartition(topic, 0, 1, -1, ""),)
+    return groups.OffsetCommitRequest(group, -1, "", None, -1, offsets)
+
+
+NATIVE_FAST_PATHS = {
+    "Produce": (kb.PRODUCE, produce),
+    "Fetch": (kb.FETCH, fetch),
+    "OffsetCommit": (groups.OFFSET_COMMIT, commit),
+}
+
+
+@asynccontextmanager
+async def with_fast_paths(directory):
+    """Alice may use topic a and group g. The topic b exists too."""
+    async with secured(directory, connections_max_reauth_ms=600_000) as world:
+        world.broker.server.connections.intercept = None
+        await ask(world.admin, kb.CREATE_TOPICS, new_topics("a", "b"))
+        await ask_kafka(await world.kafka("admin"), 10, 0, Key="g")
+        await until(lambda: world.broker.server.groups.coordinators)
+        await world.set_acls(acl("ALLOW ALL TOPIC a"), acl("ALLOW ALL GROUP g"))
+        await world.broker.server.control.refresh()  # later metadata would close the fast paths
+        yield world
+
+
+async def code_of(link, api, request):
+    try:
+        (found,) = (await ask(link, api, request)).partitions
+    except BrokerError as error:
+        return error.code
+    return found.error_code
+
+
+async def on_fast_path(world, api, request):
+    """Return a new connection of alice that has taken a fast path, and the broker's end of it."""
+    link = await world.native("alice")
+    *_, client = world.broker.server.connections._links.values()
+    assert [await code_of(link, api, request) for _ in range(2)] == [0, 0]
+    assert client.fast_count == 1
+    return link, client
+
+
+@pytest.mark.parametrize("name", NATIVE_FAST_PATHS)
+async def test_native_fast_paths_end_with_a_permission_a_login_or_a_quota(tmp_path, name):
+    api, request_for = NATIVE_FAST_PATHS[name]
+    usual = request_for("a")
+    async with with_fast_paths(tmp_path) as world:
+        alice, client = await on_fast_path(world, api, usual)
+        assert [await code_of(alice, api, request_for("b")) for _ in range(2)] == [29, 29]
+        client.authorizer._login.expiry_ms = 0
+        with pytest.raises(ConnectionLostError):
+            await ask(alice, api, usual)
+
+        alice, client = await on_fast_path(world, api, usual)
+        await set_quotas(world, {"user": "alice"}, producer_byte_rate=1e9)
+        assert [await code_of(alice, api, usual) for _ in range(2)] == [0, 0]
+        assert client.fast_count == 1
+        await set_quotas(world, {"user": "alice"}, producer_byte_rate=None)
+
+        alice, _ = await on_fast_path(world, api, usual)
+        await world.set_acls(acl("ALLOW ALL GROUP g"))
+        assert [await code_of(alice, api, usual) for _ in range(2)] == [29, 29]
+
+
+async def test_a_native_fast_path_permits_no_other_group_transaction_or_role(tmp_path):
+    as_follower = fetch("a")._replace(replica_id=7)
+    async with with_fast_paths(tmp_path) as world:
+        for api, usual, other, code in (
+            (groups.OFFSET_COMMIT, commit("a"), commit("a", group="other"), 30),
+            (kb.PRODUCE, produce("a"), produce("a", transactional_id="id"), 53),
+            (kb.FETCH, fetch("a"), as_follower, 31),
+        ):
+            alice, _ = await on_fast_path(world, api, usual)
+            assert await code_of(alice, api, other) == code
+
+
+async def test_the_fast_path_of_a_follower_is_not_for_consumers_and_needs_its_permission(tmp_path):
+    async with with_fast_paths(tmp_path) as world:
+        (broker,) = world.broker.server.control.image.brokers.values()
+        as_follower = fetch()._replace(replica_id=broker.broker_id, replica_epoch=broker.epoch)
+        await world.set_acls(acl("ALLOW CLUSTER_ACTION CLUSTER"))
+        alice = await world.native("alice")
+        *_, client = world.broker.server.connections._links.values()
+        for _ in range(2):
+            await ask(alice, kb.FETCH, as_follower)
+        assert client.fast_count == 1
+        assert await code_of(alice, kb.FETCH, fetch("a")) == 29
+        await world.set_acls()
+        assert await code_of(alice, kb.FETCH, as_follower) == 31
+
+
+async def test_native_fetches_that_wait_together_end_with_their_permission(tmp_path):
+    async with with_fast_paths(tmp_path) as world:
+        long = fetch("a")._replace(max_wait_ms=300_000)
+        await ask(world.admin, kb.PRODUCE, produce("a"))
+        alice, client = await on_fast_path(world, kb.FETCH, long)
+        at_end = long._replace(partitions=(long.partitions[0]._replace(fetch_offset=1),))
+        requests = [at_end, at_end, at_end._replace(min_bytes=2), at_end._replace(min_bytes=2)]
+        waiting = asyncio.gather(*[ask(alice, kb.FETCH, each) for each in requests])
+        await until(lambda: client.requests.count == 4)
+        assert client.fast_count == 3
+        await world.set_acls()
+        await ask(world.admin, kb.PRODUCE, produce("a"))
+        assert [len(each.partitions[0].records) for each in await waiting] == [0] * 4
+        assert not client.requests.attachments
