@@ -15,6 +15,11 @@ from ..compiled import caused
 from ..errors import DecodeError
 from .framing import MAX_HEADER_BYTES
 
+try:
+    from mypy_extensions import mypyc_attr
+except ImportError:  # only the compiler needs the real one
+    from ..compiled import mypyc_attr  # type: ignore[assignment,no-redef,unused-ignore]
+
 MAX_ARRAY_COUNT: Final = 1024
 MAX_ARRAY_COUNT_UNKNOWN_PEER: Final = 64
 
@@ -32,6 +37,7 @@ _MSGPACK_ERRORS: Final[Any] = (
 )
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Cursor:
     """The read position in the attachments of a frame."""
 
@@ -39,9 +45,6 @@ class Cursor:
         self.buffer = buffer
         self.position = position
         self.end = end
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return Cursor, (self.buffer, self.position, self.end)
 
     def take(self, size_bytes: int) -> int:
         """Advance past an attachment and return its start position."""
@@ -75,9 +78,12 @@ class Reader:
         self.high = 0
         """`read` would return an integer from `low` to `high` unchanged."""
 
-    def __call__(self, value: Any, cursor: Cursor) -> Any:
+    def __deepcopy__(self, _memo: object) -> Reader:
+        return self  # it never changes, and `copy` cannot create a compiled object
+
+    def __call__(self, value: Any, cursor: Cursor | None) -> Any:
         """Call `read`, as the `check` of a field type."""
-        return self.read(value, cursor)
+        return self.read(value, cursor or Cursor(b"", 0, 0))
 
     @abstractmethod
     def read(self, value: Any, cursor: Cursor) -> Any:

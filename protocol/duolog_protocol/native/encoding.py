@@ -39,6 +39,9 @@ def pack(value: object) -> bytes:
 class Writer:
     """Moves a field into the attachments; the header gets its length."""
 
+    def __deepcopy__(self, _memo: object) -> Writer:
+        return self  # it never changes, and `copy` cannot create a compiled object
+
     def __call__(self, value: Any, pieces: list[Any]) -> object:
         """Call `write`, as the `attach` of a field type."""
         return self.write(value, pieces)
@@ -115,7 +118,7 @@ class StructureWriter(Writer):
 
 
 def assemble(
-    before: bytes, correlation_id: int, values: Sequence[object], pieces: Sequence[Any]
+    before: Any, correlation_id: int, values: Sequence[object], pieces: Sequence[Any]
 ) -> list[Any]:
     """Return the pieces of a frame: length, header and attachments.
 
@@ -125,7 +128,7 @@ def assemble(
     """
     packed = pack(values)
     elements = packed[1:] if packed[0] != _ARRAY16 else packed[3:]
-    header = before + _pack_correlation(_UINT32, correlation_id) + elements
+    header = bytes(before) + _pack_correlation(_UINT32, correlation_id) + elements
     if len(header) > MAX_HEADER_BYTES:
         raise LocalProtocolError(
             f"header of {len(header)} bytes is over the limit of {MAX_HEADER_BYTES}"

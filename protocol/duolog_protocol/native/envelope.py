@@ -35,7 +35,7 @@ class ResponseHeader(NamedTuple):
     """All values of the header; the fields start at index 3."""
 
 
-def read_request(frame: Any, *, known_peer: bool = True) -> RequestHeader:
+def read_request(frame: Any, *, known_peer: object = True) -> RequestHeader:
     """Decode the envelope of a request. Raises DecodeError."""
     buffer, start, end, _ = frame
     limit = MAX_ARRAY_COUNT if known_peer else MAX_ARRAY_COUNT_UNKNOWN_PEER

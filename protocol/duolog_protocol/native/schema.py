@@ -9,9 +9,15 @@ from ..errors import DecodeError, LocalProtocolError
 from .decoding import Cursor, MessageReader, reader_of
 from .encoding import StructureWriter, assemble, writer_of
 
+try:
+    from mypy_extensions import mypyc_attr
+except ImportError:  # only the compiler needs the real one
+    from ..compiled import mypyc_attr  # type: ignore[assignment,no-redef,unused-ignore]
+
 M = TypeVar("M")
 
 
+@mypyc_attr(allow_interpreted_subclasses=True)
 class Schema(Generic[M]):
     """The wire layout of one message in all its versions."""
 
@@ -29,11 +35,8 @@ class Schema(Generic[M]):
         self._writer = StructureWriter([writer_of(field.attach) for field in fields])
         self._spiller = StructureWriter([writer_of(x.spill or x.attach) for x in fields])
 
-    def __copy__(self) -> Schema[M]:
-        return self  # it never changes, and `copy` cannot create a compiled object
-
     def __deepcopy__(self, _memo: object) -> Schema[M]:
-        return self
+        return self  # it never changes, and `copy` cannot create its compiled parts
 
     def count(self, version: int) -> int:
         """Return the number of fields in a version."""
@@ -68,7 +71,7 @@ class Schema(Generic[M]):
 
 
 def encode_frame(
-    before: bytes,
+    before: Any,
     correlation_id: int,
     envelope: list[object],
     schema: Schema[Any],
