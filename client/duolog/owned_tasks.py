@@ -32,6 +32,26 @@ class OwnedTasks:
         task.add_done_callback(self._ended)
         return task
 
+    def spawn_then(
+        self,
+        name: str,
+        work: Callable[[], Awaitable[T]],
+        then: Callable[[T | Error | None], None],
+    ) -> None:
+        """Run `work()` as a task, and pass its result or error to `then`; None if it is cancelled.
+
+        Compiled modules use this, because they cannot await (see `duolog_protocol.compiled`).
+        """
+
+        async def run() -> None:
+            result: T | Error | None = None
+            try:
+                result = await outcome(work())
+            finally:
+                then(result)
+
+        self.spawn(name, run())
+
     def _ended(self, task: asyncio.Task[Any]) -> None:
         self._tasks.discard(task)
         if not task.cancelled():

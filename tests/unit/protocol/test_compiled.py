@@ -1,5 +1,6 @@
 """Binaries are used only with the sources from which they were compiled."""
 
+import ast
 import os
 import shutil
 import subprocess
@@ -47,3 +48,12 @@ def test_the_native_codec_gives_the_same_messages_and_errors_in_both_forms():
     found = list(damaged_frames.outcomes())
     assert found == interpreted.splitlines()
     assert 0.1 < sum("DecodeError" in each for each in found) / len(found) < 0.9
+
+
+def test_compiled_modules_do_not_await():
+    """mypyc passes a cancellation on in a way that Python 3.12 has deprecated."""
+    for listed in ROOT.glob("*/*/compiled.txt"):
+        for module in listed.read_text().split()[::2]:
+            source = listed.parents[1] / compiled.path_of(module, "")
+            nodes = ast.walk(ast.parse(source.read_text()))
+            assert not any(isinstance(each, ast.AsyncFunctionDef) for each in nodes), module
