@@ -1,7 +1,8 @@
 """All exceptions of the client. Each can also be imported from `duolog`.
 
-Those with an error code of a server are defined in `duolog_protocol.errors`, those of deliveries in
-`core/delivery_errors.py`. All are subclasses of `Error`.
+The exceptions for error codes of a server are defined in `duolog_protocol.errors`. The exceptions
+for records that cannot be delivered or read are in `core/delivery_errors.py`. All are subclasses of
+`Error`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The input of a handler of the console's API: the request's arguments, and its user's clients."""
+"""The input of each HTTP handler of the console.
+
+It consists of the arguments of the request, and the clients with which the logged-in user reaches
+the cluster.
+"""
 
 from __future__ import annotations
 

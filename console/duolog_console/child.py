@@ -1,4 +1,7 @@
-"""Starts the console's child process, and sends it the jobs that `jobs.py` implements."""
+"""Starts the console's child process, and sends it jobs such as the evaluation of a filter.
+
+The child process limits the CPU time of each job. `jobs.py` implements the jobs.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """Streams the records of a list or search to the browser as a download, in JSON Lines or CSV.
 
-A browser cannot add the session's HTTP header to a download. The page therefore first asks for a
-one-time ticket, and puts it into the URL of the download. It also uses the ticket to ask for the
-progress.
+The console identifies a login session by an HTTP header, which a browser cannot add to a download.
+The web page therefore first asks for a one-time ticket, and puts the ticket into the URL of the
+download. The page also uses the ticket to ask for the progress of the export.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Gives one request of the console the registered schemas, to decode and encode records."""
+"""Looks up schemas in the schema registry, so that the console can decode and encode records.
+
+Each HTTP request reads the registry's topic at most once.
+"""
 
 from __future__ import annotations
 

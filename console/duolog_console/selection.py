@@ -1,4 +1,7 @@
-"""Turns records into the texts that a page shows, and applies search and filter to those texts."""
+"""Converts records to the text that the console shows, and selects those that a user wants.
+
+The user's search and filter are applied to that text.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Requests, responses and events: the API table and the envelope around each message.
+"""The APIs of duolog's native protocol, and the envelope of each request, response and event.
+
+The envelope consists of the values that precede the fields of the message:
 
     request   [api_key, api_version, correlation_id, *fields]
     response  [correlation_id, error_code, context, *fields]      error_code 0
@@ -6,8 +8,8 @@
     event     [0, event_key, context, *fields]                    unsolicited
 
 The client chooses `correlation_id`, a u32 above 0, and the response repeats it. `context` is one
-value that a service puts into every response and event: zkserver the last zxid it has processed,
-kbroker the time in ms for which it throttled the client.
+value that the server puts into every response and event. zkserver sends the last zxid that it has
+processed. kbroker sends the time in ms for which it has throttled the client.
 """
 
 from __future__ import annotations

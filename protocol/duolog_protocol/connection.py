@@ -1,4 +1,4 @@
-"""The two ends of a connection, without I/O.
+"""The client end and the server end of a connection in duolog's native protocol, without I/O.
 
     client                               server
     PREAMBLE, ApiVersions  ------->      EXPECT_PREAMBLE -> OPEN
@@ -6,14 +6,17 @@
     requests, pipelined    ------->
     <-------                             responses; events in between
 
-The server end passes the bytes of a client to a decoder, which may return frames or complete
-requests. With a second decoder it also accepts clients of another protocol whose frames begin with
-their length; such a connection is OPEN from the first bytes on.
+A native client begins with the PREAMBLE, eight bytes that identify the protocol. The server end
+passes the following bytes to a decoder, which returns frames or complete requests.
+
+A server can also supply a second decoder: kbroker for Kafka's protocol, zkserver for ZooKeeper's.
+Clients of these protocols send no preamble, and begin with the length of their first frame. Their
+connections are OPEN from the first bytes on.
 
 This module owns correlation ids, the negotiated API versions and the states of a connection; it
-never touches a socket. A client may send requests before the response to ApiVersions arrives, in
-the version that the caller names. As in h11 and websockets, the caller passes received bytes in and
-gets events and the bytes to send as return values.
+never touches a socket. A client may send requests before the response to ApiVersions arrives; the
+caller then chooses their API versions. As in h11 and websockets, the caller passes received bytes
+in and gets events and the bytes to send as return values.
 """
 
 from __future__ import annotations

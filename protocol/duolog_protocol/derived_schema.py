@@ -1,7 +1,7 @@
-"""Schemas of native messages, derived from the annotations of their classes.
+"""Derives the schema of a message in duolog's native protocol from its class's type annotations.
 
-An `int` has up to 64 bits, a `str` up to 32 KiB, and a `tuple` is a list. `Annotated` sets other
-limits: with a `FieldType` for a simple value, and with a `ListLimit` for a list.
+An `int` has up to 64 bits, a `str` up to 32 KiB, and a `tuple` is a list. A field can set other
+limits with `Annotated`: a `FieldType` limits a simple value, and a `ListLimit` limits a list.
 """
 
 from __future__ import annotations

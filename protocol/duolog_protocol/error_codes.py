@@ -1,7 +1,7 @@
-"""The error codes of both services, with ZooKeeper's and Kafka's own numbers.
+"""The error codes of zkserver and kbroker, with the same numbers as in ZooKeeper and Kafka.
 
-There are two enums because both systems use -1. A code that exists in neither of them is below
--1000.
+Each system has its own enum, because their numbers overlap: both use -1. The codes that duolog adds
+are below -1000.
 """
 
 from __future__ import annotations

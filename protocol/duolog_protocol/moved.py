@@ -1,4 +1,7 @@
-"""Keeps the released import paths of modules that have moved, in all public packages."""
+"""An import hook that keeps the old import path of a module working after the module has moved.
+
+It covers the paths of earlier releases, in all public packages of duolog.
+"""
 
 from __future__ import annotations
 

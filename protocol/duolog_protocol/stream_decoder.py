@@ -1,12 +1,12 @@
-"""Receive buffers for one direction of a connection, shared by all decoders.
+"""The base class of all frame decoders: buffers the bytes that one connection receives.
 
 This module owns the buffers for a stream of frames that begin with their length: a scratch buffer
 that a read fills, the beginning of an incomplete frame, and a separate buffer for a large frame,
 which the socket fills directly. Subclasses decode the frames.
 
 Memory is bounded: the buffer of a large frame grows with the bytes that arrive, not with the length
-that the frame declares. A subclass must refuse a frame over `max_frame_bytes` before it asks this
-class to keep its beginning.
+that the frame declares. A subclass must refuse a frame over `max_frame_bytes` before it lets this
+class buffer the first part of that frame.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""`typing.NamedTuple` with classes that take a fifth of the time to define.
+"""A replacement for `typing.NamedTuple` that defines a class in a fifth of the time.
 
-The servers define 450 such classes, and the standard library compiles code for each one and for
-each of its annotations: a third of the time of all imports. Here, all classes with the same number
-of fields share the parts of one `collections.namedtuple`. Generic classes are not supported.
+The servers define 450 named tuples. The standard library compiles code for each of them and for
+each of their annotations, which would take a third of the servers' import time. Here, all classes
+with the same number of fields share the parts of one `collections.namedtuple`. Generic classes are
+not supported.
 """
 
 from __future__ import annotations

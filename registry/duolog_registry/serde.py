@@ -1,8 +1,9 @@
-"""Converts between JSON and Confluent's wire format.
+"""Converts the keys and values of records between JSON and Confluent's wire format.
 
-A key or value begins with a zero byte and the schema's id. Alternatively, a record header has that
-prefix, or the byte 1 followed by the schema's guid. Protobuf's message indexes follow the id or
-guid.
+In that format, a key or value begins with a prefix: a zero byte and the id of its schema.
+Alternatively, the prefix is in a record header, where it can also be the byte 1 and the guid of the
+schema. With Protobuf, the message indexes, which select a message type of the schema, follow the id
+or guid.
 """
 
 from __future__ import annotations

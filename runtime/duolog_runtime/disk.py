@@ -1,12 +1,13 @@
 """The disk executor: runs blocking file operations outside of the event loop.
 
-An executor owns one thread. Jobs run one at a time in the order of their submission, and
-their `done` callbacks are called in that order in the owner's event loop. The executor knows
-nothing about files; a job is a function. The owner is responsible for group commit: while one
-append and sync runs it collects records, and its next job writes all of them.
+An executor owns one thread. Jobs run one at a time in the order of their submission, and their
+`done` callbacks are called in that order in the owner's event loop. The executor knows nothing
+about files; a job is a function. The owner implements group commit itself: it collects new records
+while one job appends and syncs, and its next job writes all of them.
 
-If both threads are idle, a job wakes each of them once (measured times are in DESIGN.md). Jobs that
-are complete at the same time wake the event loop once.
+If the executor's thread and the event loop are both idle, a job costs one wake-up of each
+(DESIGN.md has the measured times). Jobs that are complete at the same time wake the event loop
+once.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Reads JAAS: the files of `java.security.auth.login.config`, and Kafka's `sasl.jaas.config`.
 
-A text gives the same modules and options as in Java, or is refused. Errors name the line, but not
-its content.
+The parser either finds the same login modules and options in a text as Java does, or refuses the
+text. Errors name the line, but not its content.
 
 Source: `java.io.StreamTokenizer` as `sun.security.provider.ConfigFile` and Kafka's `JaasConfig`
 set it up.

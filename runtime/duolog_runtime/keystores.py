@@ -1,8 +1,9 @@
 """Reads Java's stores of keys and certificates, JKS and PKCS#12, and keys in PEM text.
 
 The format is detected from the content. The functions take bytes and read no files, and they return
-private keys only in encrypted form. The message of a ValueError is a predicate that the caller puts
-after the name of the store.
+private keys only in encrypted form. The message of a ValueError is the second half of a sentence,
+such as "contains no private key with a certificate". The caller puts the name of the store before
+it.
 
 Source: `sun.security.provider.JavaKeyStore` and `KeyProtector`; RFC 7292.
 """

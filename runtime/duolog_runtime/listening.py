@@ -3,8 +3,8 @@
 asyncio accepts a connection in one iteration of the event loop and creates its transport in the
 next one. If the server is closed between the two, the second step fails and the connection stays
 open without an owner: the client waits until the garbage collector closes it. `stop_accepting` and
-`close_servers` prevent this for asyncio's event loops; uvloop does not have the problem. It only
-matters if the process continues without the server.
+`close_servers` prevent this for asyncio's event loops; uvloop does not have the problem. The
+problem matters only if the process keeps running after it has closed the server.
 """
 
 from __future__ import annotations

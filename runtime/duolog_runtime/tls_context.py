@@ -5,9 +5,10 @@ Other modules decide what the certificate of a peer permits.
 
 The minimum is TLS 1.2, without renegotiation. TLS 1.3 uses no session tickets, so each connection
 verifies its certificate. TLS 1.2 sessions can be resumed, but only with the context that created
-them, because Python's ssl module cannot disable OpenSSL's session cache. New authorities apply at
-once, because they are loaded into a new context. For a certificate that has expired since the
-session began, see `TlsLayer.resumed_past_expiry`.
+them, because Python's ssl module cannot disable OpenSSL's session cache. A change of the trusted
+certificate authorities creates a new context, so no older session can be resumed after it.
+`TlsLayer.resumed_past_expiry` handles a resumed session whose certificate has expired since the
+session began.
 """
 
 from __future__ import annotations

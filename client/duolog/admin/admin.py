@@ -1,7 +1,8 @@
 """`Admin`: manages topics, partitions, settings, consumer groups and transactions.
 
-An operation has no state: it is a function in the module of its subject, which sends requests
-through `AdminCalls`. The names are aiokafka's and those of Kafka's `Admin`.
+Each operation is a stateless function in the module for its subject, such as `topics` or `groups`.
+These functions send their requests through `AdminCalls`. The method names follow aiokafka and
+Kafka's Java `Admin`.
 """
 
 from __future__ import annotations

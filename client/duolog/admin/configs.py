@@ -1,4 +1,7 @@
-"""The operations of `Admin` that alter configurations, and describe those of brokers."""
+"""The operations of `Admin` that change the settings of topics, groups and brokers.
+
+The module also has the operation that describes the settings of brokers.
+"""
 
 from __future__ import annotations
 

@@ -6,7 +6,8 @@ requests. It never repeats a request, because only the sender can decide whether
 
 Fetches have separate connections (`Purpose.FETCH`), because a broker may delay its response to a
 fetch, and later requests would wait behind it. The requests of group members have separate
-connections too (`Purpose.GROUP`): JoinGroup can take minutes, and a timeout closes the connection.
+connections too (`Purpose.GROUP`), for two reasons: a JoinGroup can wait for minutes, and a request
+that times out closes its whole connection.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """The retry loop for requests to brokers.
 
-The flags of an error decide whether a request is retried; `duolog_protocol.reactions` sets them for
-each error code. The sender, the fetcher and the state machines of groups do not use this loop,
-because they must not wait. They read the same flags, and schedule their next attempt.
+Each error has flags, such as `retriable`, that decide whether the request is retried.
+`duolog_protocol.reactions` sets these flags for each error code.
+
+The producer's sender, the consumer's fetcher and the state machines of group members do not use
+this loop, because they must not wait. They read the same flags, and schedule their next attempt
+themselves.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Timers, time limits and background work that are cheap enough to use for every request.
 
 Nearly every timeout is cancelled long before it expires. All timers of one client therefore share
-one timer of the event loop, which is replaced only for an earlier deadline. The build compiles this
-module.
+one timer of the event loop, which is set again only when a new deadline is earlier than its current
+one. The build compiles this module with mypyc.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Checks the offsets that a program commits, and records them after a successful commit.
 
-Consumers and transactions both use it. The build compiles this module.
+Both `Consumer.commit` and the offset commits of a producer's transaction use this module. The build
+compiles this module.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Takes buffered records from a consumer's partitions in turn, and notes which task got them.
+"""Takes fetched records from a consumer's buffer, from each partition in turn.
 
-`hand_over.py` uses these notes to wait for the records in progress. The build compiles this module.
+The module notes which asyncio task received the records. With these notes, `hand_over.py` can wait
+until the program has finished processing them. The build compiles this module.
 """
 
 from __future__ import annotations

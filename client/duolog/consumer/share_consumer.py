@@ -1,7 +1,7 @@
 """`ShareConsumer`: takes records from topics as from a queue, as a member of a share group.
 
-One task sends the heartbeats. A `poll` without records starts a fetch on each leader, and returns
-with the first response that has records.
+One task sends the heartbeats. If no records are buffered, `poll` sends a fetch to each broker that
+leads an assigned partition. It returns as soon as one response has records.
 
 Source: KIP-932, Kafka `KafkaShareConsumer`.
 """

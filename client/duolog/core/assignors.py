@@ -2,15 +2,16 @@
 
 The leader of a group calls `assign` of the assignor that all members support:
 
-- `range`: per topic, each member gets consecutive partitions. Partitions with the same number of
-  different topics go to the same member if the topics have the same number of partitions.
+- `range`: per topic, each member gets consecutive partitions. If two topics have equally many
+  partitions, partition N of both topics goes to the same member.
 - `roundrobin`: the partitions of all topics are dealt out one by one.
-- `sticky`: numbers of partitions differ as little as possible, and members keep what they had.
-- `cooperative-sticky`: the same, but members keep their partitions during a rebalance. A partition
-  that moves is first revoked, and assigned in the next rebalance (KIP-429).
+- `sticky`: the members get nearly equal numbers of partitions, and keep their previous partitions
+  where possible.
+- `cooperative-sticky`: like `sticky`, but members keep their partitions during a rebalance. A
+  partition that moves is first revoked, and assigned in the next rebalance (KIP-429).
 
-Names, order of the members and user data are those of Kafka's assignors, so that members with
-different clients can share a group.
+The names of the assignors, the order in which they sort members, and their user data are the same
+as in Kafka. Consumers that use different client libraries can therefore share a group.
 
 Source: Kafka's `RangeAssignor`, `RoundRobinAssignor`, `StickyAssignor` and
 `CooperativeStickyAssignor`.

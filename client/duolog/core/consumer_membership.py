@@ -1,6 +1,8 @@
-"""The member of a group with `group_protocol="consumer"`, in which the broker assigns partitions.
+"""The state machine of a group member with `group_protocol="consumer"` (KIP-848).
 
-Pure. It has the methods, phases and effects of `group_membership`.
+In this protocol, the broker assigns the partitions. The module does no I/O. It has the same
+methods, phases and returned actions as `group_membership`, which implements the classic protocol.
+In GIVING_UP and TAKING, the rebalance listener handles the revoked or the new partitions.
 
     OUTSIDE, IDLE --subscribed, poll-->        JOINING     heartbeats with epoch 0
     JOINING, STABLE --fewer partitions-->      GIVING_UP   then reports them as released

@@ -1,7 +1,7 @@
-"""Errors that the client itself raises for records and positions.
+"""Errors that the client itself raises when it cannot deliver or read a record.
 
-Errors of the wire protocol are in `duolog_protocol.errors`. `definite` is False if the record may
-have been stored.
+Errors of the wire protocol are in `duolog_protocol.errors`. The attribute `definite` of an error is
+False if the broker may have stored the record despite the error.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""The batches of one partition in order, with the sequence numbers of the idempotent producer.
+"""Queues a producer's batches for one partition, and gives them their sequence numbers.
 
-Owns three decisions: which batch may be sent next, what a response or its absence proves, and when
-the producer epoch is raised. Knows no brokers, sockets or clocks. Source: Kafka's RecordAccumulator
-and TransactionManager; KIP-98, KIP-360.
+The module makes three decisions: which batch may be sent next, whether a response or its absence
+proves that a batch was stored, and when the producer epoch is raised. It uses no connection and no
+clock. A batch is *numbered* once it has a sequence number of the idempotent producer. Source:
+Kafka's RecordAccumulator and TransactionManager; KIP-98, KIP-360.
 
     open --close--> waiting --number, send--> numbered: in flight <--> waiting for its retry
                        ^                         |            |
@@ -14,16 +15,18 @@ Rules, with the reason for each:
   old number and bytes. A new batch gets a number only if no batch waits for a retry.
 - All batches in flight use one connection, because a broker processes its requests in order. After
   a change of the leader or the connection the next batch waits until no request is outstanding.
-- The first batch of an epoch is sent alone. A broker that does not know the producer accepts any
-  sequence number; it could store the second batch after it has rejected the first.
+- The first batch of an epoch is sent alone. The reason is that a broker which does not know the
+  producer accepts any sequence number, so it could store the second batch after it has rejected the
+  first.
 - A failed batch leaves a gap in the sequence numbers. No new batch gets a number until every
   numbered batch has a result; the partition then continues at 0 in the next epoch. Batches after
   the gap are renumbered if they were certainly not stored. Otherwise they fail as "unknown",
   because a second copy under a new number could be stored as well.
 
-Each partition has its own epoch. Brokers keep the state of a producer per partition, so without
-transactions the epochs of two partitions are independent. With transactions, the coordinator gives
-out the epochs: a failed batch fails its transaction, and the next one begins with a new epoch.
+Each partition has its own producer epoch. Brokers keep the state of a producer per partition, so
+without transactions the epochs of two partitions are independent. With transactions, the
+coordinator gives out the epochs: a failed batch fails its transaction, and the next one begins with
+a new epoch.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""A batch of records for one partition, from its first record to its result.
+"""A producer's batch of records for one partition, until it is acknowledged or has failed.
 
-A batch is first open (records are added), then closed, then sent once or several times. Each
-numbering is encoded once, into immutable `bytes` that are never pooled or reused. A request that is
-still being sent therefore cannot contain records of another batch (CVE-2026-35554).
+A batch is first open (records are added), then closed, then sent once or several times. Whenever
+the batch gets a new sequence number, it is encoded once, into immutable `bytes` that are never
+pooled or reused. A request that is still being sent therefore cannot contain records of another
+batch (CVE-2026-35554).
 """
 
 from __future__ import annotations

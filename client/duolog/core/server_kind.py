@@ -1,4 +1,7 @@
-"""Explains why the server at an address is not the one that a client needs. Pure."""
+"""Builds the error for a client that has connected to the wrong kind of server. No I/O.
+
+An example is a Kafka client that was given the port of a ZooKeeper server.
+"""
 
 from __future__ import annotations
 

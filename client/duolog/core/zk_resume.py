@@ -1,10 +1,10 @@
-"""The position of one persistent watch, so that it receives each event exactly once.
+"""Removes duplicate events of a persistent watch, so that it receives each event exactly once.
 
-Pure. After a reconnect the server *replays* all events after the last zxid up to which the client
-is certain to have received everything. Some events after that zxid may have been delivered already,
-because the connection can end between two events of one transaction. The events that are replayed
-for one watch also match other watches of the connection. A `Position` removes these duplicates for
-its watch:
+The module does no I/O. After a reconnect, the client gives zkserver the last zxid up to which it
+has certainly received all events. The server then *replays* (sends again) all later events. The
+client may have delivered some of these already, because a connection can end between two events of
+one transaction. An event that is replayed for one watch can also match other watches of the
+connection. Each watch has a `Position`, which removes both kinds of duplicates:
 
 - Normally events arrive in the order of their zxids and are delivered at once.
 - During a replay (`hold` ... `release`) events are held. At its end they are sorted, and those that
@@ -12,11 +12,12 @@ its watch:
 
 A client with many watches registers them again in several requests, called *chunks*, and the server
 replays the events of one chunk after the other. The replay for a watch's own chunk contains all of
-its events. The replays for other chunks may contain some of them. Each transaction is therefore
-taken from one chunk only: from the watch's own chunk or, if the transaction happened after that,
-from the first chunk that contains it.
+its events. The replays for other chunks may contain some of them. A watch therefore takes the
+events of each transaction from one chunk only. That is its own chunk or, if the transaction
+happened after the replay of that chunk, the first chunk that contains the transaction.
 
-If the same sequence of events occurs twice within one transaction, it counts as sent twice.
+If the events of one transaction consist of the same sequence twice, the second sequence counts as a
+duplicate.
 """
 
 from __future__ import annotations

@@ -1,15 +1,16 @@
 """Recipes on top of `ZkClient`: locks, elections, queues and others, as context managers.
 
-Names and znodes are kazoo's, so that programs with either library work together. All recipes share
-these properties:
+The class names and the layout of the znodes are the same as in kazoo, so that programs with either
+library work together. All recipes share these properties:
 
 - They retry after a lost connection. A znode whose create request got no response is found again by
-  its unique name, so that there is never a second one. A write that must happen once, such as an
-  addition to a counter, happens once.
+  its unique name, so it is never created twice. A write that must happen once, such as an addition
+  to a counter, happens once.
 - Cancellation is safe at every await. A task of the client deletes the znode of the cancelled call;
   the end of the session deletes it as well.
 - Each waiting client watches one other znode, so that a change wakes one client and not all.
 - While the session is SUSPENDED the server may expire it, and locks and leases may pass to other
-  clients. Their event `lost` is therefore set at once. Use `token` or `transaction()` to protect
-  work that two clients must not do at the same time.
+  clients. A lock or lease therefore sets its event `lost` as soon as the session is SUSPENDED. Use
+  its fencing `token` or its `transaction()` to protect work that two clients must not do at the
+  same time.
 """

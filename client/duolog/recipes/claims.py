@@ -1,7 +1,8 @@
-"""`Claim`: an ephemeral znode with a unique name that represents one object of a recipe.
+"""`Claim`: the uniquely named ephemeral znode of one participant in a recipe, such as a lock.
 
-Guarantees that it is created once although responses can get lost, that it belongs to the current
-session, and that it is deleted when it is no longer needed, even after a cancellation.
+The class creates the znode only once, even if responses are lost, and ensures that the znode
+belongs to the current session. It deletes the znode when that is no longer needed, even after a
+cancellation.
 
 Source: "Recoverable Errors and the GUID" in ZooKeeper's documentation; Curator's protected creates.
 """

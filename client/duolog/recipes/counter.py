@@ -1,6 +1,8 @@
-"""`Counter`: a shared counter.
+"""`Counter`: a counter that clients share in a znode.
 
-Source: kazoo's `Counter`; Curator's `SharedCount` for the second format.
+The value is stored as text, as in kazoo, or optionally in four bytes, as in Curator.
+
+Source: kazoo's `Counter`; Curator's `SharedCount`.
 """
 
 from __future__ import annotations

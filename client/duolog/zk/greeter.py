@@ -1,4 +1,7 @@
-"""The handshake of `ZkClient`: chooses the protocol, opens the session and sends credentials."""
+"""The handshake of `ZkClient`: chooses the protocol, opens the session and sends credentials.
+
+The protocol is duolog's native one or ZooKeeper's, depending on the server.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""One process with a broker and its zkserver, alone or as a member of an ensemble.
+"""Runs a broker and a zkserver in one process. The zkserver is standalone or in an ensemble.
 
-duolog has no KRaft. When it reads a KRaft configuration, each node of `controller.quorum.voters`
-runs a zkserver instead of a controller, and these zkservers form the ensemble.
+duolog does not implement KRaft, but accepts a KRaft configuration. Each *voter*, which is a node
+listed in `controller.quorum.voters`, then runs a zkserver instead of a KRaft controller. These
+zkservers form the ensemble.
 
 The broker of a voter uses only the zkserver of its own process. That zkserver accepts clients only
 on loopback, with two exceptions: `ZKSERVER_HOST` names another address, or the voter runs in the

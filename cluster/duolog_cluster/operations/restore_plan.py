@@ -2,9 +2,10 @@
 
 Set-aside records are those that a broker has removed from a log, and kept in a separate directory.
 
-A record counts as missing unless the partition has one with the same timestamp, key, value and
-headers, so a second restore finds nothing to do. In a compacted topic only the last record of a key
-counts, and it must not undo a newer value or a tombstone.
+A set-aside record is restored unless the partition has a record with the same timestamp, key, value
+and headers. A second restore therefore finds nothing to do. In a compacted topic, only the last
+set-aside record of each key is restored, and only if it would not undo a newer value or a
+tombstone.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Tests whether a zkserver or ZooKeeper server serves clients and accepts writes.
 
-To test a write, it opens a session. That needs no permission and changes no znode, but a quorum
-must log it.
+To test writes, the module opens a session. A quorum must log a new session like any other write,
+but the client needs no permission and changes no znode.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
 """The directory with the keys, passwords and settings of a secured cluster.
 
     authority/     keys that issue certificates; no server needs them
-    kbroker/       for each broker: settings.toml, its certificate, the first users
+    kbroker/       for each broker: settings.toml, its certificate, the initial users
     zkserver/      for each zkserver: settings.toml, its certificates
     credentials/   for the administrator: client.properties (Java, duolog), librdkafka.properties
 
-Only the owner can read the files. The zkservers have a second authority for their peers, because
-each certificate of that authority admits a server to the ensemble.
+Only the owner of the files can read them. A second certificate authority issues the certificates
+with which the zkservers connect to each other. It is separate because any certificate from that
+authority admits a server to the ensemble.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Virtual time: runs callbacks one after the other, each at its time, and never waits.
 
-This module owns the clock of a simulation and the order of its events. Time is counted in whole
-microseconds, so that events within one millisecond of the cores' clock still have an order.
-Callbacks due at the same microsecond run in the order in which they were scheduled. Nothing in this
-module is random.
+This module owns the clock of a simulation and the order of its events. The servers' state machines
+see the time in milliseconds. This clock counts whole microseconds, so that events within one
+millisecond still have an order. Callbacks due at the same microsecond run in the order in which
+they were scheduled. Nothing in this module is random.
 """
 
 from __future__ import annotations

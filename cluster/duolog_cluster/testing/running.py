@@ -1,4 +1,4 @@
-"""A registry of the test clusters that run in this process, through which the plugin finds them.
+"""The list of the test clusters that run in this process. The pytest plugin finds them here.
 
 A cluster registers itself when it has started, and the pytest plugin is notified. This module
 imports no server code.

@@ -2,8 +2,8 @@
 
 Each quota is a token bucket that can be overdrawn: the broker serves a request, and then throttles
 the client until the bucket is no longer negative. A quota is set for an entity, such as a user or a
-client id. All connections with the same user or client id, as far as that entity names them, share
-one bucket.
+client id. A quota for a user is shared by all connections of that user, and a quota for a client id
+by all connections with that id. A quota for both is shared by the connections that match both.
 
 Source: KIP-13, KIP-55 (precedence), KIP-546, KIP-599, KIP-612.
 """

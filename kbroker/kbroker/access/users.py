@@ -1,9 +1,10 @@
 """Users who log in with a password: SCRAM credentials from ZooKeeper, and the broker's users file.
 
-If a user has both, the credential in ZooKeeper replaces the password in the file. The user with
-which brokers log in to each other is an exception, and keeps its password. SCRAM users that the
-broker's Kafka settings define behave like those in ZooKeeper: the deletion of such a user is
-stored, so the user does not return at the next start.
+If a user is in both places, the credential in ZooKeeper replaces the password in the file. The
+exception is the user with which brokers log in to each other: its password in the file stays valid.
+
+The broker's Kafka settings can also define SCRAM users. These users can be changed and deleted like
+those in ZooKeeper. A deletion is stored, so the user does not return at the next start.
 
 Source: RFC 5802, section 3.
 """

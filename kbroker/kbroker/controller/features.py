@@ -1,8 +1,9 @@
 """Feature levels: the kinds of records and requests that every broker of the cluster understands.
 
-A broker writes a new kind of record only if its metadata says that the cluster has the level of
-that record. A broker reads all kinds at any level, because another broker may have learned of a new
-level earlier. Levels never decrease. This module does no I/O.
+Each new kind of record requires a feature level. A broker writes such a record only if its metadata
+shows that the cluster has reached that level. A broker reads all kinds of records at any level,
+because another broker may have learned of a new level earlier. Levels never decrease. This module
+does no I/O.
 
 Source: KIP-584, KIP-1022.
 """

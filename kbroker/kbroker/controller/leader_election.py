@@ -5,16 +5,17 @@ joined it. A member with a newer broker epoch has registered again and may have 
 lack records that the leader believes it has. Among equal candidates, the order of the assignment
 decides.
 
-A member is *unproven* if its process was killed since it joined the ISR: somebody may have replaced
-its directory with a copy that was taken while it ran. It is elected only after its log end was
-compared with those of all running members. While a member is down, the comparison needs at least
-two complete logs.
+A member of the ISR is *unproven* if its process was killed since it joined the ISR. Its log may
+then lack records, because somebody may have replaced its directory with a copy that was taken while
+it ran. The controller elects an unproven member only after it has compared the member's log end
+with those of all running members. While any member is down, this comparison needs at least two
+complete logs.
 
 A replica that has lost records still reports its log end, and takes part in that comparison.
 
 A broker is *silent* if it is registered, but has not yet shown that it is alive
-(`metadata_image.with_silence`). A silent broker is never elected, and no other replica is removed
-from the ISR in its favour.
+(`metadata_image.with_silence`). A silent broker is never elected. The controller also removes no
+other replica from the ISR if that would leave only silent members.
 
 Source: Kafka `PartitionLeaderElectionAlgorithms`; KIP-903, KIP-966.
 """

@@ -1,4 +1,6 @@
-"""The state machine of this broker's registration in ZooKeeper, and what it may do. No I/O.
+"""The state machine of this broker's registration in ZooKeeper. No I/O.
+
+The stage of the registration decides what the broker may do:
 
     stage          the broker
     FENCED         is not registered. It refuses records, and leads no replicated partition
@@ -16,8 +18,10 @@
     all            INTERRUPTED        the same, and sets `must_compare`
     all            COMPARING          the same, and clears `must_compare`
 
-ROUND_BEGUN means that the broker has a session again. `must_compare` means that the broker must
-check whether ZooKeeper was restored from a backup before it trusts the metadata.
+ROUND_BEGUN means that the broker has a session again, and begins to read the metadata. INTERRUPTED
+means that ZooKeeper may have been restored from a backup, for example because the connection has
+changed. The flag `must_compare` then makes the broker check for such a restore before it trusts the
+metadata. COMPARING means that this check has begun.
 
 While ZooKeeper is unreachable, `outage_verdict` decides from the answers of the other brokers
 whether this broker must stop leading.

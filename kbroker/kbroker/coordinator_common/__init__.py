@@ -1,1 +1,4 @@
-"""Pure parts that all coordinators use: timers, stored records, their writer."""
+"""Code without I/O that the group and transaction coordinators share.
+
+It includes their timers, and the encoding and writing of their records.
+"""

@@ -1,7 +1,8 @@
-"""Caches whose keys are names or ids that clients bring.
+"""Caches whose keys come from the requests of clients, such as group ids and topic ids.
 
-A limit of entries alone would let names that are long gone add memory for hours. So the broker
-empties these caches now and then, and the names in use return at once.
+Each cache has a maximum number of entries. With that limit alone, a cache would grow for hours with
+keys that no client uses any more. The broker therefore empties these caches every five minutes. The
+keys that are still in use are cached again by the next requests.
 """
 
 from __future__ import annotations

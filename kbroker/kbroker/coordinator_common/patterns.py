@@ -1,7 +1,8 @@
-"""Regular expressions of clients, in the syntax of RE2. The time of a match is limited.
+"""Matches the regular expressions that clients send, in RE2's syntax and in limited time.
 
-Without the package `google-re2`, Python's `re` matches the names of topics. It backtracks, so it
-gets only expressions that mean the same in both syntaxes and can match in few ways.
+If the package `google-re2` is not installed, Python's `re` matches topic names instead. `re`
+backtracks, which can take very long. The module then accepts only expressions that need little
+backtracking, and that mean the same in RE2 and in `re`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""Encodes the batches of a coordinator, whose records have one timestamp and no headers.
+"""Encodes the record batches that a coordinator appends to its internal topic.
 
-The result equals that of `BatchBuilder`. The build compiles this module.
+All records of such a batch have the same timestamp and no headers. The bytes equal those that the
+general encoder `BatchBuilder` produces. The build compiles this module.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Appends the records of requests to the log, and applies them to the state.
+"""Appends a coordinator's records to its log, and then applies them to the coordinator's state.
 
-A request results in a decision: records, and a function that sends the response. The records
-change the state after the log has acknowledged them, in the order of the log. A replay of the log
-therefore produces the same state. If an append fails, the state does not change, and the function
-gets the error.
+For each request, the coordinator makes a *decision*: the records to append, and a callback that
+sends the response. The records change the state in memory only after the log has acknowledged them,
+and in the order of the log. A replay of the log therefore produces the same state. If an append
+fails, the state does not change, and the callback gets the error.
 """
 
 from __future__ import annotations

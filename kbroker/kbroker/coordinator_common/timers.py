@@ -1,7 +1,8 @@
-"""Timers of the groups.
+"""The timers of a broker's groups, such as session and rebalance timeouts, in one heap.
 
 The owner of a `Timers` object provides the clock, and calls `expire` at the time that `deadline_ms`
-returns. Each heartbeat moves the deadline of a session to a later time, which changes no heap.
+returns. Each heartbeat postpones the deadline of a session. This is cheap, because a later deadline
+is only noted in the timer, and the heap stays unchanged.
 """
 
 from __future__ import annotations

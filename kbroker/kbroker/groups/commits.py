@@ -1,8 +1,9 @@
-"""Turns an OffsetCommit request into records, one change of the state, and a response.
+"""Turns an OffsetCommit request into records, an update of the group's offsets, and a response.
 
-A consumer commits the same partitions again and again. The broker therefore keeps a layout for its
-next request: the response, and the bytes of each record around the offset and the time. Repeated
-offsets stay encoded until somebody reads them. The build compiles this module.
+A consumer commits the same partitions again and again. The broker therefore caches what these
+requests have in common (`Layout`): the response, and all bytes of each record except the offset,
+its leader epoch and the time. The offsets of a repeated commit are decoded only when they are read.
+The build compiles this module.
 """
 
 from __future__ import annotations

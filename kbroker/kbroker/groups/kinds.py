@@ -1,10 +1,11 @@
 """The common interface of the group types other than classic: consumer groups and share groups.
 
-A type is called a *kind* here. All kinds share one namespace of group ids.
+A group type is called a *kind* here. All kinds share one namespace of group ids.
 
 When a coordinator loads `__consumer_offsets`, it passes the last value of each key to the group, in
-any order. Compaction also removes earlier records. A kind must therefore not depend on the order of
-its records; it builds its derived data in `start`, after the last record.
+any order. Compaction of that topic also removes the earlier values of a key. A kind must therefore
+not depend on the order of its records; it builds its derived data in `start`, after the last
+record.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The request that the fast path of OffsetCommit passes to the coordinator."""
+"""An OffsetCommit request for the same partitions as an earlier request, with new offsets.
+
+The broker's optimized code for repeated commits (`server.fast_paths`) passes it to the coordinator.
+"""
 
 from __future__ import annotations
 

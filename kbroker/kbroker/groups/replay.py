@@ -2,8 +2,8 @@
 
 The last record of a key replaces all earlier ones. `add` therefore collects the last value of each
 key, and `apply_some` decodes and applies these values. The caller serves other requests between the
-calls. A record of a transaction counts from its commit marker on; those of open transactions are
-applied last, as `InTransaction`.
+calls. A record of a transaction takes effect only at the transaction's commit marker. The records
+of transactions that are still open are applied last, wrapped in `InTransaction`.
 
 Source: Kafka `GroupMetadataManager.doLoadGroupsAndOffsets`.
 """

@@ -1,7 +1,8 @@
 """Delayed operations: requests that wait for acknowledgements or data, each with a deadline.
 
-Each operation is completed once: by a change of one of its keys, or at its deadline. One heap
-holds all deadlines, so that an operation needs no timer and no task. Source: Kafka
+Each operation watches some keys, such as the partitions of its request. It is completed exactly
+once: when a change of one of these keys fulfils its condition, or at its deadline. One heap holds
+all deadlines, so that an operation needs no timer and no task. Source: Kafka
 `DelayedOperationPurgatory`.
 """
 

@@ -1,7 +1,8 @@
 """The replication throttle: limits the rate at which replicas outside the ISR copy records.
 
-The rate is a setting of the broker. It limits the sum of all replicas that the topic settings
-`leader.replication.throttled.replicas` or `follower.replication.throttled.replicas` list.
+The rate is a setting of the broker. It limits the total traffic of the throttled replicas. These
+are the replicas in the topic settings `leader.replication.throttled.replicas` and
+`follower.replication.throttled.replicas`.
 
 Source: KIP-73.
 """

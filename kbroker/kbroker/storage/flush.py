@@ -1,8 +1,9 @@
 """Tracks the appends and files of a log that are not synced to disk yet, and makes them durable.
 
-The usual way is a sync of the files. The log creates a `FlushTarget` in its own thread, another
-thread calls `sync`, and the log then takes the target back and updates `durable_end_offset`. A
-target covers only what was appended before it was created.
+The usual way is a sync of the files. The log creates a `FlushTarget`, which lists the files to
+sync. Another thread calls the target's `sync`. Back in its own thread, the log then raises
+`durable_end_offset`. A target covers only the records that were appended before the target was
+created.
 
 Small appends can instead be copied to a write-ahead file that all logs share (`journal`).
 """

@@ -1,8 +1,9 @@
 """The last appended batches of a log in memory, so that most fetches need no file.
 
 The size is limited for each log, and for all logs by a shared `TailBudget`. When the shared limit
-is reached, batches of the least recently appended log are removed. Batches also leave after one
-to two minutes: otherwise a slow log, such as that of offsets, would add memory for days.
+is reached, batches of the least recently appended log are removed. Batches are also removed after
+one to two minutes. Otherwise the memory of a log with little traffic, such as a partition of
+`__consumer_offsets`, would keep growing for days.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""The newest offset of each key in the part of a log that compaction reads first.
+"""Maps each record key to its newest offset, for the compaction of a log.
 
-The map grows with the number of keys, up to a limit. If it is full, this compaction ends at the
-first record that did not fit, and the next compaction continues there.
+The first pass of a compaction fills the map from the dirty (not yet compacted) part of the log.
+
+The map grows with the number of keys, up to a limit. If the map is full, the current compaction
+ends at the first record that did not fit, and the next compaction continues there.
 
 Source: Kafka `SkimpyOffsetMap`.
 """

@@ -7,9 +7,10 @@ The steps, each durable before the next begins:
 3. The files of the old segments are renamed to `.deleted`.
 4. The new files get their final names.
 
-The new segment ends at the same offset as the old ones; from that, a restart determines which
-segments it replaces. Every step renames files and syncs the directory, so it runs outside the event
-loop. `complete` renames the old files only after the log reads the new segment.
+The new segment ends at the same offset as the last old segment. From this offset, a restart
+determines which segments the new one replaces. Every step renames files and syncs the directory, so
+it runs outside the event loop. `complete` renames the old files only after the log has switched its
+reads to the new segment.
 
 Source: Kafka `LocalLog.replaceSegments`, `LogLoader`.
 """

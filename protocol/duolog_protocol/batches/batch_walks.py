@@ -1,7 +1,10 @@
-"""Runs the loops of `record_walk` over the records of a batch, one decompressed chunk at a time.
+"""Passes the records of a batch to the loops of `record_walk`, one decompressed chunk at a time.
 
-A compressed batch of a megabyte can contain gigabytes. The generators here therefore yield after
-each chunk, so that their caller can let other work run, and they keep a limited number of bytes.
+These loops validate records, or select them for compaction.
+
+A compressed batch of a megabyte can decompress to gigabytes. The generators here therefore yield
+after each chunk, so that their caller can let other work run. They hold only a limited number of
+bytes in memory.
 """
 
 from __future__ import annotations

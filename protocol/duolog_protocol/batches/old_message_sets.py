@@ -1,15 +1,16 @@
 """Messages in the formats that Kafka had before record batches: magic 0 (0.8) and magic 1 (0.10).
 
-    set     = { offset i64 | size i32 | message }*            a message is cut at the end, or whole
+    set     = { offset i64 | size i32 | message }*            the last message may be cut off
     message = crc u32 | magic i8 | attributes i8 | timestamp i64 (magic 1) | key i32 size, bytes
             | value i32 size, bytes                           size -1 means null
 
-`crc` is the CRC-32 of everything after it. The attributes contain the codec, and with magic 1 whose
-clock the timestamp shows. The value of a compressed message is another set, whose messages are not
-compressed.
+`crc` is the CRC-32 of everything after it. The attributes contain the compression codec and, with
+magic 1, the timestamp type (create time or log append time). The value of a compressed message is
+another set, whose messages are not compressed.
 
-A broker stores batches only. `to_batch` converts what old producers send, and `from_batches` what
-old consumers fetch. Record headers and transaction markers are lost in the old formats.
+A broker stores only record batches. `to_batch` converts the messages of old producers to a batch,
+and `from_batches` converts batches to messages for old consumers. Record headers and transaction
+markers are lost in the old formats.
 
 Source: Kafka `LegacyRecord`, `AbstractLegacyRecordBatch`, `LogValidator`, `RecordsUtil`.
 """

@@ -1,7 +1,9 @@
 """The loop that decodes the records of a batch for a consumer. The build compiles this module.
 
-It decodes varints of one and two bytes inline. When it is interpreted, `record_runs` decodes runs
-of records that have the same layout. Both give the same records and refuse inconsistent lengths.
+The loop returns one list (a column) for each field of the records. It decodes varints of one and
+two bytes inline. If this module is not compiled, the loop passes each run of records with the same
+layout to `record_runs`, which is faster in that case. Both ways give the same records, and both
+refuse inconsistent lengths.
 
 Source: Kafka `DefaultRecord.readFrom`.
 """

@@ -1,8 +1,9 @@
 """Decodes the records of a batch for a consumer.
 
-The result is one column for each field. A consumer builds its own values from columns with one
-`zip`, and deserializes a column with one `map`. `record_columns` has the loop over the
-records. Time and memory are proportional to the decompressed size, which the caller can limit.
+The result has one *column* for each field: all offsets, all keys, all values, and so on. A consumer
+can thus build its record objects with one call of `zip`, and deserialize all keys or all values
+with one call of `map`. `record_columns` has the loop over the records. Time and memory are
+proportional to the decompressed size, which the caller can limit.
 
 Source: Kafka `DefaultRecord.readFrom`.
 """

@@ -3,11 +3,12 @@
 Compaction first collects the latest offset of each key in a hash table, and then copies the records
 that stay.
 
-The build compiles this module (`duolog_protocol.compiled`). Both forms must give the same results,
-so no `i64` may overflow.
+The build compiles this module (`duolog_protocol.compiled`). The compiled and the interpreted form
+must give the same results, so no value of type `i64` may overflow.
 
 Records arrive in chunks that may end anywhere, so memory does not depend on the size of a record.
-Compiled code keeps the interpreter lock: the size of a chunk limits how long other threads wait.
+Compiled code does not release Python's global interpreter lock, so the size of a chunk limits how
+long other threads wait.
 
 Source: Kafka `DefaultRecord.readPartiallyFrom`, `MemoryRecords.filterTo`, `SkimpyOffsetMap`.
 """

@@ -1,4 +1,7 @@
-"""Reports whether this process uses the compiled form of `record_walk`."""
+"""Reports whether the broker's per-record loops (`record_walk`) run compiled or interpreted.
+
+The output of `--version` includes the result.
+"""
 
 from __future__ import annotations
 

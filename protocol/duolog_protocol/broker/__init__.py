@@ -1,1 +1,1 @@
-"""The native messages of kbroker."""
+"""The requests and responses of kbroker, as duolog's own (native) protocol defines them."""

@@ -1,8 +1,11 @@
-"""Native messages for administration. `broker_messages` has those that create and delete topics.
+"""The administrative requests and responses of kbroker, in duolog's own (native) protocol.
+
+Those that create and delete topics are in `broker_messages`.
 
 API keys and fields are those of Kafka 4.4, newest version. Kafka groups partitions by topic; here
 each partition names its topic. `DESCRIBE_RESOURCES` is Kafka's DescribeConfigs with all its fields.
-It has a separate key, because the native API with key 32 supports only topics.
+It has an API key of its own, because the native API with the key of DescribeConfigs (32) supports
+only topics.
 """
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.

@@ -1,4 +1,4 @@
-"""All APIs of kbroker, by native API key."""
+"""The table of all APIs of kbroker, by their API keys in duolog's own (native) protocol."""
 
 from typing import Final
 

@@ -5,9 +5,10 @@
                    | v2: generation i32 | v3: rack string?
     assignment   = version i16 | array of (topic string, partitions array of i32) | user data bytes?
 
-The broker reads these bytes only for classic members of a consumer group.
-The format is that of Kafka's clients, so a group can have members with different clients. Each
-version adds fields at the end. Data of a version above 3 is read as version 3.
+Members send these bytes in JoinGroup and SyncGroup. The broker uses this module only for members
+that still use these requests in a group with the protocol of KIP-848. The format is that of Kafka's
+clients, so the members of one group can use different client libraries. Each version adds fields at
+the end. Data of a version above 3 is read as version 3.
 
 Source: Kafka's `ConsumerProtocolSubscription.json`, `ConsumerProtocolAssignment.json` and
 `ConsumerProtocol`.

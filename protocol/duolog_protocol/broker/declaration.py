@@ -1,9 +1,12 @@
-"""Declares an API of kbroker once, for both protocols.
+"""Declares an API of kbroker once, for both Kafka's protocol and duolog's native protocol.
 
-The annotations of the request and the response give the msgpack schema, which has all fields. If
-the classes have Kafka's fields in Kafka's order, they also give Kafka's layout: `Annotated[Int8,
-"@1+=3"]` adds versions and a default in the notation of `kafka.notation`. Otherwise the declaration
-has the layout as text. The versions include those that Kafka 4 has dropped.
+The type annotations of the request class and the response class define the native (msgpack) schema,
+which has all fields. If the classes have Kafka's fields in Kafka's order, the annotations also
+define the layout in Kafka's protocol. For example, `Annotated[Int8, "@1+=3"]` is a field that
+exists from version 1 on, with the default 3 (see `kafka.notation`). For other classes, the
+declaration gives Kafka's layout as text in that notation.
+
+The declared versions include the old ones that Kafka 4 no longer supports.
 
 Source: Kafka `clients/src/main/resources/common/message/*.json`,
 `AbstractRequest.getErrorResponse`.

@@ -1,4 +1,7 @@
-"""Reads Kafka's fields outside messages: in subscriptions, and in records of internal topics."""
+"""Reads integers, strings and other fields in Kafka's encoding from stored or embedded bytes.
+
+Such bytes are the subscriptions of group members, and the records of internal topics.
+"""
 
 from __future__ import annotations
 

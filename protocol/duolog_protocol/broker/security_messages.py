@@ -1,4 +1,6 @@
-"""Messages that describe and change ACLs, SCRAM credentials and quotas, in both protocols.
+"""Messages that describe and change ACLs, SCRAM credentials and quotas.
+
+They serve both Kafka's protocol and duolog's native protocol.
 
 Source: KIP-140, KIP-290 (ACLs), KIP-546 (quotas), KIP-554 (credentials).
 """

@@ -1,4 +1,4 @@
-"""Messages of share groups, in both protocols.
+"""Messages of share groups, for both Kafka's protocol and duolog's native protocol.
 
 Source: KIP-932, KIP-1206 (acquire mode), KIP-1222 (renew), KIP-1226 (lag).
 """

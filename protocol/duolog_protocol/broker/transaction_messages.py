@@ -1,4 +1,4 @@
-"""Messages of transactions: the coordinator's requests and what administrators see of them.
+"""The requests and responses that run transactions, and those that list and describe them.
 
 The API keys and fields are those of Kafka 4.4, newest version. Kafka groups partitions by topic;
 here each partition names its topic. `error_code` fields are `KafkaErrorCode`s. InitProducerId is in

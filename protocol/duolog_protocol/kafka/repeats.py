@@ -1,8 +1,9 @@
-"""Caches for the partitions that consumers without a fetch session repeat in every Fetch.
+"""Caches that speed up the decoding of Fetch requests and the encoding of their responses.
 
-Each class remembers single partitions, and the last long list of a topic. librdkafka rotates its
-list with each request, so a new list is compared with the rotated previous one, block by block.
-The results never depend on the contents of the caches.
+A consumer without a fetch session lists all its partitions in every request, and most entries do
+not change. Each cache remembers the entries of single partitions, and the last long list of
+partitions of each topic. librdkafka rotates its list with each request, so a new list is compared
+with the rotated previous list, block by block. The caches affect only the speed, never the result.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""Compiles a layout to one function that decodes a request for brokers, or a response for clients.
+"""Generates a Python function that decodes one version of a message in Kafka's protocol.
+
+The input is the layout of the message (see `notation`). Brokers decode requests with such
+functions, and clients decode responses.
 
 Adjacent fields of fixed size, with the length or count that follows them, are decoded by one
 `struct` call. Before each call, the function checks that these fields are within the request. This
-check also detects that the string before them was too long.
+check also fails if a preceding string has declared a length beyond the end of the request.
 """
 
 from __future__ import annotations

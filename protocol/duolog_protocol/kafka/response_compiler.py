@@ -1,4 +1,7 @@
-"""Compiles a layout to one function that encodes a response for brokers, or a request for clients.
+"""Generates a Python function that encodes one version of a message in Kafka's protocol.
+
+The input is the layout of the message (see `notation`). Brokers encode responses with such
+functions, and clients encode requests.
 
 The function appends encoded pieces to a list. Adjacent fields of fixed size are encoded by one
 `struct` call. Record batches are never copied: each one is a separate piece of the response.

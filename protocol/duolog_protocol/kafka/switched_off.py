@@ -1,7 +1,8 @@
-"""APIs of Kafka's clients that kbroker lists and always refuses.
+"""The Kafka APIs that kbroker lists in its ApiVersions response, but always refuses.
 
-Kafka lists an API also when its feature is off, and tools guess the version of a broker from this
-list. The responses are constant; a request is only checked for its form.
+Kafka also lists an API whose feature is switched off, and tools guess the version of a broker from
+that list. kbroker therefore lists these APIs too. It checks only that such a request is
+well-formed, and sends a constant response.
 
 Source: Kafka `ApiKeys.clientApis`, `DelegationTokenManager`.
 """

@@ -1,1 +1,4 @@
-"""The compiled parts of the native protocol: the work that each of its messages needs."""
+"""The code that encodes and decodes every message of duolog's own (native) protocol.
+
+The build compiles these modules with mypyc.
+"""

@@ -1,4 +1,7 @@
-"""Decodes the values that precede the message in a header; `apis` has their layout.
+"""Decodes the envelope of a message in duolog's native protocol.
+
+The envelope consists of the values before the message's own fields, such as the API key and the
+correlation id. `apis` describes its layout.
 
 The build compiles this module.
 """

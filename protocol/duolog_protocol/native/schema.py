@@ -1,4 +1,7 @@
-"""The wire layout of a message: its fields in each version. The build compiles this module."""
+"""The wire layout of a message in duolog's native protocol: its fields in each version.
+
+The build compiles this module.
+"""
 
 from __future__ import annotations
 

@@ -2,12 +2,14 @@
 
     fields = one msgpack array: the request's fields in order, including strings and data
 
-A jute client may send what the native schemas refuse: paths, member lists and passwords of any
-length, a multi with many long paths, data over 1 MiB. A leader accepts such a request from a
-client of its own, so it must also receive it from a learner and give the same answer.
+A client that uses ZooKeeper's protocol (jute) may send requests that exceed the limits of duolog's
+native protocol: paths, member lists and passwords of any length, a multi with many long paths, or
+data over 1 MiB. The leader accepts such a request from a client that is connected to it directly.
+The client of a follower or observer must get the same answer, so that server forwards the request
+in a `LongRequest` message.
 
-This module owns the schemas of these fields. They have only the bounds of `JuteDecoder`: strings,
-data and the list of operations may be as long as a `LongRequest`.
+This module owns the schemas of the forwarded fields. They apply only the limits of `JuteDecoder`: a
+string, the data or the list of operations may fill the whole `LongRequest`.
 """
 
 from __future__ import annotations

@@ -4,11 +4,14 @@
     OPEN       the messages that the purpose of the connection allows
     CLOSED     the connection was refused
 
-This module splits the stream into messages and checks which message is allowed at which stage. On
-an accepted connection, `open` changes the stage to OPEN. On a connection that this server dialled,
-the received PeerWelcome does, because more messages may follow it at once. Before that, and between
-servers that elect a leader, only small frames are accepted. The preamble is not part of the stream:
-`connection.ServerConnection` removes it and uses this class as its decoder.
+This module splits the stream into messages and checks which message is allowed at which stage. On a
+connection that this server has accepted, the caller changes the stage to OPEN by calling `open`. On
+a connection that this server has opened, the decoder changes the stage itself when it receives
+PeerWelcome, because more messages may follow at once.
+
+During the handshake, and on connections for leader election, only small frames are accepted. The
+decoder never sees the preamble (the first eight bytes of a connection):
+`connection.ServerConnection` removes it, and passes the rest to this class.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
 """Encoding and decoding of the messages between the servers of an ensemble.
 
     frame   = length header_length header records
-    header  = [0, key, context, *fields]       unsolicited in both directions, as an event is
+    header  = [0, key, context, *fields]       the layout of an event in `apis`, in both directions
 
-`context` is the last zxid that the sender knows to be committed; 0 if it knows none, and before the
-welcome. Logs and metrics use it, for example to show how far a learner is behind. It describes the
-sender and not the connection, so that a message for several learners is encoded once. It never has
-the effect of a `Commit`.
+`context` is the last zxid that the sender knows to be committed. It is 0 if the sender knows none,
+and during the handshake. Logs and metrics use it, for example to show how far a learner is behind.
+The value is the same for all receivers, so a message for several learners is encoded only once. A
+receiver never commits anything because of `context`; only a `Commit` message has that effect.
 
 This module checks each message by itself: first the schema, then whether the fields are consistent.
 Whether the message fits the state of the protocol is checked by zkserver. The messages are defined

@@ -1,1 +1,4 @@
-"""The client protocols of zkserver, native and jute, and its transactions."""
+"""The two client protocols of zkserver, and the encoding of the transactions in its log.
+
+The protocols are ZooKeeper's (jute) and duolog's own (native).
+"""

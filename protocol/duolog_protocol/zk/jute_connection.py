@@ -1,7 +1,8 @@
-"""The client end of a connection in ZooKeeper's protocol (jute), with the native messages.
+"""The client end of a connection in ZooKeeper's protocol (jute), without I/O.
 
-It encodes what `jute_requests` decodes, and decodes what `jute_codec` encodes. It does no I/O.
-Source: ZooKeeper `ClientCnxn`, `zookeeper.jute`.
+The caller passes and receives the message classes of duolog's native protocol, and this module
+translates them. Its counterparts on the server are `jute_requests`, which decodes the requests, and
+`jute_codec`, which encodes the replies. Source: ZooKeeper `ClientCnxn`, `zookeeper.jute`.
 """
 
 from __future__ import annotations

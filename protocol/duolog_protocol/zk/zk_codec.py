@@ -1,10 +1,11 @@
-"""Replies and events of zkserver, encoded for a native client.
+"""Encodes the replies and watch events of zkserver in duolog's own (native) protocol.
 
-A reply that contains a znode consists of a packed prefix and the node's encoded body. The body is
-cached on the node until `apply` changes the node.
+A reply that contains a znode consists of a prefix, which is encoded for each reply, and the encoded
+body of the znode. The body is cached on the znode until a transaction changes that znode.
 
-A decoder puts a `Refusal` in the place of a request that cannot be served, so that the replies
-before it still leave in order. The decoders for native and for jute clients both do so.
+The module also defines `Refusal`. A decoder returns a `Refusal` in place of a request that cannot
+be served, so that the replies to earlier requests are still sent in order. The decoders of the
+native protocol and of ZooKeeper's protocol (jute) both do so.
 """
 
 from __future__ import annotations

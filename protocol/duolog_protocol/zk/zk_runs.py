@@ -1,8 +1,11 @@
-"""Decodes a run of native requests that differ only in their contents with one call of `struct`.
+"""Decodes consecutive zkserver requests that have the same layout with one call of `struct`.
+
+This applies to duolog's native protocol.
 
 A client that pipelines mostly sends similar requests: frames of one length, with paths of one
-length. The first frame determines the layout. One pass of `iter_unpack` then replaces a call, two
-slices and a dictionary lookup for each frame, which halves the time.
+length. The first frame determines the layout. One pass of `iter_unpack` then decodes all such
+frames. This saves a function call, two slices and a dictionary lookup for each frame, which halves
+the time.
 """
 
 from __future__ import annotations

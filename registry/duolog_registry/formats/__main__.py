@@ -1,4 +1,7 @@
-"""The worker process: answers calls in msgpack from stdin on stdout, until stdin ends."""
+"""The main program of the registry's child process, which parses and compares schemas.
+
+It reads calls in msgpack from stdin and writes their results to stdout, until stdin ends.
+"""
 
 from __future__ import annotations
 

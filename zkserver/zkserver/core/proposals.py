@@ -1,7 +1,8 @@
 """Assigns zxids to new transactions, and keeps those that are logged and not yet applied.
 
-Each zxid is one more than the last, or has counter 0 of the next epoch. A standalone server has no
-followers to propose to, so a transaction counts as proposed as soon as it is logged.
+Each zxid is the previous zxid plus one, or the first zxid (counter 0) of the next epoch. A
+standalone server has no followers to propose to, so a transaction counts as proposed as soon as it
+is logged.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 There are one-shot data and child watches, persistent ones, and persistent recursive ones. Source:
 ZooKeeper `WatchManager`, and `PathParentIterator` for recursive watches. The table shows which
-watches a change of the path p fires, and with which event:
+watches a change of the path p fires, and with which event. `data(p)` means the data watches on p,
+and so on. The creation or deletion of p also fires the watches in the last row, "the parent's":
 
     created p    data(p), persistent(p), recursive(p and above): CREATED p; then the parent's
     deleted p    data(p), child(p), persistent(p), recursive(p and above): DELETED p; then the

@@ -3,11 +3,12 @@
     event ──► core ──► Append ──► queue ──► group: append and sync ──► Durable ──► core
                  └──► Send, Close, PauseReading, ResumeReading ──► client connections
 
-Group commit: while one group is being written, new records are queued, and the next group takes all
-of them. A group starts at the end of the first loop turn in which no client sent anything, but at
-most a millisecond later, so that all requests that are waiting in the sockets share one sync. A
-single write starts immediately. After the last group of a burst, the server writes a trailer, from
-which recovery can tell that this group was complete.
+Group commit: a *group* is a set of records that share one write and one sync. While one group is
+being written, new records are queued, and the next group takes all of them. The write of a group
+starts after the first turn of the event loop in which no client sent anything, but is delayed by at
+most a millisecond. All requests that are waiting in the sockets thus share one sync. A single write
+starts immediately. After the last group of a burst, the server writes an empty group (a trailer),
+from which recovery can tell that the last group was complete.
 
 Groups are normally written by the disk thread. If the disk is fast, the event loop's thread writes
 the group itself, and the core applies it to the tree while the sync runs. Replies and watch events

@@ -9,11 +9,11 @@ Jobs run one at a time, in order. Consecutive appends share one write and one sy
 full, appends and the jobs after them fail with a single event, but writes of epoch files are
 repeated until there is space. All other errors stop the server.
 
-A leader's snapshot is written chunk by chunk. It replaces the state and the log only when it is
-complete and a state was loaded from it.
+A leader's snapshot is written chunk by chunk. It replaces this server's state and log only after it
+is complete and has been loaded successfully.
 
-The history for learners is read here as well (`learner_history`), one part per job, so that writes
-are not delayed.
+On a leader, this module also reads the snapshots and log records that learners lack
+(`learner_history`). Each job reads only one part, so that writes are not delayed.
 
 This class has no event loop and no thread. The disk executor is passed in, so the simulator runs
 the same code.

@@ -9,7 +9,8 @@ group.
 `synced_position` lets recovery distinguish a torn tail (a last write that a power loss has
 interrupted) from damage: everything before that position was durable when the group was written
 (FORMAT.md, "Torn tail or damage"). A group without records is called a trailer. An idle server
-writes one after the last group. It contains only this position, and the next group overwrites it.
+writes a trailer after its last group, to record in `synced_position` that this group is durable.
+The next group overwrites the trailer.
 """
 
 from __future__ import annotations

@@ -12,10 +12,15 @@ The same zxid in two logs means the same record, and the same records before it:
   the start of the epoch. So its log is a prefix of the leader's log (Zab, DSN 2011: agreement and
   local primary order; Raft: log matching property).
 
-So the last zxid of a learner describes its whole log, and `last_common` returns where the two logs
-separate. This also holds if the leader has no record of the learner's last epoch. For that, a
-leader must not log anything in its epoch before a quorum has adopted the epoch (phase 3 of Zab
-begins after phase 2).
+So the last zxid of a learner describes its whole log, and `last_common` returns the last zxid that
+the learner shares with the current leader.
+
+The current leader may have no record of the learner's last epoch, which an earlier leader led.
+`last_common` then returns the last zxid that the current leader has before that epoch. The learner
+has this zxid too, for the following reason. The earlier leader logged nothing in its epoch until a
+quorum had adopted the epoch, and with it that leader's history (Zab's broadcast phase begins after
+its synchronization phase). Any two quorums overlap, so every later leader has that history too.
+Before that epoch, the current leader and the learner therefore have the same records.
 
 ZooKeeper compares a learner's last zxid with the last 500 committed proposals and sends a snapshot
 to learners that are further behind. This server can send any part of its log, and can truncate a

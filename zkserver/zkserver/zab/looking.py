@@ -8,31 +8,35 @@ one leader.
 An election ends with a decision when one of these is true:
 
 - A quorum has the same vote as this server, and no better vote arrives within `finalize_wait_ms`.
-- All voters have the same vote as this server, and votes for outsiders (see below) are not
-  accepted.
+- All voters have the same vote as this server, and this election does not accept votes for
+  outsiders (see below).
 - A quorum follows an established leader, and that leader confirms it.
-- The candidate of this server leads, or a server leads in an epoch that is new to this one.
+- The server for which this server votes reports that it leads, or some server leads in an epoch
+  that is new to this server.
 
-If the candidate withdraws by voting for a worse one, a new round begins. Every server sends its
-vote when it changes, and again after a silence that doubles each time. Within a round a vote only
-changes to a better one, so the exchange of votes ends.
+A candidate withdraws by voting for a server that is a worse candidate than itself; a new round then
+begins. Every server sends its vote whenever the vote changes. It sends the vote again if it
+receives nothing for some time, and doubles that time with each repetition. Within a round a vote
+only changes to a better one, so the exchange of votes ends.
 
 Votes are counted only from the voters that this server's log names. But a server may vote for an
-*outsider*, a server that its log does not name as a voter: the log may lack the change that made it
-one, and without this vote the ensemble might not get a leader (Raft, section 6). A server that may
-not lead, such as an observer, starts with `NO_VOTE` and adopts the best vote it receives. A server
-does not vote for:
+*outsider*, a server that its log does not name as a voter: the log may lack the change that made
+the outsider a voter, and without this vote the ensemble might not get a leader (Raft, section 6). A
+server that may not lead, such as an observer, starts with `NO_VOTE` and adopts the best vote it
+receives. A server does not vote for:
 
 - a server with less history than its own, because that server would fail as leader
-- an outsider, unless `accepts_outsiders` is set, because that server may wait for others
+- an outsider, unless `accepts_outsiders` is set, because the outsider may need a quorum of other
+  servers
 - an outsider without more history than its own, unless a voter votes for it too: it is not needed,
   and may be a server that was removed
 - an outsider if neither log names the members: the settings of the two servers may differ, and then
   two disjoint quorums could exist
 
-Servers without any history do not elect one of themselves once they have heard a server whose log
-names the members: they are new members, and would found a second ensemble. With `join_only`, such a
-server does not vote at all, and follows the leader that the others have elected.
+Servers with empty logs do not elect one of themselves once they have received a vote from a server
+whose log names the members. They are new members of an existing ensemble, and such an election
+would found a second ensemble. With `join_only`, such a server does not vote at all, and follows the
+leader that the others have elected.
 
 Source: ZooKeeper `FastLeaderElection`, which accepts only known voters.
 """

@@ -2,16 +2,18 @@
 
 A change of the members takes two MEMBERS records:
 
-    MEMBERS joint   from its append on, a quorum of the old and one of the new voters are needed
+    MEMBERS joint   once it is appended, a quorum of the old voters and a quorum of the new
+                    voters must both agree
     MEMBERS final   logged once the joint record is committed; from its append on, only the new
                     voters count
 
 This is joint consensus (Raft, section 6): a server uses the last MEMBERS record in its log, whether
 it is committed or not, and truncation restores the previous one. So two disjoint quorums never
-exist. Without a MEMBERS record, the settings count.
+exist. If the log has no MEMBERS record, the members are those in the settings.
 
 A server that the final record removes may still have to lead, as long as that record is not known
-to be committed: perhaps no other server has the record (Ongaro, Raft dissertation, section 4.2.2).
+to be committed. It may be the only server that has the record (Ongaro, Raft dissertation, section
+4.2.2).
 
 A LEVEL record means that all members support the kinds of transactions of a newer release (a
 feature level). Only after that record may the leader log such transactions.

@@ -5,18 +5,18 @@
     Leader     it has no quorum, or a voter has more history -----> Draining
     Follower   the link has ended, or the leader failed ----------> Draining
 
-It also keeps the connections of learners that arrive before this server has finished its own
-election. A server does not vote while its log is still being written. Source: ZooKeeper
+The state machine also keeps the connections of learners that arrive before this server has finished
+its own election. A server does not vote while its log is still being written. Source: ZooKeeper
 `QuorumPeer.run`.
 
 The best candidate may be unable to win, so that the same election fails again and again. For
 example, its log names members that are gone, it cannot reach its voters, or it is an outsider: a
 server that the logs of the others do not name as a voter (see `looking`). Therefore an election
 without a result is restarted after a random time, like the election timeout of Raft. In every
-second election, votes for outsiders are accepted. A server that was elected by others but not by
-its own members is not a candidate in the next election. The same applies to a server that has not
-heard a quorum of its members, until it hears one. None of this happens if all logs name the same
-members and they can reach each other.
+second election, votes for outsiders are accepted. A server that was elected, but not by the members
+that its own log names, is not a candidate in the next election. A server that has not received
+votes from a quorum of those members is not a candidate until it receives them. None of this happens
+if all logs name the same members and they can reach each other.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Read where the replicas of a cluster are, and how large they are."""
+"""Reads which brokers have the replicas of each partition, and how large the replicas are."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
 """Profiles: the addresses and login options of one cluster, stored under a name.
 
-A profile that `--profile` names fills all options that no flag gives. The default profile applies
-only if no flag or environment variable names a server, so that its credentials never go to another
-cluster.
+With `--profile NAME`, a command takes its options from that profile, except those that are given as
+flags. Without `--profile`, a command uses the default profile, but only if no flag or environment
+variable gives the address of a server. The credentials in the default profile are therefore never
+sent to another cluster.
 """
 
 from __future__ import annotations

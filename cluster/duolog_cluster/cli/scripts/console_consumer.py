@@ -1,4 +1,8 @@
-"""`kafka-console-consumer`: the loop of `duolog consume` with the output of Kafka's formatter."""
+"""The replacement for Kafka's script `kafka-console-consumer`.
+
+It reads records with the code of `duolog consume`, and prints them as Kafka's
+`DefaultMessageFormatter` does.
+"""
 
 from __future__ import annotations
 

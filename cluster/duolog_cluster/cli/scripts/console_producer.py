@@ -1,4 +1,8 @@
-"""`kafka-console-producer`: `duolog produce` with the line format of Kafka's reader."""
+"""The replacement for Kafka's script `kafka-console-producer`.
+
+It parses each line as Kafka's `LineMessageReader` does, and sends the records with the code of
+`duolog produce`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """Runs the replacements for Kafka's and ZooKeeper's scripts in duolog's container image.
 
-In the image, `deploy/kafka-tool` has the names of those scripts, and calls this module.
+In the image, names such as `kafka-topics.sh` are symbolic links to the script `deploy/kafka-tool`,
+which calls this module.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Starts the cluster of `duolog up` and `duolog run`: as child processes, or as a test cluster.
 
-A test cluster runs all servers in this process, starts sooner, and accepts injected faults. Child
-processes can keep their data, be secured, and be killed one by one.
+A test cluster runs all servers in this process, starts sooner, and accepts injected faults. Servers
+in child processes can keep their data, use security settings, and be killed one by one.
 """
 
 from __future__ import annotations

@@ -1,16 +1,16 @@
 """The faults that chaos mode injects into consumers, timed to occur while they hold records.
 
-A member learns of a rebalance from a heartbeat, every 3 s with most clients. A short test would
-have finished by then. An *interruption*, which is a rebalance or the eviction of the member,
-therefore has these steps:
+A group member learns of a rebalance from its next heartbeat, which most clients send every 3 s. A
+short test would have finished by then, so chaos mode holds the member's records back until that
+heartbeat. An *interruption*, which is a rebalance or the eviction of the member, has these steps:
 
     a fetch has records      its response waits for the member's next heartbeat
     the heartbeat arrives    the member gets half of the records; the heartbeat waits a moment
     the heartbeat runs       the rebalance begins, or the member is evicted
-    the member joins again   until then, its fetches have returned nothing
+    the member joins again   its fetches return no records until it has joined
 
 The fault `handover` rewrites the assignments that the group's leader sends, so that another member
-gets the partitions. A second interruption later gives them back.
+gets the partitions. A second interruption later returns the partitions to the first member.
 """
 
 from __future__ import annotations

@@ -2,11 +2,13 @@
 
 A *moment* is a type of request, such as a fetch. Its *subject* is the topic, group or session that
 the request concerns. The plan counts the requests of each moment and subject, and selects a fault
-from that count and the seed. The clock has no influence, so a seed repeats its faults.
+from that count and the seed. The clock has no influence, so the same seed always selects the same
+faults.
 
-Each moment has five possible outcomes for its first request, and five consecutive seeds cover all
-of them. Later requests get a fault with a falling probability. The request after a fault gets none,
-so that a retry succeeds.
+For the first request of a moment and subject, the seed selects one of five fixed outcomes: a fault,
+or none. Five consecutive seeds try all five outcomes. Each later request gets a fault with a
+probability that falls as the count grows. The request directly after a fault gets no fault, so that
+a retry succeeds.
 
 The module imports no server code. The threads of all servers use it at once.
 """

@@ -1,13 +1,14 @@
 """The faults that chaos mode injects into the tested program's ZooKeeper clients.
 
-A request loses its response or its connection, or is slow. A session is expired or disconnected
-only once it has an ephemeral znode or a watch. An expiry has these steps:
+A fault can drop the response to a request, close its connection, or delay it. Chaos mode also
+expires or disconnects a session, but only after the session has an ephemeral znode or a watch. An
+expiry has these steps:
 
     the session pauses its requests   the requests of other sessions wait, so that the test does
                                       not end before the fault
-    its connection closes             its reconnection waits
+    its connection closes             the client's attempt to reconnect is held back
     the session expires               the other sessions continue, and can take its locks
-    it connects again                 and learns of the expiry
+    the client connects again         and learns of the expiry
 
 As in ZooKeeper, a client sees the lost connection before the others see the expiry.
 """

@@ -1,4 +1,7 @@
-"""Finds the topics of a request, so that an injected error can fail the part of one topic only."""
+"""Finds the topics that a request names, and injects an error for only one of them.
+
+The broker serves the other topics of the request as usual.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Files of servers whose data is deleted when the cluster stops: nothing is synced to the disk.
+"""File access without syncs, for test servers whose data is deleted when the cluster stops.
 
-A killed server loses nothing, because the system keeps what it has written. Only a power failure
-would, and such a cluster does not survive that anyway.
+A killed server loses no data, because the operating system keeps what the server has written. Only
+a power failure would lose data, and a temporary cluster does not outlive a power failure anyway.
 
 Without syncs, file operations are so short that the event loop runs them itself: handing them to
 another thread takes longer.

@@ -7,9 +7,10 @@
     CompletingRebalance, Stable - members come, go, change -> PreparingRebalance
     any -- the partition moves to another broker ----------> Dead
 
-A record stores a generation with its assignments, or an empty group. The assignments of the leader
-take effect once their record is acknowledged. Waiting requests, sessions and unfinished rebalances
-are not stored: after a restart, the members join again.
+The coordinator writes a record to `__consumer_offsets` for each generation with its assignments,
+and when the group becomes empty. The assignments that the group's leader sends take effect once
+their record is acknowledged. Waiting requests, sessions and unfinished rebalances are not stored:
+after a restart, the members join again.
 
 Source: Kafka `GroupCoordinator`, KIP-62, KIP-345 (static members), KIP-394 (MEMBER_ID_REQUIRED),
 KIP-814 (`skip_assignment`).

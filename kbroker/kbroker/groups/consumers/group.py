@@ -4,8 +4,8 @@ A change of the members, their subscriptions or their topics raises the group ep
 then computes the target assignment of that epoch, and each member moves towards its target with its
 own heartbeats (`member`). A partition has at most one owner.
 
-Each change queues records for `__consumer_offsets` in the `GroupStore`. Their order ensures that no
-partition has two owners even if a crash keeps only the first of them.
+Each change queues records for `__consumer_offsets` in the `GroupStore`. A crash can lose the last
+of these records. Their order ensures that no partition has two owners even then.
 
 Source: KIP-848.
 """

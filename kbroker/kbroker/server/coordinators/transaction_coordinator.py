@@ -1,8 +1,9 @@
 """Runs the transactions of all partitions of `__transaction_state` that this broker leads.
 
-`kbroker.transactions` makes the decisions; this module connects it to the log and to the markers.
-The leader epoch of a partition is the coordinator epoch, with which the partitions of a transaction
-refuse the markers of a former coordinator.
+`kbroker.transactions` makes the decisions; this module connects that code to the log and to the
+writer of transaction markers. The coordinator epoch is the leader epoch of the
+`__transaction_state` partition. Each marker carries this epoch, so the partitions of a transaction
+can refuse the markers of a former coordinator.
 
 Source: Kafka `TransactionCoordinator`, `TransactionStateManager`.
 """

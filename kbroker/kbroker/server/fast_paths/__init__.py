@@ -1,5 +1,7 @@
-"""Fast paths for repeated Produce, Fetch and OffsetCommit requests; see `network.fast_paths`.
+"""Fast paths: optimized code for the Produce, Fetch and OffsetCommit requests that clients repeat.
 
-`appends`, `shared_fetch` and `partition_sets` serve the requests of both protocols. The modules
-`kafka_*` decode and encode Kafka's protocol for them, and `native_paths` uses the native codec.
+A fast path skips the authorizer and most of the normal request handler; see `network.fast_paths`.
+The modules `appends`, `shared_fetch` and `partition_sets` execute the requests, in Kafka's protocol
+and in duolog's native protocol alike. The modules `kafka_*` decode and encode Kafka's protocol for
+them, and `native_paths` does so for the native protocol.
 """

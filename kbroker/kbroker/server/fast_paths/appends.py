@@ -1,6 +1,7 @@
-"""Serves a Produce request on a fast path: one outside a transaction that expects a response.
+"""Appends the batches of a Produce request on the fast path, which bypasses the normal handler.
 
-It appends the batches and waits for them as `DataApis.on_produce` does.
+Only requests that expect a response and belong to no transaction take this path. The module appends
+the batches and waits for their acknowledgement, as the normal handler `DataApis.on_produce` does.
 """
 
 from __future__ import annotations

@@ -1,9 +1,13 @@
-"""Decodes Kafka's OffsetCommit requests for `partition_sets`, and encodes responses without errors.
+"""The fast path of OffsetCommit in Kafka's protocol: decodes requests and encodes responses.
+
+It encodes only responses that report no error. The module `partition_sets` keeps the decoded
+requests.
 
     request  = head | [topic | [partition | offset | leader epoch | metadata]]
     response = throttle time | [topic | [partition | error]]
 
-Each set of partitions is decoded once. Afterwards, only the offsets are cut out of a request.
+A consumer commits the same set of partitions repeatedly, so each set is decoded only once. From
+later requests for that set, the module reads only the offsets and their leader epochs.
 """
 
 from __future__ import annotations

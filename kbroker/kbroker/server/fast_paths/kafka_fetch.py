@@ -1,9 +1,13 @@
-"""Decodes Kafka's Fetch requests of consumers, and encodes small responses without errors.
+"""The fast path of a consumer's Fetch in Kafka's protocol: decodes requests, encodes responses.
+
+It encodes only small responses that report no error. A *position* is the part of a request for one
+partition, with its fetch offset. The request must list no forgotten topics.
 
     request  = head | session id | session epoch | [topic | [position]] | no forgotten | rack
     response = throttle time | error | session id | [topic | [partition | offsets | records]]
 
-A fetch without a session goes to `shared_fetch` if possible, and any other to the handler.
+If possible, `shared_fetch` answers a request without a fetch session from a cache. All other
+requests go to the normal Fetch handler.
 """
 
 from __future__ import annotations

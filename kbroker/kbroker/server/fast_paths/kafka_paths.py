@@ -1,7 +1,9 @@
-"""The fast paths of a connection with Kafka's protocol: opens them, and selects that of a request.
+"""Creates the fast paths of a connection in Kafka's protocol, and selects one for each request.
 
-They decode the bytes themselves, because the general codec is interpreted. Each one lists the
-versions whose layout it knows. Requests in any other version take the normal path.
+A fast path is compiled code that serves the repeated requests of one API. It decodes the bytes
+itself, because the general codec is interpreted Python and therefore slower. Each fast path lists
+the API versions whose layout it knows. A request in any other version goes through the general
+codec and the normal handler.
 """
 
 from __future__ import annotations

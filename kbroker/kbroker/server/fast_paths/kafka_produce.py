@@ -1,10 +1,13 @@
-"""Decodes Kafka's Produce requests for `appends`, and encodes their responses without errors.
+"""The fast path of Produce in Kafka's protocol: decodes requests and encodes responses.
+
+It encodes only responses that report no error. The module `appends` appends the batches.
 
     request  = head | [topic | [partition | records]]
     response = [topic | [partition | error | base offset | append time | log start | no errors]]
                | throttle time
 
-If all batches are acknowledged at once, the response is sent without an open request.
+If all batches are acknowledged immediately and no earlier request is unanswered, the response is
+sent at once. The connection then does not need to track the request as unanswered.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""What the fast paths for Kafka's protocol share: a reader of requests, and the known topics."""
+"""Code that the fast paths of Produce, Fetch and OffsetCommit in Kafka's protocol share.
+
+It reads the fields of a request, and remembers the topics for which an earlier request of the
+connection was authorized.
+"""
 
 from __future__ import annotations
 

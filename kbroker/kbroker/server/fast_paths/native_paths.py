@@ -1,7 +1,8 @@
-"""The fast paths of a connection with the native protocol.
+"""The fast paths of Produce, Fetch and OffsetCommit for a connection in duolog's native protocol.
 
-The native codec is compiled, and derives its layouts from the declarations of the APIs. It decodes
-and encodes here too, so these fast paths know only the messages, in any version.
+Unlike the fast paths for Kafka's protocol, these do not parse bytes themselves. The general codec
+of the native protocol is compiled, so it also decodes and encodes their messages. It derives the
+layouts from the declarations of the APIs, so these fast paths work with every API version.
 """
 
 from __future__ import annotations

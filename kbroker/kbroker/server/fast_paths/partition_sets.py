@@ -1,7 +1,8 @@
-"""Serves an OffsetCommit request on a fast path: offsets without metadata, of existing partitions.
+"""Caches decoded OffsetCommit requests for the fast path, one for each set of partitions.
 
-A consumer commits a few sets of partitions again and again. The fast path keeps one request for
-each set, and passes it to the handler with the new offsets.
+A consumer commits a few sets of partitions again and again. The fast path puts the new offsets into
+the cached request for the set, and passes that request to the handler. This applies only if all the
+partitions exist and no offset has a metadata string.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """A cache of the parts of Fetch responses, which the fast paths of all connections share.
 
-Consumers that follow a topic ask for the same *positions*: a partition, an offset and a size limit.
-An *answer* is the encoded part of the response for one position. An answer without records is valid
-until its partition changes. An answer with records is kept only while the fetches that waited for
-these records are answered. All answers come from `ReplicaManager.read`.
+Consumers that read at the end of a topic ask for the same *positions*: a partition, an offset and a
+size limit. An *answer* is the encoded part of the response for one position. An answer without
+records is valid until its partition changes. An answer with records is kept only while the fetches
+that waited for these records are answered. All answers come from `ReplicaManager.read`.
 """
 
 from __future__ import annotations

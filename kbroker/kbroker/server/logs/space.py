@@ -2,12 +2,12 @@
 
 The *reserve* is a file that only occupies space, and that the broker can delete in an emergency.
 
-    has room -> full    a write fails for lack of space, except one of compaction or the journal
+    has room -> full    a write fails for lack of space (compaction and the journal do not count)
     full -> has room    the reserve file exists at its full size, and as much space again is free
 
-Records of producers never get the reserved space. If another write lacks space, such as one of a
-coordinator, of recovery or of a checkpoint, the broker deletes the reserve for it. It then refuses
-producers until the disk has room again.
+The reserved space is never used for the records of producers. If any other write lacks space, such
+as a write of a coordinator, of recovery or of a checkpoint, the broker deletes the reserve so that
+this write can succeed. The broker then refuses producers until the disk has room again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Chooses the host and port of a broker that responses and its registration advertise.
+"""Chooses the host and port that a broker advertises, in responses and in ZooKeeper.
 
 A client gets the addresses of the listener to which it is connected.
 """

@@ -1,11 +1,12 @@
-"""One connection of a client: decides when each of its requests starts, and on which path.
+"""One client connection: decides when each of its requests starts, and which code serves it.
 
 A Kafka client gets its responses in the order of its requests. Its next request starts when the
 previous one is answered, as in Kafka. Only produce requests overlap, so that one disk sync can
 acknowledge several of them.
 
-A request takes one of the `fast_paths`, or the normal path through codec, authorizer and handler.
-The build compiles this module.
+A request normally passes the codec, the authorizer and its handler. A repeated Produce, Fetch or
+OffsetCommit request can instead take a shorter route (`fast_paths`). The build compiles this
+module.
 """
 
 from __future__ import annotations

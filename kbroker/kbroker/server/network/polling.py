@@ -1,8 +1,9 @@
-"""Keeps the event loop awake while one client sends its requests one after another.
+"""Busy-polls the sockets briefly while one client sends its requests one after another.
 
-Such a client waits for each response, so the time to wake the broker's core adds to each request.
-The broker polls only for that pattern: never when it is idle, and never for several busy clients,
-which need the core themselves. Source: the reactor of Seastar.
+Such a client waits for each response before it sends the next request. If the broker slept in
+between, the time to wake its CPU core would add to the latency of each request. The broker polls
+only for that pattern. It never polls when it is idle, or when several clients are busy, because
+those clients need the CPU time themselves. Source: the reactor of Seastar.
 """
 
 from __future__ import annotations

@@ -1,12 +1,15 @@
-"""Fetches of consumers, which read only the partitions that have changed.
+"""Serves the Fetch requests of consumers, and reads only the partitions that have changed.
 
-Each connection has a `_Subscription`: the positions of its last fetch, with the answers for the
-partitions that have no new records. A consumer with a fetch session sends only the changed
-positions and gets only the changed answers. For other consumers, this module finds the changed
-positions and adds the unchanged answers. A fetch that cannot use the subscription of its connection
-gets one of its own, which ends with it.
+Each connection has a `_Subscription`. It remembers the fetch offsets of the last request, and the
+results for the partitions that had no new records. A consumer with a fetch session sends only the
+changed offsets, and gets only the changed results. A consumer without a session sends all its
+offsets. This module then finds the changed offsets itself, and completes the response with the
+remembered results.
 
-Source: KIP-227; Kafka `FetchSession`. Unlike there, a session belongs to its connection.
+A fetch that cannot use the subscription of its connection gets a temporary subscription, which ends
+with that fetch.
+
+Source: KIP-227; Kafka `FetchSession`. Unlike in Kafka, a fetch session belongs to its connection.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Answers waiting fetches once for all changes of one turn of the event loop."""
+"""Answers the waiting Fetch requests whose partitions have changed.
+
+It does so at the end of the current turn of the event loop, so that one response covers all changes
+of that turn.
+"""
 
 from __future__ import annotations
 

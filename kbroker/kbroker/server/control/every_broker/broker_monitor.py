@@ -7,9 +7,9 @@ every other broker has one to the controller.
     the connection is closed, and a new one is refused    the process has ended
     no answer for `timeout_ms`                            the process or its machine hangs
 
-A broker counts as dead only if the watching broker has reached it before, during its present
-registration. A broker that is alive but unreachable can thus lose its registration once, but not
-repeatedly.
+A broker counts as dead only if the watching broker has reached it at least once since it last
+registered. A broker that is alive but unreachable can thus lose its registration once. After it has
+registered again, it is not declared dead a second time while it stays unreachable.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Control plane: changes of the settings of topics, brokers and groups.
+"""Changes the settings of topics, brokers and groups, which are stored in ZooKeeper.
 
 Every broker can change settings, as in Kafka's ZooKeeper mode. A write is conditional on the
 version of the znode, so that concurrent changes are not lost. This broker applies a change before

@@ -1,8 +1,9 @@
-"""Finds ZooKeeper quotas that could make the cluster's writes to its znodes fail.
+"""Finds ZooKeeper quotas that could make the brokers' writes to ZooKeeper fail.
 
-Before duolog 0.4.0, any client of its ZooKeeper server could set a quota. The broker removes a hard
-limit inside the cluster's znodes. A limit on the chroot or its parents may have been set by the
-operator of the ensemble, so the broker only reports it.
+Before duolog 0.4.0, zkserver let any client set a quota, so the operator may not know of an
+existing quota. The broker therefore removes each hard limit that it finds on the cluster's own
+znodes. A limit on the chroot or its parents may have been set by the operator of the ensemble, so
+the broker only logs a warning about it.
 """
 
 from __future__ import annotations
