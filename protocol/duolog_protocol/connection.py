@@ -222,7 +222,7 @@ class Push(NamedTuple):
 class ClientConnection:
     """The client end: numbers requests and matches responses to them."""
 
-    __slots__ = ("_decoder", "_last_id", "_opened", "_outstanding", "versions")
+    __slots__ = ("_decoder", "_last_id", "_last_response", "_opened", "_outstanding", "versions")
 
     is_native: ClassVar = True
 
@@ -232,6 +232,9 @@ class ClientConnection:
         """Correlation id -> API, what is needed to decode the response, and tag."""
         self._last_id = 0
         self._opened = False
+        self._last_response: tuple[object, Any] = (None, None)
+        """The API, version and values of the last response without attachments, and its message.
+        Such a message is immutable, and the responses to commits repeat it."""
         self.versions: dict[int, int] | None = None
         """API key -> highest version that both ends support; None until ApiVersions is answered."""
 
@@ -319,7 +322,14 @@ class ClientConnection:
         api, version, tag = found
         if header.error_code != 0:
             return Response(header, tag, None)
-        return Response(header, tag, api.decode_response(header.values, version, cursor_of(frame)))
+        _, _, header_end, end = frame
+        key = (api, version, header.values[1:]) if header_end == end else None
+        last_key, message = self._last_response
+        if key is None or key != last_key:
+            message = api.decode_response(header.values, version, cursor_of(frame))
+            if key is not None:
+                self._last_response = key, message
+        return Response(header, tag, message)
 
 
 class ForeignConnection(ClientConnection):

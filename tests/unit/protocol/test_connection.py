@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from duolog_protocol.connection import ServerConnection, ServerState
+from duolog_protocol.broker import broker_messages as kb
+from duolog_protocol.connection import ClientConnection, ServerConnection, ServerState
 from duolog_protocol.frames import FrameDecoder
 from duolog_protocol.preamble import PREAMBLE, Caller
 from duolog_protocol.zk import zk_messages as zk
@@ -87,3 +88,16 @@ def test_other_protocols_are_foreign(first: bytes) -> None:
     connection = ServerConnection(None, new_jute_decoder)
     assert feed(connection, first) == []
     assert connection.state is ServerState.FOREIGN
+
+
+def test_equal_headers_give_equal_messages_only_without_attachments():
+    client, found = ClientConnection(1000), []
+    request = kb.FetchRequest(-1, -1, 0, 1, 1, 0, 0, -1, "", ())
+    answers = [(1, b""), (1, b""), (2, b""), (2, b"a"), (2, b"b"), (2, b"")]
+    for number, (end, records) in enumerate(answers, 1):
+        client.request(kb.FETCH, request, "tag")
+        answer = kb.FetchPartitionResponse("t", 0, 0, end, records=records)
+        pieces = kb.FETCH.encode_response(number, 0, kb.FetchResponse(0, (answer,)), 1)
+        (response,) = client.feed(b"".join(pieces))
+        found += [(each.high_watermark, each.records) for each in response.message.partitions]
+    assert found == answers

@@ -20,7 +20,7 @@ from ..network.fast_paths import FallBack, FastPaths
 from ..replication.delayed import partition_response
 from ..replication.follower_fetches import NO_SESSION
 from .appends import PartitionBatch
-from .partition_sets import PartitionSets
+from .partition_sets import PartitionSet, PartitionSets
 from .parts import MAX_HEAD_BYTES, MAX_TOPICS, BrokerParts
 from .shared_answers import Answer, FetchForm, SharedAnswers, Watched
 from .shared_fetch import MAX_PARTITIONS, FetchLimits, serve_shared
@@ -48,6 +48,9 @@ class _NativePath:
         """The topics for which the client is permitted to use the API."""
         self.limits: FetchLimits | None = None
         self.sets: PartitionSets | None = None
+        self.last_names: list[tuple[str, int]] = []
+        """The partitions of the last commit, which `last_set` has."""
+        self.last_set: PartitionSet | None = None
 
     def permitted(self, topic: str) -> str:
         """Return the topic. Raises FallBack if no earlier request has shown its permission."""
@@ -142,22 +145,24 @@ class NativePaths(FastPaths):
     def _commit(
         self, requests: OpenRequests, call: NativeCall, path: _NativePath, sets: PartitionSets
     ) -> None:
-        partitions: tuple[Any, ...] = call.message.partitions
-        key: list[Any] = []
+        partitions: tuple[tuple[Any, ...], ...] = call.message.partitions
+        names = path.last_names
+        is_repeated = len(names) == len(partitions)
         positions: list[bytes] = []
-        for each in partitions:
-            if each.metadata:
+        for at, each in enumerate(partitions):
+            topic, number, offset, leader_epoch, metadata = each
+            if metadata:
                 raise FallBack
-            key.append(each.topic)
-            key.append(each.partition)
+            is_repeated = is_repeated and names[at] == (topic, number)
             try:
-                positions.append(_pack_position(each.offset, each.leader_epoch))
+                positions.append(_pack_position(offset, leader_epoch))
             except StructError:
                 raise FallBack from None
-        known = sets.known.get(tuple(key))
-        if known is None:
-            names = [(path.permitted(each.topic), each.partition) for each in partitions]
-            known = sets.add(tuple(key), names)
+        known = path.last_set
+        if known is None or not is_repeated:
+            names = [(path.permitted(each[0]), each[1]) for each in partitions]
+            known = sets.known.get(tuple(names)) or sets.add(tuple(names), names)
+            path.last_names, path.last_set = names, known
         call.message = known.with_positions(positions)
         requests.run(self._commit_encoder, call)
 
