@@ -44,6 +44,10 @@ class RecordTaker:
         self.current: PartitionPosition | None = None
         """The only partition with a record in progress, while `take_next` may continue there."""
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Copy that of an unstarted consumer. By itself, `copy` cannot create a compiled object."""
+        return RecordTaker, (self._decoder, self._clock)
+
     def take(
         self, candidates: list[PartitionPosition], limit: int
     ) -> dict[TopicPartition, list[Any]]:
@@ -77,8 +81,13 @@ class RecordTaker:
         state = self.current
         if state is None or _current_task(self._loop) is not self._reader:
             return None
-        is_due = self._now_ms() - self._yielded_ms >= YIELD_MS
-        return None if is_due else state.take_next(self._decoder)
+        if self._now_ms() - self._yielded_ms >= YIELD_MS:
+            return None
+        response_count = state.response_count
+        record = state.take_next(self._decoder)
+        if state.response_count != response_count:  # only markers were left of a response
+            self.current, self._turn = None, self._turn + 1
+        return record
 
     def _now_ms(self) -> int:
         if self._clock is not None:

@@ -127,6 +127,9 @@ class Batcher:
         """Add a record to the queue that `queue_with_room` has returned. Returns its future."""
         batch = queue.open
         assert batch is not None, (queue.topic, queue.partition)
+        is_late = self._appender.read_clock()
+        # Before the first record of a batch, the program has probably waited for something.
+        is_busy = is_late and (record.follows_full_batch or len(batch.records) > 0)
         future = self._appender.append(
             batch, record.size_bytes, record.timestamp_ms, record.key, record.value, record.headers
         )
@@ -134,8 +137,10 @@ class Batcher:
         if record.is_urgent:
             self._accumulator.make_due(queue)
             self._sender.send_now()
-        elif has_backlog or self._opened_count >= MAX_OPENED_UNSENT:
+        elif has_backlog or is_busy or self._opened_count >= MAX_OPENED_UNSENT:
             self._opened_count, record.needs_yield = 0, True
+        if is_late or record.needs_yield:
+            self._appender.on_yielded()
         return future
 
     def _choose_queue(self, queues: TopicQueues, record: NewRecord) -> PartitionQueue:

@@ -36,4 +36,4 @@ def is_idempotent(wanted: bool | None, acks: int, max_in_flight: int) -> bool:
             "requires acks='all' and max_in_flight_requests_per_connection of at most "
             f"{MAX_IN_FLIGHT_IDEMPOTENT}",
         )
-    return possible if wanted is None else wanted
+    return possible if wanted is None else bool(wanted)

@@ -248,6 +248,26 @@ async def test_a_backlog_does_not_starve_another_topic(scene) -> None:
 
 
 @simulated()
+async def test_a_backlog_of_transactions_does_not_starve_another_topic(scene) -> None:
+    """Each response ends with a marker, behind which the next response is already buffered."""
+    producer = await scene.producer("id")
+    for _ in range(30):
+        async with producer.transaction():
+            for _ in range(100):
+                await producer.send("t", bytes(100))
+    settings = {"group_id": None, "max_partition_fetch_bytes": 17_000}
+    async with member(scene, ["t", "u"], **settings) as consumer:
+        await consumer.getone()
+        await fill(scene, "u", 1)
+        count = 0
+        while (await consumer.getone()).topic == "t":
+            count += 1
+            if count % 100 == 50:
+                await scene.world.sleep(0.02)
+    assert count < 600
+
+
+@simulated()
 async def test_a_bad_record_is_named_and_stops_only_its_partition(scene) -> None:
     await fill(scene, "t", 17)
     await fill(scene, "t", 1, b"{")

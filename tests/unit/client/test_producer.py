@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
 
+from duolog.clock import SystemClock
 from duolog.core.delivery_errors import BufferFullError, DeliveryUnknownError
 from duolog.producer import Producer
 from duolog_protocol.broker import broker_messages as m
@@ -330,6 +332,50 @@ async def test_flush_waits_for_all_records_or_times_out(cluster: FakeCluster) ->
         cluster.script = None
         held[0].serve()
     assert log.values == numbers(11)
+
+
+@pytest.mark.parametrize("timestamp_ms", [None, 7])
+@pytest.mark.parametrize("partitioner", [None, lambda *_: 0])
+async def test_a_slow_loop_of_sends_lets_the_event_loop_run(
+    cluster: FakeCluster, timestamp_ms: int | None, partitioner: Any
+) -> None:
+    class Busy(SystemClock):
+        busy_ms = 0
+
+        def wall_ms(self) -> int:
+            return self.busy_ms
+
+    [log] = cluster.add_topic("t")
+    clock, turns_ms = Busy(), []
+    async with producer(cluster, clock=clock, partitioner=partitioner, linger_ms=60_000) as each:
+        await each.partitions_for("t")
+        for value in numbers(200):
+            asyncio.get_running_loop().call_soon(lambda: turns_ms.append(clock.busy_ms))
+            await each.send("t", value, timestamp_ms=timestamp_ms)
+            clock.busy_ms += 1
+    assert max(at_ms - sent_ms for sent_ms, at_ms in enumerate(turns_ms)) <= 20
+    assert len(set(turns_ms)) < 30
+    assert log.values == numbers(200)
+
+
+async def test_a_closing_connection_is_not_retried_without_pause(cluster: FakeCluster) -> None:
+    [log] = cluster.add_topic("t")
+
+    class Counting(random.Random):
+        retry_count = 0
+
+        def uniform(self, _low: float, _high: float) -> float:
+            self.retry_count += 1
+            assert self.retry_count < 100
+            return 1
+
+    async with producer(cluster, retry_backoff_ms=0, rng=Counting()) as each:
+        await each.send_and_wait("t", b"0")
+        for node_id in cluster.nodes:
+            if link := each._cluster.link_to(node_id):
+                link.abort()  # as after a timeout; its owner learns of it in the next turn
+        await each.send_and_wait("t", b"1")
+    assert log.values == numbers(2)
 
 
 async def test_sends_that_never_wait_do_not_starve_the_sender(cluster: FakeCluster) -> None:

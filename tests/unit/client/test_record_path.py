@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import copy
+import math
 import os
+import pickle
 import subprocess
 import sys
+from fractions import Fraction
 
 import pytest
 
-from duolog import InvalidRecordError
+from duolog import Consumer, InvalidRecordError, Producer
 from duolog_protocol.compiled import is_compiled
 from tests.harness import ROOT
 
@@ -110,6 +114,21 @@ async def test_a_producer_that_outruns_its_broker_stays_within_its_buffer(scene)
     assert largest == 20_000
     await producer.flush()
     assert await scene.read() == "".join(chr(97 + number % 26) * 100 for number in range(3_000))
+
+
+@simulated()
+async def test_settings_and_timeouts_may_have_other_numeric_types(scene) -> None:
+    producer = await scene.producer(enable_idempotence=1)
+    consumer = await scene.consumer()
+    assert await consumer.getmany(timeout_ms=Fraction(20)) == {}
+    assert await consumer.getmany(timeout_ms=math.nan) == {}
+    assert (await producer.send_and_wait("t", b"a")).offset == 0
+
+
+@pytest.mark.parametrize("kind", [Producer, Consumer])
+def test_a_client_that_is_not_started_can_be_copied_to_another_process(kind) -> None:
+    for copied in (copy.deepcopy(kind()), pickle.loads(pickle.dumps(kind()))):
+        assert copied.health().state == "stopped"
 
 
 RANDOM_CALLS = """
