@@ -2,7 +2,7 @@
 
 A copy of a directory has every file of its original, so the directory alone cannot prove that it is
 current. The broker therefore writes an increasing counter, the *directory generation*, to this file
-and then to ZooKeeper. The side with the lower generation was restored from an older copy.
+and then to ZooKeeper. If ZooKeeper has the higher generation, the directory is an older copy.
 
 The file has two slots that are overwritten in turn, so a write needs no space on a full disk, and a
 torn write leaves the other slot. FORMAT.md has the bytes.

@@ -17,8 +17,9 @@ _HEADINGS: Final = {
     STREAMS: """\
 ## Kafka Streams
 
-A word count with `exactly_once_v2` is killed during a transaction, and so is the broker. The
-program starts again without its local state. The output must have each count exactly once.
+The test runs a Streams program that counts words with `exactly_once_v2`. It kills the program and
+the broker during a transaction, and starts the program again without its local state. The output
+must have each count exactly once.
 """,
     TOOLS: f"## Command-line tools of Apache Kafka {TOOLS_VERSION}\n",
     SECURITY_TOOLS: "With the file `client.properties` of `duolog up --secure`:\n",
