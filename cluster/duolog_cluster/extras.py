@@ -1,4 +1,7 @@
-"""Checks that the packages of the extras `registry` and `console` are installed."""
+"""Checks that the optional Python libraries for the schema registry or the console are installed.
+
+The package `duolog` declares these libraries as its pip extras `registry` and `console`.
+"""
 
 from __future__ import annotations
 

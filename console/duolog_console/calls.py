@@ -1,7 +1,7 @@
-"""The input of each HTTP handler of the console.
+"""The object that each HTTP handler of the web console receives as its input.
 
-It consists of the arguments of the request, and the clients with which the logged-in user reaches
-the cluster.
+It contains the arguments of the HTTP request, and the client connections through which the
+logged-in user reaches the cluster.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Starts the console's child process, and sends it jobs such as the evaluation of a filter.
+"""Starts the console's child process, and sends it jobs such as evaluating a filter on records.
 
-The child process limits the CPU time of each job. `jobs.py` implements the jobs.
+The child process limits the CPU time of each job. The module `jobs` implements the jobs.
 """
 
 from __future__ import annotations

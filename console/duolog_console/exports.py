@@ -1,4 +1,6 @@
-"""Streams the records of a list or search to the browser as a download, in JSON Lines or CSV.
+"""Streams the Kafka records that a user has listed or searched for to the browser, as a download.
+
+The file is in JSON Lines or CSV.
 
 The console identifies a login session by an HTTP header, which a browser cannot add to a download.
 The web page therefore first asks for a one-time ticket, and puts the ticket into the URL of the

@@ -1,6 +1,7 @@
-"""The console's child process, for work whose cost a user controls, such as filters.
+"""The main program of the console's child process, which runs jobs under a limit of CPU time.
 
-It reads jobs in msgpack from stdin and answers on stdout, until stdin ends.
+A job is work that a user's input can make very expensive, such as evaluating a filter on records.
+The process reads jobs in msgpack from stdin and answers on stdout, until stdin ends.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Polls the state of the cluster with the rights of one user, for all open pages of that user.
+"""Polls the state of the cluster for one user of the console, with the permissions of that user.
 
-The polling intervals grow with the number of partitions, which keeps the load on the brokers
-constant. Only the list of brokers is always read often, because a change in it announces a
-failover.
+All browser pages that the user has open share the results.
+
+The more partitions the cluster has, the less often the module polls, so that the load on the
+brokers stays constant. The exception is the list of brokers. The module always reads it often,
+because a change in that list is the first sign of a failover.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The data of the console's overview page: the cluster's health, brokers and partitions.
 
-It is computed from the state that `monitor` has polled.
+It is computed from the state of the cluster that the module `monitor` has polled.
 """
 
 from __future__ import annotations

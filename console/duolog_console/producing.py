@@ -1,6 +1,7 @@
 """The console's API for producing: fills in the form for a new record, and sends the record.
 
-A form can start from an existing record. The parts that the user has not edited keep their bytes.
+The user can start from an existing record. Whatever the user does not edit in the form, for example
+the key, is then sent with exactly the bytes of that record.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Converts keys, values and the data of znodes to text, and back."""
+"""Converts bytes to text for the console, and back: record keys, record values and znode data."""
 
 from __future__ import annotations
 

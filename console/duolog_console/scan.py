@@ -1,8 +1,9 @@
 """Reads and searches the records of a topic for the console, in steps of bounded size.
 
-Each step is one HTTP request. The web page keeps the offsets that are still unread, and sends them
-with each request. The server thus keeps nothing between steps, and a search is cancelled when the
-page stops asking. An export reads the same ranges in one run.
+Each step is one HTTP request. The web page remembers which ranges of offsets are still unread, and
+sends these ranges with each request. The console's server thus keeps nothing between steps, and a
+search ends when the page sends no further request. For an export to a file, this module reads all
+the ranges without dividing the work into requests.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Looks up schemas in the schema registry, so that the console can decode and encode records.
 
-Each HTTP request reads the registry's topic at most once.
+The console reads the schemas from the registry's Kafka topic. It does so at most once for each HTTP
+request that it serves.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The console's HTTP server: static files, and the calls of its pages below `/api`."""
+"""The console's HTTP server. It serves the static files, and under `/api` the API for the pages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Compares two successive states of the cluster, and describes the changes for the event list."""
+"""Compares two successive states of the cluster, and describes each change as an event.
+
+An example is a new leader of a partition. The console shows these events in a list.
+"""
 
 from __future__ import annotations
 

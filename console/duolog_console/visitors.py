@@ -1,4 +1,8 @@
-"""The console's state for each user: browser sessions, the cluster monitor, ZooKeeper sessions."""
+"""What the console keeps for each of its users.
+
+This is the user's login sessions in browsers, the object that polls the state of the cluster for
+that user (see the module `monitor`), and the user's ZooKeeper sessions.
+"""
 
 from __future__ import annotations
 

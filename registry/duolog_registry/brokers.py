@@ -1,6 +1,7 @@
-"""Extends the client's `Admin` with calls that write and read whole record batches.
+"""Extends duolog's Kafka admin client with methods that write and read whole record batches.
 
-`Producer` and `Consumer` work with single records, and hide the headers of batches.
+The registry cannot use duolog's classes `Producer` and `Consumer` for this, because they work with
+single records and hide the headers of batches.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Decides the registry's requests that delete schemas or change its settings and modes.
+"""Works out the effect of REST requests that delete schemas, or change settings or modes.
 
-Each function returns the records to append to `_schemas`, and the HTTP response. It changes no
-state itself, and raises RegistryError to refuse the request.
+Each function returns the records to append to the registry's topic `_schemas`, and the HTTP
+response. A function changes no state itself. It raises RegistryError to refuse the request.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Decides the requests that need parsed schemas: look-up, compatibility and registration."""
+"""Works out the result of the REST requests for which the registry must parse schemas.
+
+These requests look up a schema, check its compatibility, or register it.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,11 @@
 """Converts the keys and values of records between JSON and Confluent's wire format.
 
-In that format, a key or value begins with a prefix: a zero byte and the id of its schema.
-Alternatively, the prefix is in a record header, where it can also be the byte 1 and the guid of the
-schema. With Protobuf, the message indexes, which select a message type of the schema, follow the id
-or guid.
+In that format, a key or value begins with a prefix that identifies its schema: a zero byte and the
+schema's id. The prefix can instead be in a header of the record. In a header, it can also have a
+second form: the byte 1 and the schema's GUID.
+
+A Protobuf schema can define several message types. For Protobuf, the id or GUID is therefore
+followed by *message indexes*, which select one of these types.
 """
 
 from __future__ import annotations

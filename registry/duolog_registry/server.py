@@ -1,4 +1,7 @@
-"""The registry's HTTP server. On a cluster with SASL, requests carry the user's credentials."""
+"""The registry's HTTP server.
+
+If the brokers require SASL, each HTTP request must carry its user's credentials for the brokers.
+"""
 
 from __future__ import annotations
 

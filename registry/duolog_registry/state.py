@@ -1,4 +1,7 @@
-"""The state of the registry, and the records of `_schemas` from which it is replayed."""
+"""The registry's schemas and settings in memory, and the records that store them in Kafka.
+
+The registry builds this state by replaying the records of the topic `_schemas`.
+"""
 
 from __future__ import annotations
 

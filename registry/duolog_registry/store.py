@@ -1,9 +1,10 @@
-"""Replays the topic `_schemas` into the registry's `State`, and appends to it by compare-and-set.
+"""Reads the registry's state from the topic `_schemas`, and appends changes by compare-and-set.
 
-Several registries can share the topic without a leader. They all write with the same idempotent
-producer id (KIP-98), and take the next sequence number from the last batch that they have read. If
-two registries decide a change from the same state, their batches have the same sequence number, so
-the broker stores only the first. The other registry then reads that batch and decides again.
+Several registry processes can share the topic without electing a leader. They all write with the
+same idempotent producer id (KIP-98), and take the next sequence number from the last batch that
+they have read. If two of them compute a change from the same state, their batches have the same
+sequence number, so the broker stores only the first. The process whose batch was not stored then
+reads the stored one, and computes its change again from the new state.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Ctrl-C ends a command at once, with exit status 130 and without a traceback.
 
-A command gets `GRACE_S` to close its connections. Then the process ends, even if a thread still
-reads the terminal or a broker does not answer. This module is loaded first, so it imports little.
+After Ctrl-C, a command has one second (`GRACE_S`) to close its connections. Then the process ends,
+even if a thread still reads the terminal or a broker does not answer. This module is loaded first,
+so it imports little.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""Configures duolog's container image from the variables and files of Kafka's usual images.
+"""Configures duolog's container image from the same inputs as Kafka's usual container images.
 
-It also reads those of ZooKeeper's images, so a Compose file needs only another image name.
+These inputs are environment variables and configuration files. The module also reads the inputs of
+ZooKeeper's images. To switch a Docker Compose file to duolog, a user thus changes only the name of
+the image.
 
 Source: the documentation of the images of apache, confluentinc, bitnami and wurstmeister.
 """

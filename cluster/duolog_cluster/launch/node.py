@@ -4,10 +4,13 @@ duolog does not implement KRaft, but accepts a KRaft configuration. Each *voter*
 listed in `controller.quorum.voters`, then runs a zkserver instead of a KRaft controller. These
 zkservers form the ensemble.
 
-The broker of a voter uses only the zkserver of its own process. That zkserver accepts clients only
-on loopback, with two exceptions: `ZKSERVER_HOST` names another address, or the voter runs in the
-container image without security settings. A node with `process.roles=broker` runs no zkserver, and
-connects to those of the voters.
+The broker of a voter uses only the zkserver of its own process. That zkserver normally accepts
+clients only on the loopback address. It accepts other clients only if the environment variable
+`ZKSERVER_HOST` names another address, or if the voter runs in duolog's container image without
+security settings.
+
+A node with `process.roles=broker` runs no zkserver. Its broker connects to the zkservers of the
+voters.
 """
 
 from __future__ import annotations

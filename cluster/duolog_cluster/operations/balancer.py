@@ -1,15 +1,18 @@
 """Plans on which brokers replicas and preferred leaders belong. Equal inputs give equal plans.
 
-The goals, from the most important to the least:
+A plan has four goals. The table gives the name and the meaning of each, the most important first:
 
     racks      the replicas of a partition are spread over the racks as evenly as possible
     replicas   brokers have equal numbers of replicas
     leaders    brokers have equal numbers of preferred leaders
     bytes      brokers store similar numbers of bytes
 
-A replica moves only if that improves a goal, so a balanced cluster stays as it is. The counts
-become even through chains of transfers: the augmenting paths of a semi-matching (Harvey, Ladner,
-Lovász and Tamir, "Semi-matchings for bipartite graphs and load balancing", 2003).
+A replica moves only if that improves a goal, so a balanced cluster stays as it is.
+
+The planner evens out the numbers of replicas and of leaders with chains of transfers. For example,
+broker A gives a replica to B, and B gives another one to C, so only the numbers of A and C change.
+Such chains are the augmenting paths of a semi-matching (Harvey, Ladner, Lovász and Tamir,
+"Semi-matchings for bipartite graphs and load balancing", 2003).
 """
 
 from __future__ import annotations

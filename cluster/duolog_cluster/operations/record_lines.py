@@ -1,4 +1,7 @@
-"""Records as JSON Lines, as the console exports them and `--json-lines` reads and writes them.
+"""Converts Kafka records to and from JSON Lines, a format with one JSON object for each record.
+
+The web console exports records in this format. With the option `--json-lines`, `duolog consume`
+writes it and `duolog produce` reads it. This example is one record, wrapped onto two lines:
 
     {"topic": "t", "partition": 0, "offset": 7, "timestamp": 1700000000000, "key": "a",
      "value_base64": "AP8=", "headers": [{"name": "trace", "value": null}]}

@@ -1,8 +1,10 @@
 """Implements `duolog aside restore`: produces set-aside records to their partition again.
 
-A broker sets records aside, instead of deleting them, when a repair or an unclean election removes
-them from a log. `restore_plan` decides which of them the partition lacks. They get new offsets at
-the end of the partition. Records of `__consumer_offsets` are restored by committing their offsets.
+When a repair or an unclean election removes records from a log, the broker keeps them in a separate
+directory. These are the *set-aside* records. The module `restore_plan` decides which of them the
+partition lacks. This module produces those records, so they get new offsets at the end of the
+partition. To restore a record of `__consumer_offsets`, it instead commits the offset that the
+record contains.
 """
 
 from __future__ import annotations

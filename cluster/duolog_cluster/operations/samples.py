@@ -1,6 +1,10 @@
-"""The admin requests with which `ClusterReader` samples a cluster; computes rates and lag.
+"""Reads a cluster's metadata, offsets, groups and settings with admin requests.
 
-The result of a `read_` function omits the entries that are unavailable or forbidden.
+The module also computes the growth of topics and the lag of groups from the results. The class
+`ClusterReader` in the module `cluster_state` uses these functions to read the state of a cluster.
+
+The functions whose names begin with `read_` leave out of their results whatever is unavailable, or
+forbidden to the user.
 """
 
 from __future__ import annotations

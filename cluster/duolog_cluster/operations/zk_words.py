@@ -1,7 +1,8 @@
 """Queries the state of ZooKeeper servers with their four-letter words, without TLS.
 
-This module sends a word and parses the answer, of zkserver and of Apache ZooKeeper. It opens no
-session, so a server also answers while its ensemble has no leader.
+This module sends a four-letter word and parses the answer. It understands the answers of both
+zkserver and Apache ZooKeeper. It opens no session, so it also gets an answer from a server whose
+ensemble has no leader.
 
 Source: ZooKeeper `org.apache.zookeeper.server.command`.
 """

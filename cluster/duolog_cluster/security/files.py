@@ -1,13 +1,17 @@
 """The directory with the keys, passwords and settings of a secured cluster.
 
+The table lists its subdirectories and what each contains:
+
     authority/     keys that issue certificates; no server needs them
     kbroker/       for each broker: settings.toml, its certificate, the initial users
     zkserver/      for each zkserver: settings.toml, its certificates
     credentials/   for the administrator: client.properties (Java, duolog), librdkafka.properties
 
-Only the owner of the files can read them. A second certificate authority issues the certificates
-with which the zkservers connect to each other. It is separate because any certificate from that
-authority admits a server to the ensemble.
+Only the owner of the files can read them.
+
+The certificates with which the zkservers connect to each other come from a second certificate
+authority, which is used for nothing else. The reason is that the ensemble admits any server that
+has a certificate from that authority.
 """
 
 from __future__ import annotations

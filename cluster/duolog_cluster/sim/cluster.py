@@ -1,7 +1,8 @@
-"""Run a whole cluster in a simulated world.
+"""Runs a whole cluster of brokers and zkservers on simulated machines.
 
-`SimCluster` runs the daemons' own code, as the test fixture's `Cluster` does on real sockets.
-Its time is virtual, and it can also inject faults into machines, disks, and the network.
+The class `SimCluster` runs the real code of the servers. So does the class `Cluster` of the test
+fixtures, but that class uses real sockets. `SimCluster` runs in virtual time, and can also inject
+faults into machines, disks, and the network.
 """
 
 from __future__ import annotations

@@ -1,14 +1,18 @@
-"""The simulated disk: an implementation of `Files` in memory that can lose unsynced data.
+"""The simulated disk: a file system in memory that can lose data which was not synced (fsync).
 
-This module owns paths, handles, locks, the fault plan, and the moment of a crash. `disk_nodes.py`
-decides what a crash leaves of one file. Every random choice comes from the generator that the disk
-is given, so one seed gives one history.
+It implements `Files`, the interface through which the servers access files. This module keeps the
+paths, the open files, the file locks and the settings for injected disk faults, and decides when a
+crash happens. The module `disk_nodes` decides what a crash leaves of one file. Every random choice
+comes from the random generator that the disk is given, so the same seed gives the same events.
 
-- Writes, truncations and preallocations are pending until `File.sync`. Creations, removals and
-  renames are pending until `sync_dir` of the directory; for a rename between two directories,
-  either of them is enough.
-- `crash()` keeps, drops or partly applies (tears) each pending operation, and invalidates all
-  handles and locks. `kill()` ends only the process: no data is lost.
+The disk follows these rules:
+
+- A write, truncation or preallocation is *pending*, which means not yet durable, until the file is
+  synced. The creation, removal or renaming of a file is pending until its directory is synced. For
+  a rename between two directories, a sync of either directory is enough.
+- The method `crash` simulates a power failure. It keeps, drops or partly applies (tears) each
+  pending operation, and invalidates all open files and locks.
+- The method `kill` simulates only the end of the process, so no data is lost.
 - After a failed sync, some of the writes are lost although readers still see them, and the next
   sync succeeds. Linux behaves like this.
 

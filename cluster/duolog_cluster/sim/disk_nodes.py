@@ -1,13 +1,17 @@
 """The files of the simulated disk: their content, their unsynced writes, the effect of a crash.
 
-This module owns the crash semantics of a file's content and of an operation on names, as plain
-values. It knows no paths, handles or fault plans; `disk.py` does. A file has the content that
-readers see, the durable content, and the pending operations that lead from one to the other.
-Nothing is copied before a crash.
+This module decides what a crash does to the content of a file, and to the creation, removal or
+renaming of a file. It works on plain values: paths, open files and the settings for injected faults
+belong to the module `disk`.
 
-The possible results follow `runtime/duolog_runtime/files.py`: a crash keeps, drops or tears each
-pending operation independently. It never touches bytes outside a torn write; SQLite calls this
-"powersafe overwrite". Inside a torn write, the missing part is the old content, zeros or garbage.
+A simulated file has three parts: the content that readers see, the durable content, and the
+*pending* operations. These are the operations that are not yet synced; applied to the durable
+content, they give the content that readers see. No content is copied until a crash happens.
+
+A crash has the results that the file interface in `runtime/duolog_runtime/files.py` allows. It
+keeps, drops or *tears* each pending operation, independently of the others. A torn write reaches
+the disk only in part, and the rest of its range holds the old content, zeros or garbage. Bytes
+outside that range never change; SQLite calls this "powersafe overwrite".
 """
 
 from __future__ import annotations

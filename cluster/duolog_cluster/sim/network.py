@@ -1,17 +1,22 @@
 """The simulated network: connections that break, and datagrams that get lost.
 
-This module owns the messages in transit between addresses, and decides when each end of a broken
-connection learns of it. A process is an `Endpoint` that is attached to an address. Every random
-choice comes from the generator that the network is given, so one seed gives one history.
+This module keeps the messages in transit between addresses, and decides when each end of a broken
+connection learns that it is broken. Each simulated process is attached to an address, and receives
+messages through the interface `Endpoint`. Every random choice comes from the random generator that
+the network is given, so the same seed gives the same events.
 
-- A `Link` is one end of a connection. Each direction is a FIFO queue: messages can only overtake
-  those of other links. Segmentation and retransmission appear as latency or as a broken link.
-- A lost message, or a cut direction, breaks the link permanently: nothing later arrives in that
-  direction. Each of the two ends learns this at its own random time, or never. In the latter case
-  the connection is half-open, and only a timeout of its owner detects that. The other direction
-  continues until one end knows.
-- `stall` delays the messages of one direction, `cut` loses them, and `heal` ends both. A broken
-  link stays broken.
+The network follows these rules:
+
+- A connection has two ends, each an object of the class `Link`. In each direction, messages arrive
+  in order; a message can only overtake those of other connections. TCP's segmentation and
+  retransmission appear only as latency or as a broken connection.
+- If a message is lost, the connection is broken permanently: no later message arrives in that
+  direction. Each of the two ends learns this at its own random time, or never. If an end never
+  learns it, the connection is half-open, and only a timeout in that end's process detects this.
+  Messages in the other direction still arrive until one of the ends has learned of the break.
+- The method `stall` delays the messages from one address to another. The method `cut` loses them,
+  and thereby breaks their connections. The method `heal` ends a stall or a cut, but a broken
+  connection stays broken.
 - Datagrams are independent: each may be lost, delayed, or overtaken.
 """
 

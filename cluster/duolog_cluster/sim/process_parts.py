@@ -1,7 +1,8 @@
-"""Clocks and a disk executor for simulated processes.
+"""The clocks of simulated processes, and the executor that runs their file operations.
 
-A job for the disk consists of two events: the work changes the simulated disk, and a later callback
-reports its completion. A crash, a pause, or a message can happen between the two.
+The executor simulates the thread on which a real server does its disk I/O. Each job of the executor
+consists of two events. The first changes the simulated disk, and the second reports to the process
+that the job is complete. Between the two, the process can crash, be paused, or receive a message.
 """
 
 from __future__ import annotations

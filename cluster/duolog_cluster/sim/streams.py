@@ -1,8 +1,11 @@
-"""Byte streams between simulated processes, for asyncio protocols.
+"""TCP-like byte streams between simulated processes: simulated asyncio transports and servers.
 
-This module implements what a socket does between a protocol and a `Link` of the simulated network:
-ports, refused connections, paused reading, and flow control for a slow reader. The first message of
-a link names the port. The first answer tells whether a process listens on it.
+This module takes the place of a socket between an `asyncio.Protocol` object and a connection of the
+simulated network (the class `Link`). It implements ports, refused connections, paused reading, and
+flow control for a slow reader.
+
+The first message on a new connection names the port to connect to. The answer to it tells whether a
+process listens on that port.
 """
 
 from __future__ import annotations

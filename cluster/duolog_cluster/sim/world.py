@@ -1,10 +1,13 @@
-"""A simulated world: machines, a network, and a clock, driven by one seed.
+"""A simulated world: machines, a network, and a clock, whose random choices come from one seed.
+
+This example runs a scenario in such a world:
 
     with SimWorld(seed=7) as world:
         world.run(story(world))
 
-`story` is any coroutine. It runs in virtual time on its own machine, and can start real servers and
-real clients on other machines. Waiting takes no real time. The same seed gives the same history.
+Here, `story` is any coroutine function that the user writes. It runs in virtual time on a simulated
+machine of its own, and can start real servers and real clients on other machines. Waiting takes no
+real time. The same seed gives the same events.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
-"""`of_part` defines a method that delegates to a helper object, with its signature and docstring.
+"""The function `of_part`, which creates a method that forwards its calls to a helper object.
 
-`Cluster` uses it to offer the methods of its helpers as its own.
+The new method has the signature and the docstring of the helper's method. The class `Cluster` uses
+this function to offer the methods of its helper objects as its own.
 """
 
 from __future__ import annotations

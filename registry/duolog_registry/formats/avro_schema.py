@@ -1,4 +1,8 @@
-"""A parsed Avro schema: its canonical text, its compatibility with another, and its records."""
+"""A parsed Avro schema.
+
+It provides its canonical text, checks its compatibility with another schema, and encodes and
+decodes records.
+"""
 
 from __future__ import annotations
 

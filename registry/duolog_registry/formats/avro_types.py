@@ -1,7 +1,9 @@
 """Parses Avro schemas into a graph of types, and finds the same mistakes as Avro 1.12 for Java.
 
-A schema without a clear meaning raises ValueError. Any other mistake is only added to `violations`.
-The registry refuses a new schema with violations, but stored and imported ones must stay readable.
+If a mistake leaves the schema without a clear meaning, the parser raises ValueError. It accepts any
+other mistake, and only adds it to its list `violations`. The registry refuses a new schema with
+such violations. It tolerates them in schemas that are already stored or are imported, because those
+must stay readable.
 """
 
 from __future__ import annotations

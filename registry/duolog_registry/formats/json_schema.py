@@ -1,6 +1,7 @@
 """A parsed JSON Schema of draft 4 to 2020-12.
 
-A `$ref` to another document resolves only to a registered reference. No URL is ever fetched.
+A `$ref` to another document can only name a schema that is stored in the registry and listed among
+this schema's references. No URL is ever fetched.
 """
 
 from __future__ import annotations

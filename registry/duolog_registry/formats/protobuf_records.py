@@ -1,4 +1,4 @@
-"""Handles the cases that Protobuf's standard JSON mapping cannot.
+"""Supplements Protobuf's standard conversion between messages and JSON.
 
 It renders messages that have no standard JSON form, and explains why a given JSON value does not
 fit a message type.

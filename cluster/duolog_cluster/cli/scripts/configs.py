@@ -1,4 +1,7 @@
-"""`kafka-configs`: settings of topics, brokers and groups, quotas, and SCRAM users."""
+"""The replacement for Kafka's script `kafka-configs`.
+
+It manages quotas, SCRAM users, and the settings of topics, brokers and groups.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Accepts fault commands for a cluster that was started with `--faults`.
+"""Receives the commands that inject faults into a test cluster that was started with `--faults`.
 
-`duolog fault` sends them over a Unix socket. A test can also use HTTP, which is faster than
-starting a Python process: `POST URL/VERB` runs `duolog fault VERB` with the arguments in the body.
-The URL has a random path, so other users and web pages cannot inject faults.
+The command `duolog fault` sends them over a Unix socket. A test can also send them over HTTP, which
+is faster than starting a Python process. A POST request to `URL/SUBCOMMAND` has the same effect as
+`duolog fault SUBCOMMAND`, and its body contains the command-line arguments. The URL has a random
+path that other users and web pages cannot guess, so they cannot inject faults.
 """
 
 from __future__ import annotations

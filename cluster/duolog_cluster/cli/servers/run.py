@@ -1,7 +1,8 @@
 """`duolog run`: run a command, such as a test suite, with a temporary cluster.
 
-A helper shell waits for the end of this process. Even after SIGKILL, that shell ends the command's
-process group and deletes the temporary data.
+`duolog run` also starts a shell process that cleans up after it. That shell waits until the process
+of `duolog run` has ended. It then ends the process group of the user's command, and deletes the
+cluster's temporary data. The cleanup thus happens even if `duolog run` is killed with SIGKILL.
 """
 
 from __future__ import annotations

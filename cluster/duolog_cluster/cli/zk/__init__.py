@@ -1,8 +1,10 @@
 """`duolog zk COMMAND`: read and change znodes, show the state of an ensemble.
 
-This module owns the arguments of the subcommands and the format of their errors; `verbs`, `quota`,
-`status` and `subtree_copy` implement them. With `--json`, stdout contains only JSON: one value, or
-one per line for a stream such as `watch`. An error is then a JSON object on stderr.
+This module defines the arguments of the subcommands and the format of their errors. The modules
+`verbs`, `quota`, `status` and `subtree_copy` implement the subcommands.
+
+With `--json`, stdout contains only JSON. Most subcommands print one value; those with continuous
+output, such as `watch`, print one value per line. An error is then a JSON object on stderr.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Runs a command while a ZooKeeper lock is held, and ends all its processes if the lock is lost.
 
-The command runs in its own session and process group, so that a signal to the group also reaches
-its grandchildren. The terminal no longer signals such a group, so this module forwards the signals
-of Ctrl-C, Ctrl-Z, and a closed terminal.
+The command runs in its own Unix session and process group, so that one signal to that group also
+reaches the processes that the command has started. The terminal sends no signals to such a group.
+This module therefore forwards the signals for Ctrl-C, for Ctrl-Z, and for a closed terminal.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """`duolog zk status` and `duolog zk reconfig`: show and change the members of an ensemble.
 
-`status` sends four-letter words to the given servers and to the other members at the same time; a
-server that hangs or is down becomes a row of the result. The list of members comes from the word
-`conf`. If the server does not allow `conf`, which is the default of Apache ZooKeeper, the list
-comes from the znode `/zookeeper/config`.
+`duolog zk status` sends four-letter words to the servers that the user has named and to the other
+members of their ensemble, all at the same time. A server that hangs or is down still gets a row in
+the printed table. The command learns the members from the four-letter word `conf`. A server may
+refuse `conf`, as Apache ZooKeeper does by default. The command then reads the members from the
+znode `/zookeeper/config`.
 
 Source: ZooKeeper `org.apache.zookeeper.server.command`.
 """

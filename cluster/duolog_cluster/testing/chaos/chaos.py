@@ -3,8 +3,9 @@
 Examples are leader changes, lost responses and rebalances. Each is triggered by a request of the
 tested program, so it occurs while that program has work in progress.
 
-This module switches chaos on and off, and passes each request to the module for producers,
-consumers, starting clients or ZooKeeper. `plan` selects the faults from a random seed.
+This module switches chaos mode on and off. It passes each request to one of the modules that inject
+the faults: `producers`, `consumers`, `starts` (for clients that are starting) or `zookeeper`. The
+module `plan` selects the faults from a random seed.
 """
 
 from __future__ import annotations

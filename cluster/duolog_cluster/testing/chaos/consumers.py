@@ -1,16 +1,21 @@
 """The faults that chaos mode injects into consumers, timed to occur while they hold records.
 
 A group member learns of a rebalance from its next heartbeat, which most clients send every 3 s. A
-short test would have finished by then, so chaos mode holds the member's records back until that
-heartbeat. An *interruption*, which is a rebalance or the eviction of the member, has these steps:
+short test would have consumed all its records and finished by then. Chaos mode therefore holds the
+member's records back until that heartbeat.
 
-    a fetch has records      its response waits for the member's next heartbeat
-    the heartbeat arrives    the member gets half of the records; the heartbeat waits a moment
-    the heartbeat runs       the rebalance begins, or the member is evicted
-    the member joins again   its fetches return no records until it has joined
+An *interruption* is an injected rebalance, or the eviction of a member from its group. It has these
+steps:
 
-The fault `handover` rewrites the assignments that the group's leader sends, so that another member
-gets the partitions. A second interruption later returns the partitions to the first member.
+1. A Fetch response has records for the member. Chaos mode holds that response back.
+2. The member's next heartbeat arrives. Chaos mode sends the Fetch response with only half of its
+   records, and delays the heartbeat for a moment, in which the member starts to process them.
+3. Chaos mode starts the rebalance or evicts the member, and lets the broker handle the heartbeat.
+4. The member joins the group again. Until it has joined, its fetches return no records.
+
+The fault named `handover` is an interruption that moves the member's partitions to another member.
+For this, chaos mode rewrites the assignments in the SyncGroup request of the group's leader. A
+second interruption later returns the partitions to the first member.
 """
 
 from __future__ import annotations

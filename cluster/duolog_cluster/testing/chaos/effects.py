@@ -1,7 +1,7 @@
 """Records what the faults of chaos mode did to a test's records, such as duplicates and delays.
 
-If the test fails, `verdicts` uses this evidence to tell a bug of the program from a too strict
-test. The threads of all brokers use this module at once.
+If the test fails, the module `verdicts` uses this evidence to decide whether the tested program has
+a bug or the test is too strict. The threads of all brokers use this module at once.
 """
 
 from __future__ import annotations

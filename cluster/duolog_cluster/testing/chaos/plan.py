@@ -1,14 +1,15 @@
 """Decides which fault chaos mode injects into which request, from a random seed.
 
-A *moment* is a type of request, such as a fetch. Its *subject* is the topic, group or session that
-the request concerns. The plan counts the requests of each moment and subject, and selects a fault
-from that count and the seed. The clock has no influence, so the same seed always selects the same
-faults.
+A *moment* is a type of request, such as a fetch. The *subject* of a request is the topic, group or
+session that it concerns. This module counts the requests for each pair of a moment and a subject,
+and selects a fault from that count and the seed. The clock has no influence, so the same seed
+always selects the same faults.
 
-For the first request of a moment and subject, the seed selects one of five fixed outcomes: a fault,
-or none. Five consecutive seeds try all five outcomes. Each later request gets a fault with a
+Each moment has a fixed list of five outcomes, and each outcome is either a fault or no fault. The
+first request of a pair gets the outcome that the seed selects from this list. Five runs with
+consecutive seeds thus try all five outcomes. Each later request of the pair gets a fault with a
 probability that falls as the count grows. The request directly after a fault gets no fault, so that
-a retry succeeds.
+a client's retry succeeds.
 
 The module imports no server code. The threads of all servers use it at once.
 """

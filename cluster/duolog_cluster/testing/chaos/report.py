@@ -1,6 +1,8 @@
-"""Parses the seeds of chaos mode, and describes the injected faults for `duolog run` and pytest.
+"""The command-line input and the report of chaos mode, for both `duolog run` and pytest.
 
-The module imports no server code, so it loads quickly.
+The module parses the option that gives the random seeds, such as `7` or `1-5`, from which chaos
+mode selects its faults. It also formats the list of the faults that were injected. It imports no
+server code, so it loads quickly.
 """
 
 from __future__ import annotations

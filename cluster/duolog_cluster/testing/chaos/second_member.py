@@ -1,8 +1,9 @@
 """A fault of chaos mode: an extra member joins the tested consumer group for a while, then leaves.
 
-The group uses the classic protocol, and its own leader assigns some partitions to the extra member.
-That member reads no record and commits nothing, so the tested program still gets all records in the
-end. It runs on the event loop of the group's coordinator.
+The group uses the classic protocol, so its leader, which is a consumer of the tested program,
+assigns some partitions to the extra member. The extra member reads no record and commits nothing,
+so the tested program still gets all records in the end. The code of the extra member runs inside
+the broker that coordinates the group, on that broker's event loop.
 """
 
 from __future__ import annotations

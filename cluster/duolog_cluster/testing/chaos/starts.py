@@ -1,7 +1,7 @@
-"""The faults that chaos mode injects into a client's start: Metadata, ListOffsets and OffsetFetch.
+"""The faults that chaos mode injects into the requests that a Kafka client sends when it starts.
 
-None of these faults closes a connection, because a client may rightly give up if it cannot reach
-any broker at its start.
+These requests are Metadata, ListOffsets and OffsetFetch. None of the faults closes a connection,
+because even a correct client may give up if it cannot reach any broker at its start.
 """
 
 from __future__ import annotations

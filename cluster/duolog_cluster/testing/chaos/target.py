@@ -1,4 +1,7 @@
-"""The interface with the methods of the test `Cluster` that chaos mode calls to inject faults."""
+"""Declares the methods of a test cluster that chaos mode calls to inject faults.
+
+The class `Cluster` implements this interface.
+"""
 
 from __future__ import annotations
 

@@ -1,16 +1,18 @@
 """The faults that chaos mode injects into the tested program's ZooKeeper clients.
 
-A fault can drop the response to a request, close its connection, or delay it. Chaos mode also
-expires or disconnects a session, but only after the session has an ephemeral znode or a watch. An
-expiry has these steps:
+A fault can drop the response to a request, close the request's connection, or delay the request.
+Chaos mode also expires or disconnects a session, but only once that session has an ephemeral znode
+or a watch. It expires a session in these steps:
 
-    the session pauses its requests   the requests of other sessions wait, so that the test does
-                                      not end before the fault
-    its connection closes             the client's attempt to reconnect is held back
-    the session expires               the other sessions continue, and can take its locks
-    the client connects again         and learns of the expiry
+1. Chaos mode waits for a pause between the session's requests. From now on, it holds back the
+   requests of all other sessions. Otherwise their clients could finish their work, and the test
+   could end before the session has expired.
+2. Chaos mode closes the session's connection, and holds back the client's attempt to reconnect.
+3. Chaos mode expires the session, and lets the other sessions continue. They can now take the
+   locks that the expired session held.
+4. Chaos mode lets the client reconnect, and the client learns that its session has expired.
 
-As in ZooKeeper, a client sees the lost connection before the others see the expiry.
+As in ZooKeeper, the client thus notices its lost connection before other clients see the expiry.
 """
 
 from __future__ import annotations

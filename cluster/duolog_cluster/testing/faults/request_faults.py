@@ -1,11 +1,16 @@
 """Lets a test fail chosen requests of the tested program, or delay or drop their responses.
 
+In this example, two Produce requests for a topic get an error. The test then checks that both
+errors were injected:
+
     fault = cluster.fail_requests("Produce", "NOT_LEADER_OR_FOLLOWER", topic="orders", count=2)
     ...
     assert fault.count == 2
 
-This module keeps the requested faults, and matches requests against them. `interceptor` and
-`registry_thread` inject them. The threads of all servers use this module at once.
+This module keeps the faults that the test has asked for, and finds those that match a request. The
+module `interceptor` injects them into the requests to brokers, the module `zk_interceptor` into
+those to ZooKeeper servers, and the module `registry_thread` into those to the schema registry. The
+threads of all servers use this module at once.
 """
 
 from __future__ import annotations

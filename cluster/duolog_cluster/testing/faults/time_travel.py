@@ -1,9 +1,10 @@
 """Implements `advance_time`, with which a test makes a cluster's data older without waiting.
 
-The clients stay in real time, so the brokers' clocks cannot stay ahead: sessions and tokens would
-expire, and each new record would look old. This module instead runs the jobs that depend on time,
-such as retention, with a clock that is ahead only during the job. It also shortens the running
-timeouts, such as those of transactions.
+Setting the brokers' clocks forward permanently would not work, because the clients' clocks keep the
+real time. Sessions and tokens would expire, and each new record would look old to the brokers. This
+module instead runs the brokers' jobs that depend on time, such as retention, and sets the clock
+forward only for the duration of each job. It also shortens the timeouts that are running, such as
+those of open transactions.
 """
 
 from __future__ import annotations

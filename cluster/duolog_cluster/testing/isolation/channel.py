@@ -1,8 +1,12 @@
-"""Remote calls to a test cluster in another process, for `isolated=True` and `duolog fault`.
+"""Remote method calls to a test cluster that runs in another process.
+
+They are used by the command `duolog fault`, and by tests whose cluster runs in a child process (the
+option `isolated=True`).
 
 Each call has a connection to a Unix socket in a directory that only its owner can enter. Request
-and response are pickles. Objects that cannot be copied, such as servers, active faults and the
-issuer of OAuth tokens, stay in the cluster's process, and the caller gets references to them.
+and response are serialized with `pickle`. Objects that cannot be copied, such as servers, active
+faults and the issuer of OAuth tokens, stay in the cluster's process, and the caller gets references
+to them.
 
 The calling side imports little, and uses no function that a test is likely to mock.
 """

@@ -1,7 +1,8 @@
 """Starts the child process in which test clusters with `isolated=True` run their servers.
 
-One child serves all such clusters of this process. The module calls `posix` directly, because
-gevent, pyfakefs and mocks replace `os` and `subprocess`.
+One child serves all such clusters of this process. A test may have replaced functions of `os` and
+`subprocess`, with gevent, pyfakefs or mocks. This module therefore calls Python's low-level module
+`posix` instead.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""Executes the remote calls of `channel` in the process that runs a test cluster.
+"""Executes the method calls that other processes send to a test cluster in this process.
 
-The module is also the main program of the child process for `isolated=True`. One child serves all
-clusters of its parent. It ends, and deletes their data, when its standard input closes; this also
-happens if the parent is killed.
+The module `channel` transports these calls.
+
+This module is also the main program of the child process in which clusters with the option
+`isolated=True` run. One child serves all such clusters of its parent. When the child's standard
+input closes, the child deletes the data of these clusters and ends. This also happens if the parent
+is killed.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The test's side of a cluster that runs in a child process (`isolated=True`).
+"""Proxies with which a test uses a cluster that runs in a child process (`isolated=True`).
 
-The classes forward calls and attribute reads through `channel`. A server or a fault of the child
-appears in the test as a proxy object.
+The proxies forward method calls and attribute reads to the child process, through the module
+`channel`. A server or an injected fault in the child process also appears in the test as a proxy.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
 """Protects servers that run in a test's process from the test's mocks and forks.
 
 A test may patch a function of `os` or `asyncio`. The servers therefore use private copies of both
-modules, with the original functions from `posix` and from asyncio's submodules, which tests do not
-patch.
+modules. The copies contain the original functions, taken from Python's low-level module `posix` and
+from asyncio's submodules, which tests do not patch.
 
-A forked child inherits the sockets and file locks of the servers, and would keep the port of a
-killed server open. A fork handler therefore closes them in the child, before `fork` returns in the
-parent.
+If the test forks, the child process inherits the sockets and file locks of the servers. It would
+thus keep the port of a killed server open. A fork handler therefore closes these sockets and locks
+in the child, before `fork` returns in the parent.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Detects producer mistakes in a test's Produce requests: duplicates, reordering, possible loss.
 
-Each result is a *finding*, which the test's report shows. The caller holds the lock of `Findings`
-in the public methods.
+Each detected mistake is a *finding*, which the test's report shows. The class `Findings` in the
+module `findings` collects them. It holds its thread lock whenever it calls a public method of this
+module.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Works out which connection to a test broker belongs to which member of a consumer group.
 
-A Fetch request names no group, and many clients have the same default client id. A connection is
-therefore attributed to the member that is assigned the partitions which the connection begins to
-fetch. The threads of all brokers use this module at once.
+A Fetch request names no group, and many clients have the same default client id. This module
+therefore looks at the partitions that a connection begins to fetch. It attributes the connection to
+the member to which those partitions are assigned. The threads of all brokers use this module at
+once.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Helpers with which a test produces and reads records, and waits for consumer groups.
 
 A test thus needs no sleep and no client of its own. The helpers use the test cluster's own clients,
-which log in as the administrator and are exempt from injected faults. A wait that times out raises
-Error with the last state that it saw.
+which log in as the administrator and are exempt from injected faults. If a helper times out while
+it waits, it raises an exception that describes the last state it saw.
 """
 
 from __future__ import annotations

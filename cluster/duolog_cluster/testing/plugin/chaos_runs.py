@@ -1,9 +1,10 @@
 """The pytest hooks of chaos mode, which runs tests with injected faults.
 
-Faults are injected only during the body of a test, not during its fixtures. Each failure is then
-classified as a bug of the program or as a too strict test (`chaos.verdicts`).
+Faults are injected only during the body of a test, not during its fixtures. If the test fails, the
+module `chaos.verdicts` decides whether the tested program has a bug or the test is too strict.
 
-Every run of pytest imports this module, so it imports the rest only for a test in chaos mode.
+Every run of pytest imports this module. To keep that cheap, it imports the other code of chaos mode
+only when a test runs in chaos mode.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Tells from the values of a failed assertion whether records are missing, and not only duplicated.
+"""Examines the values that a failed assertion has compared, to tell whether records are missing.
 
-Injected faults can cause duplicates in a correct program, so chaos mode may excuse those.
-Duplicates never explain a missing record.
+Injected faults can cause duplicate records even in a correct program, so chaos mode may excuse a
+test that fails because of duplicates. It needs this check because duplicates cannot explain a
+failure in which a record is missing.
 """
 
 from __future__ import annotations

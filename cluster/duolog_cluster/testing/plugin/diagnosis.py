@@ -1,7 +1,7 @@
 """Finds the cause of a test's failure in chaos mode, by running the test again.
 
-The test runs once without faults, and then with subsets of the injected faults. `chaos.verdicts`
-then decides whether the program has a bug.
+The test runs once without faults, and then with subsets of the injected faults. From the results,
+the module `chaos.verdicts` decides whether the tested program has a bug.
 """
 
 from __future__ import annotations

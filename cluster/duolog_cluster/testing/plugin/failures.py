@@ -1,12 +1,12 @@
 """Describes the exception of a test that failed in chaos mode: its type, and whose code raised it.
 
-`chaos.verdicts` needs this to decide whether the tested program has a bug. Each stack frame is
-attributed to a client library, to a tool (the standard library, pytest and the like), to the test,
-or else to the program.
+The module `chaos.verdicts` needs this to decide whether the tested program has a bug. Each stack
+frame is attributed to a client library, to a tool (the standard library, pytest and the like), to
+the test, or else to the tested program.
 
-The test's code is its function, its class with the base classes, and modules with names such as
-`conftest`, `tests.helpers` or `shop.testing`. Other functions in the test's own module count as the
-program, because a small program can be in the file of its test.
+The test's code consists of the test function, its class with the base classes, and modules with
+names such as `conftest`, `tests.helpers` or `shop.testing`. Other functions in the test's own
+module count as the tested program, because a small program can be in the same file as its test.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The threads, event loops and files on which the servers of a cluster run."""
+"""What the servers of a test cluster run on: threads, event loops and access to the file system."""

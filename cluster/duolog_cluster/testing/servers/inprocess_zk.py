@@ -1,7 +1,8 @@
 """Run a zkserver inside the current process.
 
-This module only adapts `ZkServer` to the interface that `Cluster` and `SimCluster` start:
-an object with `port` and `serve`.
+The classes `Cluster` (for tests) and `SimCluster` (for simulations) expect each server to be an
+object with an attribute `port` and a method `serve`. This module only wraps the server class
+`ZkServer` in such an object.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""File access without syncs, for test servers whose data is deleted when the cluster stops.
+"""File access without fsync, for test servers whose data is deleted when the cluster stops.
 
 A killed server loses no data, because the operating system keeps what the server has written. Only
 a power failure would lose data, and a temporary cluster does not outlive a power failure anyway.
 
-Without syncs, file operations are so short that the event loop runs them itself: handing them to
-another thread takes longer.
+Without fsync, a file operation takes less time than handing it to another thread would. The
+server's event loop therefore runs the file operations itself.
 """
 
 from __future__ import annotations
