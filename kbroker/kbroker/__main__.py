@@ -1,7 +1,8 @@
 """The `kbroker` command: reads the settings and runs a broker.
 
-Creates the clock, the files, the threads and the random generator, which all other modules get
-as arguments.
+This module creates the objects through which the broker reads the time, accesses the file system,
+runs work in other threads and gets random numbers. All other modules receive these objects as
+arguments.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Counts each authorized request against the quotas of its client, and computes its throttle time.
 
-The result is `Check.throttle_ms`, which the response reports as `throttle_time_ms`.
+This module stores the throttle time in the field `throttle_ms` of the request's `Check` object (see
+the module `check`). The response reports it to the client as `throttle_time_ms`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The state of one request while its ACLs and quotas are checked, before its handler runs.
 
-A check can refuse the whole request. It can also remove the denied elements, such as topics, from
-the request, and register an edit that adds their errors to the response. Handlers therefore contain
-no access checks.
+The code that checks a request can refuse the whole request. It can instead remove only the denied
+elements, such as topics, from the request. It then registers a function that later adds the errors
+for these elements to the response. Handlers therefore contain no access checks.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Checks a request against the ACL permissions that its API requires.
 
-The declaration of each API lists its permissions, as `Needs`. This module applies that list, and
-has a function for each API whose rule is more complex. A broker refuses to start if one of its APIs
-has no rule.
+duolog's protocol package has a declaration of each API. That declaration lists the permissions
+which the API requires, as objects of the class `Needs`. This module applies that list, and has a
+function for each API whose rule is more complex. A broker refuses to start if one of its APIs has
+no rule.
 
 Source: Kafka `KafkaApis`, `ControllerApis`, `AuthHelper`.
 """

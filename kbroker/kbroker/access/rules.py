@@ -1,7 +1,8 @@
 """The ACLs, users and quotas that a broker enforces, and the permissions of one connection.
 
-`Rules` is shared by all connections. `Rights` answers whether the principal of one connection may
-perform an operation, and caches its answers until the ACLs change.
+The class `Rules` holds the ACLs, users and quotas, and all connections share one instance of it.
+The class `Rights` answers whether the principal of one connection may perform an operation, and
+caches its answers until the ACLs change.
 """
 
 from __future__ import annotations

@@ -1,8 +1,13 @@
 """The server's side of the SASL mechanisms, without I/O.
 
-An exchange is a generator. It gets the client's first token and yields either a challenge, which
-the caller answers with the next token, or a slow function, which the caller runs in a thread and
-answers with its result. It returns a `LoggedIn` or raises `LoginError`.
+Each login is an exchange of SASL tokens, and is implemented as a Python generator. The generator
+starts with the client's first token, and can yield two kinds of values:
+
+- A challenge for the client. The caller resumes the generator with the client's next token.
+- A slow function. The caller runs it in a thread, and resumes the generator with its result.
+
+After a successful login, the generator returns a `LoggedIn` object. Otherwise it raises
+`LoginError`.
 
 Source: RFC 4616 (PLAIN), RFC 5802 and 7677 (SCRAM), RFC 7628 (OAUTHBEARER). As in Kafka, names and
 passwords are UTF-8 without normalization.

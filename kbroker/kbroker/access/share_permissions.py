@@ -1,6 +1,7 @@
 """Checks the ACLs of the topics in the requests of share groups (KIP-932).
 
-The ACLs of the group itself need no code here: the declaration of each API lists them.
+The ACLs of the group itself need no code here: the declaration of each API lists the required
+permissions, and the module `permissions` checks them.
 
 Source: Kafka `KafkaApis`.
 """

@@ -1,12 +1,16 @@
 """Decides whether a broker deletes or keeps a log that the metadata no longer assigns to it.
 
-A missing assignment is never a reason to delete: a znode that somebody removed, ZooKeeper restored
-from a backup, or a wrong volume looks the same as a deleted topic. The controller therefore writes
-an explicit *deletion order*, a znode for one broker, in the transaction that deletes a topic or
+A broker never deletes a log only because its assignment is missing. The assignment is missing after
+a topic was deleted, but also in three other cases: somebody has removed a znode, ZooKeeper was
+restored from a backup, or the broker was started with the wrong disk volume. The broker cannot tell
+these cases apart.
+
+The controller therefore writes an explicit *deletion order*, which is a znode that tells one broker
+to delete a log. It writes the order in the same ZooKeeper transaction that deletes a topic or
 completes a reassignment. The broker deletes the log, and then removes that znode.
 
-A log that has records and no deletion order is *set aside*: its directory is renamed and kept for
-an operator. This module does no I/O.
+If an unassigned log has records and no deletion order, the broker *sets it aside*: it renames the
+log's directory, and keeps it for an operator. This module does no I/O.
 """
 
 from __future__ import annotations

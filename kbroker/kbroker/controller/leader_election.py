@@ -2,20 +2,20 @@
 
 The preferred candidates are the members of the ISR that still have the broker epoch with which they
 joined it. A member with a newer broker epoch has registered again and may have restarted, so it may
-lack records that the leader believes it has. Among equal candidates, the order of the assignment
-decides.
+lack records that it had confirmed to the previous leader. Among equal candidates, the controller
+chooses the first one in the partition's list of replicas.
 
 A member of the ISR is *unproven* if its process was killed since it joined the ISR. Its log may
-then lack records, because somebody may have replaced its directory with a copy that was taken while
-it ran. The controller elects an unproven member only after it has compared the member's log end
-with those of all running members. While any member is down, this comparison needs at least two
-complete logs.
+then lack records: somebody may have replaced its data directory with an older copy, which was taken
+while that process was still running. The controller elects an unproven member only after it has
+compared the member's log end with those of all running members of the ISR. If a member is down, the
+controller makes this comparison only when at least two running members have logs without a known
+loss. A replica that is known to have lost records still reports its log end, and takes part in the
+comparison.
 
-A replica that has lost records still reports its log end, and takes part in that comparison.
-
-A broker is *silent* if it is registered, but has not yet shown that it is alive
-(`metadata_image.with_silence`). A silent broker is never elected. The controller also removes no
-other replica from the ISR if that would leave only silent members.
+A broker is *silent* if it is registered in ZooKeeper, but has not yet shown that it is alive by
+rewriting its registration (see the function `metadata_image.with_silence`). A silent broker is
+never elected. The controller also never shrinks an ISR so far that only silent members remain.
 
 Source: Kafka `PartitionLeaderElectionAlgorithms`; KIP-903, KIP-966.
 """

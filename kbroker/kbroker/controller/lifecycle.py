@@ -1,6 +1,6 @@
 """The state machine of this broker's registration in ZooKeeper. No I/O.
 
-The stage of the registration decides what the broker may do:
+The registration is in one of four stages. This table says what the broker does in each stage:
 
     stage          the broker
     FENCED         is not registered. It refuses records, and leads no replicated partition
@@ -8,23 +8,36 @@ The stage of the registration decides what the broker may do:
     SERVING        is registered, and leads or follows as the metadata says
     SESSION_LOST   has lost its ZooKeeper session, but still leads and follows; no ISR can change
 
+In the next table, each row is a transition: the old stage, the event, the new stage, and the
+effects. An effect is work that the caller must do.
+
     from           event              to             effects
     FENCED         Registered         JOINING
     JOINING        METADATA_APPLIED   SERVING        SERVE
     JOINING        SESSION_LOST       FENCED
     SERVING        SESSION_LOST       SESSION_LOST   KEEP_ROLES, WATCH_PEERS
     SESSION_LOST   ROUND_BEGUN        FENCED         FENCE
-    all            Fenced             FENCED         FENCE, unless it was fenced
+    all            Fenced             FENCED         FENCE, if it was SERVING or SESSION_LOST
     all            INTERRUPTED        the same, and sets `must_compare`
     all            COMPARING          the same, and clears `must_compare`
 
-ROUND_BEGUN means that the broker has a session again, and begins to read the metadata. INTERRUPTED
-means that ZooKeeper may have been restored from a backup, for example because the connection has
-changed. The flag `must_compare` then makes the broker check for such a restore before it trusts the
-metadata. COMPARING means that this check has begun.
+The events mean:
 
-While ZooKeeper is unreachable, `outage_verdict` decides from the answers of the other brokers
-whether this broker must stop leading.
+- `Registered`: the broker has created its registration znode.
+- METADATA_APPLIED: the broker has read the cluster metadata and applied it.
+- SESSION_LOST: the broker's ZooKeeper session has ended.
+- ROUND_BEGUN: the broker has a session again, and begins to read the metadata.
+- `Fenced`: the registration is gone, or must be replaced.
+- INTERRUPTED: ZooKeeper may have been restored from a backup, for example because the connection
+  has changed. The flag `must_compare` then makes the broker check for such a restore before it
+  trusts the metadata.
+- COMPARING: that check has begun.
+
+The effect SERVE makes the broker accept records, and FENCE makes it refuse them. KEEP_ROLES lets it
+go on leading and following. WATCH_PEERS makes it ask the other brokers for their metadata.
+
+While ZooKeeper is unreachable, the function `outage_verdict` decides from the answers of the other
+brokers whether this broker must stop leading.
 """
 
 from __future__ import annotations

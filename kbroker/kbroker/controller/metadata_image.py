@@ -1,8 +1,10 @@
 """Immutable snapshot of the cluster metadata that one broker knows.
 
-The control plane (`server.control`) creates a new image after every change. The replica
-manager compares it with the previous image to find the partitions whose leader has changed.
-Source: Kafka `MetadataImage`; the fields have the meaning of the znodes of ZooKeeper mode.
+The snapshot is called an *image*. The package `server.control`, which reads ZooKeeper, creates a
+new image after every change. The replica manager compares it with the previous image to find the
+partitions whose leader has changed.
+
+Source: Kafka `MetadataImage`. The fields mean the same as in the znodes of Kafka's ZooKeeper mode.
 """
 
 from __future__ import annotations

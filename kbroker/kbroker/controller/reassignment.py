@@ -1,12 +1,19 @@
 """Plans the steps of a partition reassignment, which moves replicas to other brokers. No I/O.
 
-    begin       the partition gets the new replicas in addition to the original ones
-    complete    all new replicas are in sync: the others are removed, also as the leader
-    cancel      the added replicas are removed
+A reassignment has these steps:
 
-Each step is one write of the partition's state znode, so the next controller can continue. Each
-step also raises the leader epoch. A broker can therefore fetch, and join the ISR, only once it
-knows the newest assignment, and it never deletes its log because of an older assignment.
+- It *begins* by adding the new replicas to the partition. The original replicas stay for now.
+- It *completes* when all replicas of the requested assignment are in sync. The controller then
+  removes the other replicas. If one of those was the leader, a remaining replica becomes the
+  leader.
+- If it is *cancelled* instead, the controller removes the replicas that it has added.
+
+Each step is a single write of the partition's state znode, so a new controller can continue a
+reassignment after any step.
+
+Each step also raises the leader epoch. A broker can fetch, and join the ISR, only with the current
+leader epoch, and therefore only once it knows the newest assignment. So it never deletes its log
+because of an older assignment.
 
 Source: KIP-455; Kafka `KafkaController.onPartitionReassignment`.
 """

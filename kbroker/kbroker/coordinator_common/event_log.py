@@ -1,4 +1,4 @@
-"""The interface through which coordinators log."""
+"""The interface through which the group and transaction coordinators write log messages."""
 
 from typing import Any, Protocol
 

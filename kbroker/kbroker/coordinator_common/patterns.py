@@ -1,8 +1,9 @@
 """Matches the regular expressions that clients send, in RE2's syntax and in limited time.
 
-If the package `google-re2` is not installed, Python's `re` matches topic names instead. `re`
-backtracks, which can take very long. The module then accepts only expressions that need little
-backtracking, and that mean the same in RE2 and in `re`.
+The broker matches these expressions against topic names with the package `google-re2`. If that
+package is not installed, it uses Python's module `re` instead. `re` backtracks, which can take very
+long. This module then accepts only expressions that need little backtracking, and that mean the
+same in RE2 and in `re`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """Turns an OffsetCommit request into records, an update of the group's offsets, and a response.
 
 A consumer commits the same partitions again and again. The broker therefore caches what these
-requests have in common (`Layout`): the response, and all bytes of each record except the offset,
-its leader epoch and the time. The offsets of a repeated commit are decoded only when they are read.
-The build compiles this module.
+requests have in common in an object of the class `Layout`: the response, and all bytes of each
+record except the offset, its leader epoch and the time. The offsets of a repeated commit are
+decoded only when they are read.
+
+For speed, the build compiles this module with mypyc.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """The committed offsets of one group.
 
-Only `apply` and `update` change the offsets. A commit is pending until its records in
-`__consumer_offsets` are acknowledged, or until its transaction ends. This class counts the pending
-commits of each partition. An offset with a pending commit is not stable and must not expire.
+Only the methods `apply` and `update` of the class `CommittedOffsets` change the offsets. A commit
+is pending until its records in `__consumer_offsets` are acknowledged, or until its transaction
+ends. The class counts the pending commits of each partition. An offset with a pending commit is not
+stable and must not expire.
 
 Each offset is stored with the id of its topic. Clients therefore never get the offset of a deleted
 topic, even before the tombstone of that offset is written.

@@ -1,6 +1,7 @@
 """The settings, clock, timers and record writer that groups get from their coordinator.
 
-All groups in one partition of `__consumer_offsets` share one `GroupContext`.
+All groups in one partition of `__consumer_offsets` share them, in one object of the class
+`GroupContext`.
 """
 
 from __future__ import annotations

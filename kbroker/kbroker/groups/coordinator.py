@@ -1,9 +1,9 @@
 """Coordinates the groups that are stored in one partition of `__consumer_offsets`.
 
 This module does no I/O, and the caller provides the clock. A request results in records and a
-response. When the log has acknowledged the records, `apply` changes the state of the groups (see
-`record_writer`). After a restart, or when the partition has moved to this broker, the same method
-rebuilds the state from the log.
+response. When the log has acknowledged the records, the method `apply` changes the state of the
+groups (see the module `coordinator_common.record_writer`). After a restart, or when the partition
+has moved to this broker, the same method rebuilds the state from the log.
 
 Source: Kafka `GroupCoordinator`, `GroupMetadataManager`.
 """

@@ -2,7 +2,8 @@
 
 Such a group changes its state in memory at once, because each heartbeat depends on the result of
 the previous one. The state in memory is therefore newer than the log. A client must not see state
-that could be lost, so each response waits in `when_stored` until the records are acknowledged.
+that could be lost, so the method `when_stored` holds back each response until the records are
+acknowledged.
 
 A group has at most one append in flight, and repeats it until it succeeds. The log therefore always
 has a prefix of the group's records.

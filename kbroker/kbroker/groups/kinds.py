@@ -4,8 +4,8 @@ A group type is called a *kind* here. All kinds share one namespace of group ids
 
 When a coordinator loads `__consumer_offsets`, it passes the last value of each key to the group, in
 any order. Compaction of that topic also removes the earlier values of a key. A kind must therefore
-not depend on the order of its records; it builds its derived data in `start`, after the last
-record.
+not depend on the order of its records; it builds its derived data in its method `start`, which the
+coordinator calls after the last record.
 """
 
 from __future__ import annotations

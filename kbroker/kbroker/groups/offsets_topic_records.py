@@ -1,5 +1,9 @@
 """Keys and values of the records in `__consumer_offsets`, in Kafka's format.
 
+Each entry below lists the fields of a key or value in their order, with the name and the type of
+each. `?` marks a string that can be null. An offset value has three alternative layouts, one for
+each version. "Key of a kind" is the key of a record of a consumer group (KIP-848) or share group.
+
     offset key    = version i16 = 1 | group string | topic string | partition i32
     offset value  = version i16 = 4 | offset i64 | leader_epoch i32 | metadata compact string
                     | commit_timestamp i64 | tag 0: topic_id uuid

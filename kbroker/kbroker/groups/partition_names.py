@@ -1,4 +1,4 @@
-"""The types by which committed offsets refer to partitions and to the ids of topics."""
+"""Two type aliases for committed offsets: a topic with a partition, and a lookup of topic ids."""
 
 from __future__ import annotations
 

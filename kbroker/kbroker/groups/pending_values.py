@@ -1,8 +1,8 @@
 """Holds the offsets that open transactions have committed, until a transaction marker arrives.
 
-A commit marker makes them effective, and an abort marker discards them. If two records have the
-same key, the later one in the log wins, whichever transaction commits first. Compaction keeps the
-same record.
+A commit marker makes them effective, and an abort marker discards them. If two records in
+`__consumer_offsets` have the same key, the later one in the log wins, no matter whose transaction
+commits first. This matches compaction, which also keeps the later record.
 
 Source: Kafka `GroupMetadata.completePendingTxnOffsetCommit`.
 """

@@ -1,9 +1,10 @@
 """Rebuilds the state of a coordinator from its partition of an internal topic.
 
-The last record of a key replaces all earlier ones. `add` therefore collects the last value of each
-key, and `apply_some` decodes and applies these values. The caller serves other requests between the
-calls. A record of a transaction takes effect only at the transaction's commit marker. The records
-of transactions that are still open are applied last, wrapped in `InTransaction`.
+The last record of a key replaces all earlier ones. The method `add` therefore collects the last
+value of each key, and each call of the method `apply_some` decodes and applies a portion of these
+values. The caller serves other requests between the calls. A record of a transaction takes effect
+only at the transaction's commit marker. The records of transactions that are still open are applied
+last, each wrapped in an `InTransaction` object, so that it still waits for its marker.
 
 Source: Kafka `GroupMetadataManager.doLoadGroupsAndOffsets`.
 """

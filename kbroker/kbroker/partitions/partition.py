@@ -1,5 +1,7 @@
 """State of one partition on this broker: role, in-sync replicas and high watermark. No I/O.
 
+Each row below is a change of this broker's role, with the method that performs it and its cause:
+
     (created) -> not leading     initial state
     not leading -> leading       `lead`: the metadata names this broker as leader
     leading -> leading           `lead`: this broker is the leader in a newer leader epoch
@@ -7,8 +9,9 @@
 
 The topic setting `durability` decides when a record counts as stored on a broker: once it is synced
 to disk (`fsync`), or once it is appended (`replicated`). Followers report the end of their stored
-records with every fetch. The high watermark is the smallest stored end offset of the maximal ISR:
-the replicas in sync, and those whose addition to the ISR is being written to ZooKeeper.
+records with every fetch. The high watermark is the lowest of these end offsets in the *maximal
+ISR*. The maximal ISR consists of the in-sync replicas, and of the replicas whose addition to the
+ISR is still being written to ZooKeeper.
 
 Source: Kafka `Partition`; KIP-101, KIP-497 (maximal ISR), KIP-903 (broker epochs), KIP-966 (no
 progress below `min.insync.replicas`).

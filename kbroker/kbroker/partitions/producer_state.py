@@ -1,13 +1,14 @@
 """State of the idempotent producers of one partition; detects duplicate and missing batches.
 
-The state has the epoch and the last five batches of each producer id. `check` examines a batch
-before it is appended, and changes nothing. `replay` records a batch that is in the log, during
-normal operation and recovery, and never refuses it.
+The state has the epoch and the last five batches of each producer id. The method `check` examines a
+batch before it is appended, and changes nothing. The method `replay` updates the state with a batch
+that is already in the log, and never refuses a batch. It is used both in normal operation and
+during recovery.
 
 The state also has the open transactions, which determine the last stable offset.
 
-No check depends on a clock (KAFKA-8803). `expire` removes idle producers. Their idle time depends
-on the appends that this broker saw, not on the timestamps in the records.
+No check depends on a clock (KAFKA-8803). The method `expire` removes idle producers. Their idle
+time depends on the appends that this broker saw, not on the timestamps in the records.
 
 Source: KIP-98, KIP-890, Kafka `ProducerAppendInfo`, `ProducerStateManager`.
 """

@@ -1,7 +1,8 @@
 """The errors of single records in a refused batch (KIP-467).
 
-`check_client_records` refuses a batch at its first error. This module then finds all of them, so
-that a producer can report which records are invalid. Source: Kafka `LogValidator`.
+The usual validation, the function `check_client_records`, refuses a batch at its first invalid
+record. This module then finds all invalid records of that batch, so that a producer can report
+which records are invalid. Source: Kafka `LogValidator`.
 """
 
 from __future__ import annotations

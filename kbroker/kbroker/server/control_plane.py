@@ -1,7 +1,9 @@
 """Interfaces between the control plane and the data plane of the broker.
 
-The data plane (connections, handlers, replicas) calls `ControlPlane` and `Administration`. The
-control plane (all modules that use zkserver) calls `DataPlane`. Neither imports the other.
+The data plane consists of the connections, request handlers and replicas. The control plane
+consists of all modules that use zkserver. The data plane calls the control plane through the
+interfaces `ControlPlane` and `Administration`. The control plane calls the data plane through the
+interface `DataPlane`. Neither imports the other.
 """
 
 from __future__ import annotations

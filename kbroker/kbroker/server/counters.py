@@ -1,6 +1,6 @@
 """Counters of requests and histograms of their durations, for the broker's metrics.
 
-The code that serves a request only increments integers, which is cheap.
+The code that serves a request only increments integers, which is cheap. The module
 `kbroker.server.metrics.values` derives the metrics from these integers when they are scraped.
 """
 

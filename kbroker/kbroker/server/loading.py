@@ -1,8 +1,9 @@
-"""Imports the coordinators and admin APIs (`later_apis`) after the broker has started to serve.
+"""Imports the code of the coordinators and admin APIs after the broker has started to serve.
 
-The broker can thus accept its first record sooner. The import begins with the first request for one
-of these APIs, with the first internal topic, or after a timer. Each turn of the event loop imports
-only a few modules, so that requests are served meanwhile.
+The module `later_apis` is the entry to that code. Because its import is delayed, the broker can
+accept its first record sooner. The import begins when the first request for one of these APIs
+arrives, when the first internal topic appears, or when a timer expires. Each turn of the event loop
+imports only a few modules, so that requests are served meanwhile.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Creates a broker's log manager, replica manager, log cleaner and purgatory, and connects them.
 
-These parts need neither an open port nor ZooKeeper, so they exist before both.
+These objects need neither an open port nor ZooKeeper. The broker therefore creates them before it
+opens its ports and connects to ZooKeeper.
 """
 
 from __future__ import annotations

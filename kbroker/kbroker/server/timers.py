@@ -1,4 +1,4 @@
-"""Timers of the broker: deadlines of pure state machines, and periodic jobs."""
+"""Runs the broker's periodic jobs, and the timers of state machines that do no I/O themselves."""
 
 from __future__ import annotations
 

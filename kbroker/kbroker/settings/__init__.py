@@ -1,1 +1,1 @@
-"""Reads Kafka's `server.properties`, JAAS settings and variables into a `BrokerConfig`."""
+"""Reads `server.properties`, JAAS settings and environment variables into a `BrokerConfig`."""

@@ -1,13 +1,16 @@
 """The delivery state of the records that a share group has in flight in one partition.
 
+Each row below is a change of a record's state, followed by its cause:
+
     AVAILABLE -> ACQUIRED    a member fetches the record; its delivery count grows
     ACQUIRED  -> DONE        the member accepts or rejects it
     ACQUIRED  -> AVAILABLE   the member releases it, its session ends, or the lock expires
-    ACQUIRED  -> DONE        the same at the delivery limit
+    ACQUIRED  -> DONE        as in the row above, but the delivery count has reached its limit
     AVAILABLE -> DONE        the offset has no record for consumers, or the log has deleted it
 
 All offsets below `start_offset` are done. Neighbouring offsets in the same state share one range,
-so no operation has a cost per record. The caller stores `snapshot` when `version` has grown.
+so no operation has a cost per record. The attribute `version` grows when the state must be stored
+again. The caller then stores the result of the method `snapshot`.
 
 Source: KIP-932, KIP-1206 (record limit), KIP-1222 (renew), Kafka `SharePartition`.
 """

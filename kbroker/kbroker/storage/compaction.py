@@ -4,10 +4,11 @@ The first pass reads the dirty part and records the newest offset of each key. T
 copies all segments up to the end of that part without the superseded records, merges small
 segments, and replaces the old segments by the new ones.
 
-The work is CPU-bound Python and file access. `step` therefore runs in a separate thread, in slices
-of a few milliseconds; all other methods run in the thread of the log. Each slice ends before the
-next one is submitted, so that the event loop can run in between. The required memory is the map of
-the keys, a chunk of a file and the largest batch as it is stored.
+The work is CPU-bound Python and file access. The method `step` therefore runs in a separate thread,
+in slices of a few milliseconds; all other methods run in the thread that owns the log, which is
+that of the event loop. Each slice ends before the next one is submitted, so that the event loop can
+run in between. A compaction needs memory for the map from keys to offsets, for one chunk of a file,
+and for the largest batch in its stored form.
 
 Source: Kafka `LogCleaner` (`Cleaner.doClean`).
 """

@@ -1,5 +1,9 @@
 """Decide whether a log needs compaction, and which part of it. No I/O.
 
+The diagram shows the parts of a log, with the oldest records on the left. The clean part was
+compacted earlier. The part "not yet" must wait, because its records are too recent, not yet
+replicated or durable, or in an open transaction. The two marked offsets are the result of the plan.
+
     |<- clean ->|<- dirty: to be compacted ->|<- not yet ->|<- active segment ->|
                 ^ first_dirty_offset         ^ end_offset
 

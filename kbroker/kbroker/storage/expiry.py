@@ -1,11 +1,14 @@
-"""Deletes the oldest segments of a log when `retention` decides that they have expired.
+"""Deletes the oldest segments of a log once they have expired.
 
-There are two phases. `hide_expired` raises the log start offset, and `delete_hidden` removes the
-segments below it. Between them, the caller writes the checkpoint of log start offsets, once for
-many logs.
+The module `retention` decides which segments have expired.
 
-Both functions are generators (`duolog_runtime.steps`) that pause at each blocking call, while the
-log serves appends and reads. No truncation or compaction of the log may start meanwhile.
+The deletion has two phases. The function `hide_expired` raises the log start offset, and the
+function `delete_hidden` removes the segments below it. Between them, the caller writes the
+checkpoint of log start offsets, once for many logs.
+
+Both functions are generators that pause at each blocking call (see the module
+`duolog_runtime.steps`). During these pauses, the log serves appends and reads. No truncation or
+compaction of the log may start meanwhile.
 """
 
 from __future__ import annotations

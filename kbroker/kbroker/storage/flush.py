@@ -1,11 +1,12 @@
 """Tracks the appends and files of a log that are not synced to disk yet, and makes them durable.
 
-The usual way is a sync of the files. The log creates a `FlushTarget`, which lists the files to
-sync. Another thread calls the target's `sync`. Back in its own thread, the log then raises
-`durable_end_offset`. A target covers only the records that were appended before the target was
-created.
+The usual way is a sync of the files. The log creates a *target* (the class `FlushTarget`), which
+lists the files to sync. Another thread calls the target's method `sync`. Afterwards, in its own
+thread, the log advances `durable_end_offset`, the offset below which its records are durable. A
+target covers only the records that were appended before the target was created.
 
-Small appends can instead be copied to a write-ahead file that all logs share (`journal`).
+Small appends can instead be copied to a write-ahead file that all logs share (see the module
+`journal`).
 """
 
 from __future__ import annotations

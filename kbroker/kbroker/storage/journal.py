@@ -1,14 +1,16 @@
 """The journal: a write-ahead file that makes small appends to many logs durable with one write.
 
 Every batch is written to its segment at once, without a sync. The journal holds a durable copy
-until the segment is synced. After a power failure, `replay` writes the copies into the segments.
+until the segment is synced. After a power failure, the function `replay` writes the copies into the
+segments.
 
-An entry refers to its segment by a random token. The token is valid while an empty *token file*
-with that name lies beside the segment. A log deletes the token file before it truncates or compacts
-the segment, which invalidates all entries for it. Replaying a valid entry is therefore always safe,
-however old it is, and the journal's two files can be overwritten without being cleared.
+Each entry of the journal refers to its segment by a random token. The token is valid while an empty
+*token file* with that name lies beside the segment. A log deletes the token file before it
+truncates or compacts the segment, which invalidates all entries for it. Replaying a valid entry is
+therefore always safe, however old it is, and the journal's two files can be overwritten without
+being cleared.
 
-Source: the journal of Apache BookKeeper. FORMAT.md has the bytes.
+Source: the journal of Apache BookKeeper. `FORMAT.md` describes the file format.
 """
 
 from __future__ import annotations

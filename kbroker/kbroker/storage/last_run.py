@@ -5,7 +5,7 @@ current. The broker therefore writes an increasing counter, the *directory gener
 and then to ZooKeeper. If ZooKeeper has the higher generation, the directory is an older copy.
 
 The file has two slots that are overwritten in turn, so a write needs no space on a full disk, and a
-torn write leaves the other slot. FORMAT.md has the bytes.
+torn write leaves the other slot. `FORMAT.md` describes the file format.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ A log consists of segments in the order of their offsets. Only the last segment,
 appended to. After a crash, the log is a prefix of what it was.
 
 The caller assigns offsets and leader epochs, checks the sequence numbers of producers, and computes
-the high watermark. All methods belong to one thread. A record counts as durable only after a sync
-that began after its append. `truncation` and `expiry` delete records.
+the high watermark. All methods must be called from the same thread. A record counts as durable only
+after a sync that began after its append. The modules `truncation` and `expiry` delete records.
 
 Source: Kafka `UnifiedLog` and `LocalLog`, KIP-101, KAFKA-10778 (offline after the first I/O error).
 """

@@ -1,8 +1,9 @@
 """The log's side of a compaction: plans it, starts it, and swaps the compacted segments in.
 
-`Compaction` copies the records in another thread, in short slices of work. After each slice,
-`take_slice` replaces old segments with a new one if that is complete. Truncation and closing call
-`stop` first, so that only one thread renames the files of a log.
+The class `Compaction` copies the records into new segments in another thread, in short slices of
+work. After each slice, the method `take_slice` checks whether a new segment is complete. If so, it
+puts it in the place of the old segments. The method `stop` ends the compaction before the log is
+truncated or closed, so that only one thread renames the files of a log.
 """
 
 from __future__ import annotations

@@ -1,13 +1,15 @@
-"""Records when the logs of a broker last lost records, as broker epochs in `log-continuity`.
+"""Remembers when the logs of a broker last lost records, in the file `log-continuity`.
 
-The broker publishes these epochs in its registration, so that the controller does not elect a
-replica that has lost acknowledged records. These events count as losses:
+The time of each loss is stored as a broker epoch. The broker publishes these epochs in its
+registration, so that the controller does not elect a replica that has lost acknowledged records.
+These events count as losses:
 
-- A new directory has lost all records. So has one that was restored from an older copy, which
-  `last_run` detects.
+- A new data directory has lost all records. So has one that was restored from an older copy, which
+  the module `last_run` detects.
 - All logs have lost their unsynced records if the broker ended without a clean shutdown, and the
   machine has rebooted since. A killed process alone loses nothing, because the page cache survives.
-- A single log has lost records if it is damaged, or if it has a checkpoint but no directory.
+- A single log has lost records if it is damaged, or if a checkpoint file lists it but its directory
+  is missing.
 
 Source: KIP-966, which counts every unclean shutdown as a loss.
 """

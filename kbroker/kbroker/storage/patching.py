@@ -1,10 +1,10 @@
 """Overwrites the damaged bytes of a segment with the batches of another replica.
 
 Two replicas have the same bytes for an offset and a leader epoch, unless compaction has changed
-only one of them. A `Patch` compares the segment with the other replica's batches, starting at a
-valid batch before the damage. It succeeds only if both agree again after the damage, so it never
-overwrites a valid batch with a different one. If the write is interrupted, the batch is merely
-still damaged.
+only one of them. The class `Patch` compares the segment with the other replica's batches, starting
+at a valid batch before the damage. It succeeds only if both agree again after the damage, so it
+never overwrites a valid batch with a different one. If the write is interrupted, the batch is
+merely still damaged.
 """
 
 from __future__ import annotations

@@ -6,9 +6,11 @@ after the sync, and lowered before a truncation. Therefore:
 
 - Damage at or above the recovery point comes from the crash. The log is cut there.
 - Damage below it is a loss of synced data. A corrupt batch whose offsets still fit between its
-  neighbours stays in the log, and reads of it fail. At other damage the log is cut, if the caller
-  can report the loss to the controller. Otherwise opening fails with `CorruptRecordError`.
-- Valid batches after the cut are moved to a separate directory (`set_aside`), never deleted.
+  neighbours stays in the log, and reads of it fail. At any other damage the log is cut, provided
+  that the caller can report the loss to the controller. Otherwise opening fails with
+  `CorruptRecordError`.
+- Valid batches after the cut are moved to a separate directory (see the module `set_aside`), never
+  deleted.
 - A log without its oldest segments starts at a later offset, as in Kafka.
 - Indexes, leader epochs and producer state are rebuilt for the part that is checked.
 

@@ -1,8 +1,8 @@
 """Reads the valid batches from segment files that may be damaged, and skips the invalid bytes.
 
-The broker uses this for records that it has moved out of a log (`set_aside`): to show them to an
-operator, and to count those that the live log lacks. The functions use no index and no open log, so
-any thread may call them. They raise OSError.
+The broker uses this for records that it has moved out of a log (see the module `set_aside`): to
+show them to an operator, and to count those that the live log lacks. The functions use no index and
+no open log, so any thread may call them. They raise OSError.
 """
 
 from __future__ import annotations

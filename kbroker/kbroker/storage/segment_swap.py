@@ -9,8 +9,8 @@ The steps, each durable before the next begins:
 
 The new segment ends at the same offset as the last old segment. From this offset, a restart
 determines which segments the new one replaces. Every step renames files and syncs the directory, so
-it runs outside the event loop. `complete` renames the old files only after the log has switched its
-reads to the new segment.
+it runs outside the event loop. The method `complete` renames the old files only after the log has
+switched its reads to the new segment.
 
 Source: Kafka `LocalLog.replaceSegments`, `LogLoader`.
 """

@@ -3,8 +3,9 @@
 A broker does this if it must drop records that may exist nowhere else, for example from a damaged
 log or after an unclean election. An operator can then still read them.
 
-Each such *copy* is a directory beside the logs, `TOPIC-PARTITION.TIME-CAUSE`, with ordinary segment
-files. A whole log or a whole segment is moved by renaming it; only a part of a segment is copied.
+The directory with such records is called a *copy*. It lies beside the directories of the logs, is
+named `TOPIC-PARTITION.TIME-CAUSE`, and contains ordinary segment files. A whole log or a whole
+segment is moved by renaming it. Bytes are copied only if a part of a segment must be set aside.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Decides when records that a broker has moved out of a log (`set_aside`) may be deleted. No I/O.
+"""Decides when records that a broker has moved out of a log may be deleted. No I/O.
 
-Such a copy is deleted once the log is shown to have all its records. It also still belongs to its
-topic, so DeleteRecords and `retention.ms` apply to it. Its retention time counts from the moment
-when it was set aside, not from the timestamps of its records, so that an operator has time to
-rescue old records too.
+The module `set_aside` keeps such records in a separate directory, which is called a *copy*. A copy
+is deleted once the partition's log is shown to have all its records. A copy also still belongs to
+its topic, so DeleteRecords and `retention.ms` apply to it. Its retention time counts from the
+moment when it was set aside, not from the timestamps of its records, so that an operator has time
+to rescue old records too.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Delete the newest records of a log, or all of them, durably.
 
 A truncation syncs several files, and may read the whole active segment to restore the producer
-state. It is therefore a generator that passes its blocking calls to a thread
-(`duolog_runtime.steps`). Until it ends, `Log.is_truncating` is set: the log returns no records, and
+state. It is therefore a generator that passes its blocking calls to a thread (see the module
+`duolog_runtime.steps`). Until it ends, `Log.is_truncating` is set: the log returns no records, and
 the caller must neither append nor start a leader epoch.
 
 An empty file in the directory names the segments that a truncation deletes, so that recovery can

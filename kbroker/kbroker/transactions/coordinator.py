@@ -1,13 +1,13 @@
 """Coordinates the transactional ids that are stored in one partition of `__transaction_state`.
 
-This module does no I/O. `transitions` computes the next state of an id, as a record. `apply`
-changes the state in memory when the log has acknowledged that record, and when the partition is
-loaded. After PrepareCommit or PrepareAbort, the caller writes the transaction markers and then
-calls `on_markers_written`.
+This module does no I/O. The module `transitions` computes the next state of an id, as a record. The
+method `apply` changes the state in memory when the log has acknowledged that record, and when the
+partition is loaded. After PrepareCommit or PrepareAbort, the caller writes the transaction markers
+and then calls the method `on_markers_written`.
 
-An id has one change at a time. Further requests wait in order until the record and the markers are
-written. Kafka instead refuses such requests with CONCURRENT_TRANSACTIONS, which delays the
-producer's next transaction by its retry back-off.
+The coordinator makes only one change of an id at a time. Further requests wait in order until the
+record and the markers are written. Kafka instead refuses such requests with
+CONCURRENT_TRANSACTIONS, which delays the producer's next transaction by its retry back-off.
 
 Source: Kafka `TransactionCoordinator`, `TransactionStateManager`, KIP-98, KIP-360, KIP-890.
 """

@@ -1,16 +1,23 @@
 """Keys and values of the records in `__transaction_state`, in Kafka's format.
 
+Each entry below lists its fields in their order, with the name and the type of each. `?` marks an
+array that can be null.
+
     key   = version i16 = 0 | transactional_id string
     value = version i16 = 0 | producer_id i64 | producer_epoch i16 | timeout i32 | state i8
             | topics array? | update_timestamp i64 | start_timestamp i64
     topic = name string | partitions array of i32
 
 A record has the whole state of its transactional id; a record without a value deletes the id.
-Version 1 of the value has compact lengths, and is written only if it has one of these tags:
+Version 1 of the value has compact lengths and tagged fields. The broker writes version 1 only if
+the value needs one of the following tagged fields, which are listed with their tag numbers:
 
     1    next_producer_id i64
     2    transaction_version i16
-    100  producer_id i64 | producer_epoch i16 of `Transaction.previous`; Kafka does not define it
+    100  producer_id i64 | producer_epoch i16 (see below)
+
+Kafka does not define tag 100. That tag holds the field `Transaction.previous`: the id and epoch
+that the producer had before its current epoch.
 
 Source: Kafka `TransactionLogKey.json`, `TransactionLogValue.json`.
 """

@@ -1,5 +1,9 @@
 """Decides the next state of a transactional id. The functions change nothing.
 
+Each line below is a transition: the old state, the request or event on the arrow, and the new
+state. `Prepare*` stands for PrepareCommit or PrepareAbort, and `Complete*` for CompleteCommit or
+CompleteAbort. "Next epoch" means that the producer epoch is raised.
+
     Empty, Complete*  -- InitProducerId -------------------> Empty, next epoch
     Empty, Complete*  -- AddPartitionsToTxn ---------------> Ongoing
     Ongoing           -- AddPartitionsToTxn ---------------> Ongoing
@@ -7,7 +11,8 @@
     Ongoing           -- InitProducerId, timeout ----------> PrepareAbort, next epoch
     Prepare*          -- all partitions have the marker ---> Complete*
 
-Version 2 (KIP-890) differs in EndTxn:
+Version 2 of the transaction protocol (KIP-890) differs in EndTxn. "The last epoch" is the highest
+possible producer epoch.
 
     Ongoing           -- EndTxn ---------------------------> Prepare*, next epoch
     Empty, Complete*  -- EndTxn that aborts ---------------> PrepareAbort, next epoch

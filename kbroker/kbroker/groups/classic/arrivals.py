@@ -2,13 +2,14 @@
 
 A consumer normally joins its group within milliseconds after this request. If it joins after the
 first generation has begun, it must wait until the other members send their next heartbeat, which
-takes seconds. The first rebalance therefore waits a short time for these clients (`initial_delay`).
+takes seconds. The first rebalance therefore waits a short time for these clients (see the module
+`initial_delay`).
 
-The number of consumers can only be estimated. Some clients repeat FindCoordinator on each of their
-connections, and consumers of one program may have the same client id. So there are at least as many
-consumers as client ids, and at most as many as connections. librdkafka often closes its first
-connection before the response, and repeats the request 50 ms later; these two requests count as
-one.
+The number of consumers that are about to join can only be estimated. Some clients repeat
+FindCoordinator on each of their connections, and consumers of one program may have the same client
+id. So there are at least as many consumers as client ids, and at most as many as connections.
+librdkafka often closes its first connection before the response, and repeats the request 50 ms
+later; these two requests count as one.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Delays the first rebalance of an empty group, so that more members can join it.
 
-The group first waits for `group.initial.rebalance.delay.ms`, and again while members keep joining
-(KIP-134). It then waits briefly for the clients that have sent FindCoordinator but have not joined
-yet (`arrivals`).
+The group first waits for `group.initial.rebalance.delay.ms`. It repeats that wait as long as new
+members keep joining (KIP-134). It then waits briefly for the clients that have sent FindCoordinator
+but have not joined yet. The module `arrivals` tracks these clients.
 """
 
 from __future__ import annotations

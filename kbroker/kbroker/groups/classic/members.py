@@ -1,6 +1,7 @@
-"""The members of one group, and the protocols that they have in common.
+"""The members of one group, and the protocols (assignors) that all of them support.
 
-This module only holds data; `membership` decides when it changes.
+This module only holds data. The module `membership` decides when the data changes.
+
 Source: Kafka `GroupMetadata`, `MemberMetadata`.
 """
 

@@ -1,5 +1,9 @@
 """The state machine of a group with the classic protocol: joins, rebalances and generations.
 
+Each line below is a transition: the group's old state, the event on the arrow, and the new state.
+"The leader" is the member that computes the assignment. "The partition" is the partition of
+`__consumer_offsets` that stores the group.
+
     Empty ---- a member joins ----------------------------> PreparingRebalance
     PreparingRebalance -- all members joined, or time up --> CompletingRebalance
     PreparingRebalance -- no member is left ---------------> Empty

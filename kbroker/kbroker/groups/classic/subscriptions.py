@@ -1,8 +1,11 @@
-"""The topics to which the members of a consumer group subscribe.
+"""Decodes the topics to which the members of a classic consumer group subscribe.
+
+Each member sends its subscription in JoinGroup, as bytes with these fields:
 
     subscription = version i16 | topics array of string | fields of later versions
 
-Every version begins with the fields of version 0, so later versions are read as well.
+Every version begins with the fields of version 0, so this module can read later versions too.
+
 Source: Kafka `ConsumerProtocolSubscription.json`, `GroupMetadata.computeSubscribedTopics`.
 """
 

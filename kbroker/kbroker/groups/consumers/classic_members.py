@@ -1,9 +1,9 @@
 """Serves members that still use JoinGroup and SyncGroup in a group with the protocol of KIP-848.
 
-Such a member gets its member epoch as its generation. When its assignment can move closer to its
-target assignment, its heartbeat response asks it to join again. JoinGroup then changes the
-assignment, and SyncGroup returns the partitions. The broker assigns them, so no member is the
-group's leader.
+Such a member gets its member epoch as its generation. When the member can take a step towards its
+target assignment, by giving up or receiving partitions, the response to its Heartbeat asks it to
+join again. The coordinator changes the member's assignment during that JoinGroup, and returns the
+partitions in SyncGroup. The broker assigns them, so no member is the group's leader.
 
 Source: KIP-848 (online migration).
 """

@@ -2,10 +2,11 @@
 
 A change of the members, their subscriptions or their topics raises the group epoch. The assignor
 then computes the target assignment of that epoch, and each member moves towards its target with its
-own heartbeats (`member`). A partition has at most one owner.
+own heartbeats (see the module `member`). A partition has at most one owner.
 
-Each change queues records for `__consumer_offsets` in the `GroupStore`. A crash can lose the last
-of these records. Their order ensures that no partition has two owners even then.
+Each change creates records, which the class `GroupStore` queues and appends to
+`__consumer_offsets`. A crash can lose the last of these records. The records are ordered so that no
+partition has two owners even after such a loss.
 
 Source: KIP-848.
 """

@@ -3,7 +3,10 @@
 A member is Stable if it has its whole target assignment. It is Unrevoked while it must give up
 partitions, and Unreleased while it waits for other members to give up partitions of its target.
 
-    Stable, Unreleased -- the target lacks owned partitions ----------> Unrevoked (same epoch)
+Each line below is a transition: the member's old state, the condition on the arrow, and the new
+state. The parentheses say whether the member keeps its member epoch or gets a new one.
+
+    Stable, Unreleased -- it owns partitions outside its target ------> Unrevoked (same epoch)
     any ----------------- other members still own some of the target -> Unreleased (new epoch)
     any ----------------- the member has its whole target ------------> Stable (new epoch)
 

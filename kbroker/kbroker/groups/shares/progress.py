@@ -1,8 +1,11 @@
 """The stored delivery state of one share group in all its partitions, on the group's coordinator.
 
-The leader of a partition first *claims* the state of that partition, and gets a random token. It
-then sends numbered snapshots of the state with that token. A later claim, or a reset of the
-offsets, invalidates the token, so a former leader cannot change anything.
+The delivery state says which records the group has received and acknowledged. The leader of a
+partition changes that state, and the coordinator stores it.
+
+The leader first *claims* the state of its partition from the coordinator, and gets a random token.
+It then sends numbered snapshots of the state with that token. A later claim, or a reset of the
+group's offsets, invalidates the token, so a former leader cannot change anything.
 
 The state is stored under the id of the topic, so a new topic with the same name starts without
 state.

@@ -1,10 +1,13 @@
 """Validates the records of large or compressed Produce requests without blocking the event loop.
 
-An append validates all records of its batch at once, which is fast for a small, uncompressed
-request. For other requests, this module decompresses and checks the records before the append, if
-necessary over many turns of the event loop, and passes the result on with the batch. Later requests
-of the same connection wait, so that appends keep the order of their requests. Messages in the
-formats before record batches are converted in the same way.
+Normally the broker validates all records of a batch at once, while it appends the batch. That is
+fast enough for a small, uncompressed request. For other requests, this module decompresses and
+checks the records before the append, if necessary over many turns of the event loop. It then passes
+the result of the check to the code that appends the batch.
+
+Later requests of the same connection wait, so that appends keep the order of their requests. This
+module also converts messages in Kafka's old formats (magic 0 and 1) to record batches, likewise
+before the append.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Creates the parts of the broker that use ZooKeeper, and gives request handlers one entry to them.
 
-`ClusterControl` implements the interfaces of `server.control_plane` by delegating to these parts.
+That entry is the class `ClusterControl`. It implements the interfaces of the module
+`server.control_plane` by delegating to these parts.
 """
 
 from __future__ import annotations

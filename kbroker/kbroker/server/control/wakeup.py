@@ -1,6 +1,7 @@
-"""A signal that wakes the broker's task for ZooKeeper (`controller_link`) when it has work.
+"""An object that wakes the broker's asyncio task for ZooKeeper when that task has work.
 
-The signal is a separate object so that parts which are created before that task can hold it.
+The module `controller_link` has that task. Some parts of the broker must wake the task, but are
+created before it. They therefore hold this separate object instead of the task.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Reads brokers, topics and partition states from ZooKeeper, as parts of a `MetadataImage`.
 
-An invalid znode of a broker is logged once and ignored. A topic with invalid znodes keeps its last
-valid state, or is offline if it has none. It is never treated as missing, because the brokers would
-then take its logs out of service and rename their directories.
+If the znode of a broker is invalid, the reader logs that once and ignores the znode. A topic with
+invalid znodes keeps its last valid state, or is offline if it never had a valid one. Such a topic
+is never treated as missing, because the brokers would then take its logs out of service and rename
+their directories.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Runs the groups of all partitions of `__consumer_offsets` that this broker leads.
 
-`kbroker.groups` makes the decisions; `coordinator_host` connects it to the log and the clock.
+The package `kbroker.groups` makes the decisions. The module `coordinator_host` connects that
+package to the partition's log and to the clock.
 
 Source: Kafka `GroupCoordinator`, `GroupMetadataManager`.
 """

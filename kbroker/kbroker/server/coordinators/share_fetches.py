@@ -3,7 +3,7 @@
 The partition's leader sends snapshots of the delivery state to the group's coordinator, which
 refuses those of a former leader. A fetch acquires records only after the coordinator has stored a
 snapshot that was sent after the fetch began. A former leader therefore cannot deliver a record that
-was already acknowledged to its successor.
+was already acknowledged to the partition's new leader.
 
 Source: Kafka `DelayedShareFetch`.
 """

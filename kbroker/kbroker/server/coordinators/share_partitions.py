@@ -1,9 +1,10 @@
 """Keeps the delivery state of each share group in each partition that this broker leads.
 
 One task for each pair of group and partition loads the state from the group's coordinator, and
-thereby becomes its only writer. After each change, the task sends a snapshot to the coordinator,
-one at a time. The state in memory (`shares.window`) changes at once; only the responses to
-acknowledgements and fetches wait for the snapshot.
+thereby becomes the only writer of that state. After each change, the task sends a snapshot to the
+coordinator, one at a time. The state in memory (see the module `shares.window`) changes at once;
+only the responses to acknowledgements and fetches wait until the coordinator has stored the
+snapshot.
 
 The task ends when the partition has no member, no acquired record and no unstored change, or when
 the coordinator refuses this leader.

@@ -1,7 +1,7 @@
 """Runs the transactions of all partitions of `__transaction_state` that this broker leads.
 
-`kbroker.transactions` makes the decisions; this module connects that code to the log and to the
-writer of transaction markers. The coordinator epoch is the leader epoch of the
+The package `kbroker.transactions` makes the decisions; this module connects that code to the log
+and to the writer of transaction markers. The coordinator epoch is the leader epoch of the
 `__transaction_state` partition. Each marker carries this epoch, so the partitions of a transaction
 can refuse the markers of a former coordinator.
 

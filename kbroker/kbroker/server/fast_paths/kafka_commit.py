@@ -3,11 +3,14 @@
 It encodes only responses that report no error. The module `partition_sets` keeps the decoded
 requests.
 
+The two messages have the fields below. Brackets enclose the fields of each element of an array.
+"Head" stands for the leading fields that stay the same in each request, such as the group id.
+
     request  = head | [topic | [partition | offset | leader epoch | metadata]]
     response = throttle time | [topic | [partition | error]]
 
 A consumer commits the same set of partitions repeatedly, so each set is decoded only once. From
-later requests for that set, the module reads only the offsets and their leader epochs.
+later requests for that set, this module reads only the offsets and their leader epochs.
 """
 
 from __future__ import annotations

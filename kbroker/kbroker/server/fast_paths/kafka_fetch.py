@@ -3,11 +3,15 @@
 It encodes only small responses that report no error. A *position* is the part of a request for one
 partition, with its fetch offset. The request must list no forgotten topics.
 
+The two messages have the fields below. Brackets enclose the fields of each element of an array.
+"Head" stands for the leading fields that stay the same in each request, such as the size limits.
+"No forgotten" is the empty array of forgotten topics.
+
     request  = head | session id | session epoch | [topic | [position]] | no forgotten | rack
     response = throttle time | error | session id | [topic | [partition | offsets | records]]
 
-If possible, `shared_fetch` answers a request without a fetch session from a cache. All other
-requests go to the normal Fetch handler.
+If possible, the module `shared_fetch` uses a cache to answer a request that has no fetch session.
+All other requests go to the normal Fetch handler.
 """
 
 from __future__ import annotations

@@ -2,6 +2,10 @@
 
 It encodes only responses that report no error. The module `appends` appends the batches.
 
+The two messages have the fields below. Brackets enclose the fields of each element of an array.
+"Head" stands for the leading fields that stay the same in each request, such as `acks`. "No errors"
+stands for the empty list of record errors and the absent error message.
+
     request  = head | [topic | [partition | records]]
     response = [topic | [partition | error | base offset | append time | log start | no errors]]
                | throttle time

@@ -1,8 +1,9 @@
 """Caches decoded OffsetCommit requests for the fast path, one for each set of partitions.
 
-A consumer commits a few sets of partitions again and again. The fast path puts the new offsets into
-the cached request for the set, and passes that request to the handler. This applies only if all the
-partitions exist and no offset has a metadata string.
+A consumer commits a few sets of partitions again and again. The fast path is the optimized code for
+such repeated requests. It puts the new offsets into the cached request for the set, and passes that
+request to the handler. This applies only if all the partitions exist and no offset has a metadata
+string.
 """
 
 from __future__ import annotations

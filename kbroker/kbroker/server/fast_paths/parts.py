@@ -1,4 +1,8 @@
-"""The parts of a broker that the fast paths of all its connections share."""
+"""Holds the objects of a broker that the fast paths of all its connections share.
+
+A fast path is optimized code for a request that a client repeats. Instead of the normal request
+handler, it uses these objects, such as the cluster metadata and the cache of Fetch responses.
+"""
 
 from __future__ import annotations
 

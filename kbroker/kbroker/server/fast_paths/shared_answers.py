@@ -2,8 +2,9 @@
 
 Consumers that read at the end of a topic ask for the same *positions*: a partition, an offset and a
 size limit. An *answer* is the encoded part of the response for one position. An answer without
-records is valid until its partition changes. An answer with records is kept only while the fetches
-that waited for these records are answered. All answers come from `ReplicaManager.read`.
+records is valid until its partition changes. An answer with records is kept only until the broker
+has responded to the fetches that were waiting for these records. All answers come from the method
+`ReplicaManager.read`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """The fast path of Fetch for a consumer that uses no fetch session.
 
 Such a consumer lists all its partitions and offsets in every request. If its `min_bytes` is 1, this
-module builds the response from encoded parts that all consumers share (`shared_answers`). If a
-partition cannot be answered from these parts, for example because its records are not in memory,
-the request goes to the normal Fetch handler.
+module builds the response from encoded parts that all consumers share (see the module
+`shared_answers`). If a partition cannot be answered from these parts, for example because its
+records are not in memory, the request goes to the normal Fetch handler.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Checks that the log directory belongs to this broker and cluster, before the broker writes to it.
 
-The functions block.
+The functions do blocking file I/O.
 """
 
 from __future__ import annotations

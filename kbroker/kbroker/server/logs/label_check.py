@@ -1,8 +1,9 @@
 """Detects that somebody has swapped or replaced the directory of a partition while the broker runs.
 
-The broker opens files by their paths, so it would serve and overwrite another partition's records.
-This check therefore periodically reads the *label* of each log: the partition's name and the owning
-broker in `partition.metadata`.
+The broker opens files by their paths, so after such a swap it would serve and overwrite another
+partition's records. This module therefore periodically checks the *label* of each log. The label
+consists of the lines in the file `partition.metadata` that name the partition and the broker that
+owns the log.
 """
 
 from __future__ import annotations

@@ -1,14 +1,14 @@
 """Compact the logs of compacted topics in the background, one at a time.
 
 The log with the highest ratio of uncompacted bytes is compacted first. A separate thread does the
-work in short slices (`storage.compaction`), so that neither the event loop nor other disk work
-waits for it. That thread competes with the event loop for Python's interpreter lock. If requests
-have arrived during a slice, the cleaner therefore pauses for as long as the slice took, which
-leaves them at least half of the time. `log.cleaner.io.max.bytes.per.second` can require longer
-pauses.
+work in short slices (see the module `storage.compaction`), so that neither the event loop nor other
+disk work waits for it. That thread competes with the event loop for Python's interpreter lock. If
+requests have arrived during a slice, the cleaner therefore pauses for as long as the slice took,
+which leaves the requests at least half of the time. `log.cleaner.io.max.bytes.per.second` can
+require longer pauses.
 
-After an error other than a disk failure, only the affected log is no longer compacted, until the
-broker restarts.
+If a compaction fails with an error other than a disk failure, the cleaner skips that log until the
+broker restarts. It continues to compact the other logs.
 
 Source: Kafka `LogCleaner`, `LogCleanerManager.grabFilthiestCompactedLog`.
 """

@@ -2,8 +2,9 @@
 
 The *reserve* is a file that only occupies space, and that the broker can delete in an emergency.
 
-    has room -> full    a write fails for lack of space (compaction and the journal do not count)
-    full -> has room    the reserve file exists at its full size, and as much space again is free
+The disk counts as full as soon as a write fails for lack of space. Failed writes of a compaction,
+or of the journal (the write-ahead file that all logs share), do not count. The disk has room again
+when the reserve exists at its full size, and the same amount of space is free in addition.
 
 The reserved space is never used for the records of producers. If any other write lacks space, such
 as a write of a coordinator, of recovery or of a checkpoint, the broker deletes the reserve so that

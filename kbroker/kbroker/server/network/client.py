@@ -5,8 +5,8 @@ previous one is answered, as in Kafka. Only produce requests overlap, so that on
 acknowledge several of them.
 
 A request normally passes the codec, the authorizer and its handler. A repeated Produce, Fetch or
-OffsetCommit request can instead take a shorter route (`fast_paths`). The build compiles this
-module.
+OffsetCommit request can instead take a shorter route (see the module `fast_paths`). For speed, the
+build compiles this module with mypyc.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 A codec decodes requests, encodes responses, and defines whether responses are sent in the order of
 the requests. It uses no socket and calls no handler. This module has the interface and the codec of
-duolog's native protocol; `duolog_protocol.kafka.codec` has the one of Kafka's protocol.
-The build compiles this module.
+duolog's native protocol. The module `duolog_protocol.kafka.codec` has the codec of Kafka's
+protocol. For speed, the build compiles this module with mypyc.
 """
 
 from __future__ import annotations

@@ -3,12 +3,14 @@
 The address of a connection does not show its purpose: a client can run on the machine of a broker.
 A connection above a limit therefore gets a reserved slot until its requests show what it is:
 
-    another broker                         stays
-    a tool with duolog's own protocol      stays until it produces, consumes or joins a group
-    a client with Kafka's protocol         is closed, as by Kafka
-    no request within `SILENT_SECONDS`     is closed
+- A connection from another broker stays open.
+- A connection from a tool that uses duolog's own protocol stays open until the tool produces,
+  consumes or joins a group.
+- A connection from a client that uses Kafka's protocol is closed, as Kafka would close it.
+- A connection that sends no request within `SILENT_SECONDS` is closed.
 
-If all slots are taken, the least important of these connections is closed.
+If all reserved slots are taken, a new connection replaces the least important one. Connections of
+unknown purpose are the least important, then those of tools, then those of brokers.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The security state that all connections share: listeners, ACLs, quotas, logins in progress.
 
-`authorizer` has the state of each single connection. A broker without security settings and quotas
-creates no authorizers, and does not import their modules.
+The security state of a single connection is not here, but in the module `authorizer`, which checks
+the login, ACLs and quotas for each request. If a broker has neither security settings nor quotas,
+its connections skip these checks, and it does not import the modules that implement them.
 """
 
 from __future__ import annotations

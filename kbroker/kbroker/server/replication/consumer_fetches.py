@@ -1,10 +1,11 @@
 """Serves the Fetch requests of consumers, and reads only the partitions that have changed.
 
-Each connection has a `_Subscription`. It remembers the fetch offsets of the last request, and the
-results for the partitions that had no new records. A consumer with a fetch session sends only the
-changed offsets, and gets only the changed results. A consumer without a session sends all its
-offsets. This module then finds the changed offsets itself, and completes the response with the
-remembered results.
+Each connection has a *subscription* (the class `_Subscription`), which is unrelated to the topic
+subscription of a group member. It remembers the fetch offsets of the last request, and the results
+for the partitions that had no new records. A consumer with a fetch session sends only the changed
+offsets, and gets only the changed results. A consumer without a session sends all its offsets. This
+module then finds the changed offsets itself, and completes the response with the remembered
+results.
 
 A fetch that cannot use the subscription of its connection gets a temporary subscription, which ends
 with that fetch.

@@ -1,6 +1,6 @@
 """Shrinks and expands the ISRs of the partitions that this broker leads.
 
-`partitions.partition` decides each change. Source: Kafka `Partition.maybeShrinkIsr`.
+The module `partitions.partition` decides each change. Source: Kafka `Partition.maybeShrinkIsr`.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 An append of the leader has five steps: check the batch, set its base offset and leader epoch, write
 it to the log, sync the log, acknowledge the batch. A follower appends the leader's batches as they
-are. `partitions.partition` decides which records are visible and acknowledged; `storage.log` stores
-them.
+are. The module `partitions.partition` decides which records are visible and acknowledged. The
+module `storage.log` stores them.
 
 Source: Kafka `Partition.appendRecordsToLeader`, `Partition.fetchRecords`, `UnifiedLog.append`,
 `ReplicaFetcherThread.processPartitionData`.

@@ -1,7 +1,8 @@
-"""Passes the events of replicas to the parts of the broker that act on them.
+"""Passes on what happens in a replica, such as an append, to the code that must react to it.
 
-An append wakes the waiting fetches of followers. If a follower's log has old records that its
-leader lacks, the log is reported as defective, which starts its repair.
+This module reports each append to the module `append_notifier`, which wakes the waiting fetches of
+followers. If a follower replica on this broker has old records that its leader lacks, this module
+reports the follower's log as defective, which starts its repair.
 """
 
 from __future__ import annotations

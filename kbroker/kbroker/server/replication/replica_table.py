@@ -1,6 +1,6 @@
 """The state that the replication modules share: open replicas, metadata, and the broker's state.
 
-`replica_roles` changes the table; the other modules only read it.
+The module `replica_roles` changes this state. The other modules only read it.
 """
 
 from __future__ import annotations

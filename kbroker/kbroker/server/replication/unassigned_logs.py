@@ -1,8 +1,8 @@
 """Deletes the logs that the metadata no longer assigns to this broker, or renames and keeps them.
 
-`controller.deletion_orders` decides: a log with records is deleted only if the controller has
-explicitly ordered that. This module collects the facts about each log, and performs the decision.
-The methods of `UnassignedLogs` block.
+The module `controller.deletion_orders` decides: a log with records is deleted only if the
+controller has explicitly ordered that. This module collects the facts about each log, and performs
+the decision. The methods of the class `UnassignedLogs` do blocking file I/O.
 """
 
 from __future__ import annotations

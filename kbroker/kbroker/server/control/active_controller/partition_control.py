@@ -1,6 +1,7 @@
 """Executes CreatePartitions, partition reassignments and leader elections, on the controller.
 
-On other brokers the methods raise NOT_CONTROLLER; `apis.controller_apis` forwards the requests.
+On a broker that is not the controller, the methods raise NOT_CONTROLLER. The module
+`apis.controller_apis` forwards such requests to the controller.
 
 Source: Kafka `ZkAdminManager`, `KafkaController.processReplicaLeaderElection`.
 """

@@ -1,12 +1,14 @@
-"""Writes the controller's decisions (`controller.planning`) to ZooKeeper, in transactions.
+"""Writes the controller's decisions to ZooKeeper, in transactions.
+
+The module `controller.planning` makes these decisions.
 
 Each transaction checks the version of `/controller_epoch` and is sent only in the session in which
 this broker was elected. A former controller therefore cannot change anything (KAFKA-6082).
 
-If a change needs several transactions, their sequence lets the next controller complete it: a topic
-is written before its partition states, and the request to delete a topic is removed last. The
-znodes that permit brokers to delete logs (`order_writer`) are written in the same transaction that
-deletes the topic or removes the replicas.
+If a change needs several transactions, they are ordered so that a new controller can complete the
+change if this one fails in between. A topic is written before its partition states, and the request
+to delete a topic is removed last. The znodes that permit brokers to delete logs (see the module
+`order_writer`) are written in the same transaction that deletes the topic or removes the replicas.
 """
 
 from __future__ import annotations

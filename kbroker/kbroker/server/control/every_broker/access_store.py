@@ -1,8 +1,10 @@
 """Keeps the ACLs, credentials and quotas of this broker equal to their znodes, and changes them.
 
-Any broker can write, with a check of the znode's version. Without zkserver, the last rules stay in
-force. Invalid znodes grant nothing: invalid ACLs deny everything on their pattern, and a user with
-invalid settings cannot log in.
+Any broker can change these znodes. Each write checks the version of the znode. While zkserver is
+unreachable, the broker keeps enforcing what it has last read.
+
+Invalid znodes grant nothing: if the ACLs of a resource pattern are invalid, all access to the
+matching resources is denied. A user whose znode is invalid cannot log in.
 """
 
 from __future__ import annotations

@@ -4,12 +4,14 @@ ZooKeeper keeps the session of a client whose connection is closed, because the 
 The brokers therefore watch each other: the controller has a connection to every other broker, and
 every other broker has one to the controller.
 
-    the connection is closed, and a new one is refused    the process has ended
-    no answer for `timeout_ms`                            the process or its machine hangs
+The watching broker concludes that the other broker is dead in two cases:
 
-A broker counts as dead only if the watching broker has reached it at least once since it last
-registered. A broker that is alive but unreachable can thus lose its registration once. After it has
-registered again, it is not declared dead a second time while it stays unreachable.
+- The connection is closed, and a new one is refused. The other broker's process has then ended.
+- No answer arrives within the timeout (`timeout_ms`). The process or its machine then hangs.
+
+A broker counts as dead only if the watching broker has reached it at least once since the watched
+broker last registered. A broker that is alive but unreachable can thus lose its registration once.
+After it has registered again, it is not declared dead a second time while it stays unreachable.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
 """Applies DeleteRecords also to records that a broker has moved out of a log and kept.
 
-After a repair, any broker can have such a *set-aside copy* of a partition's records. The log start
-offset cannot tell that broker what a user has deleted: retention raises that offset too, and the
-broker may no longer have a replica. The leader therefore stores each DeleteRecords request in the
-partition's znode, in the background. Each broker reads that znode for each of its copies, and
-deletes the same records there.
+A broker that repairs a log can move records into a separate directory instead of deleting them.
+Such a directory is called a *set-aside copy*, and any broker can have one. The partition's log
+start offset cannot tell that broker which records a user has deleted: retention raises that offset
+too, and the broker may no longer have a replica of the partition.
+
+The leader therefore stores each DeleteRecords request in the partition's znode, in the background.
+Each broker reads that znode for each of its copies, and deletes the same records there.
 """
 
 from __future__ import annotations

@@ -1,12 +1,14 @@
 """Detects that the broker's data directory, or ZooKeeper's data, was restored from an older copy.
 
-The broker writes an increasing counter, the *directory generation*, first to its directory
-(`storage.last_run`) and then to ZooKeeper. It does so at each registration and each stop, after
-changes of the metadata, and with each checkpoint after appends. A comparison shows which side is
-older:
+The broker writes an increasing counter, the *directory generation*, first to its directory (see the
+module `storage.last_run`) and then to ZooKeeper. It does so at each registration and each stop,
+after changes of the metadata, and with each checkpoint after appends. A comparison of the two
+values shows which side was restored:
 
-    ZooKeeper has a higher generation           the directory is older: its logs count as incomplete
-    ZooKeeper lacks a generation that it had    ZooKeeper's data is older: the broker stops
+- If ZooKeeper has a higher generation than the directory, the directory is an older copy. The
+  broker then treats all its logs as incomplete.
+- If ZooKeeper has a lower generation than one that it has already confirmed to this broker,
+  ZooKeeper's data is an older copy. The broker then stops.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Reports the state of this broker's disk to the controller: lost logs, log ends, a full disk.
 
 The report is part of the broker's registration znode. After a loss of records, the broker registers
-again to get a new broker epoch. Otherwise a leader could add the replica to the ISR because of a
-fetch that it sent before the loss (KIP-903).
+again to get a new broker epoch. Otherwise the partition's leader could add this broker's replica to
+the ISR because of a fetch that the replica had sent before the loss (KIP-903).
 """
 
 from __future__ import annotations

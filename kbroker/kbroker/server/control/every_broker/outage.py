@@ -3,8 +3,8 @@
 No acknowledged record is at risk, because the broker then acknowledges a record only when the whole
 ISR has it. But if another leader was elected, the clients must move there. The broker therefore
 asks the other brokers for their metadata. It stops leading if the metadata of any other broker no
-longer lists this broker, or if it cannot reach a majority of the brokers
-(`controller.lifecycle.outage_verdict`).
+longer lists this broker, or if it cannot reach a majority of the brokers. The function
+`controller.lifecycle.outage_verdict` implements this rule.
 """
 
 from __future__ import annotations

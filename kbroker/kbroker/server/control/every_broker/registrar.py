@@ -1,6 +1,7 @@
 """Registers the broker in zkserver, and learns the ids of the broker and its cluster.
 
-Source: Kafka `KafkaZkClient`; KAFKA-4277 (the registration of the previous session still exists).
+Source: Kafka `KafkaZkClient`. KAFKA-4277 describes the case that the registration from the broker's
+previous session still exists.
 """
 
 from __future__ import annotations

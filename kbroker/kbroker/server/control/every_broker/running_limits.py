@@ -1,4 +1,4 @@
-"""Applies the dynamic settings of connections and of the cleaner to a running broker.
+"""Applies dynamic settings to a running broker: connection limits and the log cleaner's limits.
 
 Source: Kafka `DynamicListenerConfig`, `DynamicConnectionQuota`, `LogCleaner.reconfigure`.
 """

@@ -1,9 +1,11 @@
 """How a broker authenticates to ZooKeeper, and the ACLs that protect the cluster's znodes.
 
-All brokers of a cluster need the same identity: the user of `zookeeper_digest_file` if there is
-one, otherwise the subject of their certificates or the user in the section `Client` of JAAS.
+All brokers of a cluster need the same identity in ZooKeeper. If the setting `zookeeper_digest_file`
+names a file, the identity is the user in that file. Otherwise it is the subject of the brokers'
+certificates, or the user in the section `Client` of their JAAS configuration.
 
-Source: KIP-38 and KIP-515. `close_znodes` does the work of Kafka's `ZkSecurityMigrator`.
+Source: KIP-38 and KIP-515. The method `close_znodes` sets the brokers' ACL on all existing znodes
+of the cluster, as Kafka's `ZkSecurityMigrator` does.
 """
 
 from __future__ import annotations
