@@ -1,6 +1,8 @@
 """The APIs of duolog's native protocol, and the envelope of each request, response and event.
 
-The envelope consists of the values that precede the fields of the message:
+Each message is a msgpack array. The envelope consists of the values that precede the message's own
+fields (`*fields`). The table shows the array for each kind of message. An event is a message that
+the server sends without a request.
 
     request   [api_key, api_version, correlation_id, *fields]
     response  [correlation_id, error_code, context, *fields]      error_code 0

@@ -1,5 +1,8 @@
 """The client end and the server end of a connection in duolog's native protocol, without I/O.
 
+The diagram shows the messages of a connection, from top to bottom. EXPECT_PREAMBLE and OPEN are
+states of the server end. An event is a message that the server sends without a request.
+
     client                               server
     PREAMBLE, ApiVersions  ------->      EXPECT_PREAMBLE -> OPEN
     <-------                             ApiVersions response
@@ -16,7 +19,7 @@ connections are OPEN from the first bytes on.
 This module owns correlation ids, the negotiated API versions and the states of a connection; it
 never touches a socket. A client may send requests before the response to ApiVersions arrives; the
 caller then chooses their API versions. As in h11 and websockets, the caller passes received bytes
-in and gets events and the bytes to send as return values.
+in and gets the decoded messages and the bytes to send as return values.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """The exception classes of duolog.
 
+The tree shows the hierarchy of the classes. Beside each class is its meaning or some of its
+subclasses.
+
     Error
     ├── ServerError           the server answered with an error code
     │   ├── ZkError           ... a ZkErrorCode: NoNodeError, NodeExistsError, ...
@@ -12,10 +15,13 @@
     ├── StorageError          CorruptRecordError, DiskFullError, LogOfflineError, ...
     └── ConfigError           a setting: field, value, rule
 
-Each error has three flags, which retry loops read instead of lists of classes. `retriable`: the
-same request may succeed later. `definite`: the request was not executed and never will be; without
-this flag it may have been executed. `refresh_metadata`: look up the leader before the retry. The
-idea of definite errors is Maelstrom's; the flags `retriable` and `invalid_metadata` are aiokafka's.
+Each error has three flags, which retry loops read instead of lists of classes. `retriable` means
+that the same request may succeed later. `definite` means that the request was not executed and
+never will be; without this flag it may have been executed. `refresh_metadata` means that the client
+must look up the partition's leader before the retry.
+
+The idea of definite errors is from the test tool Maelstrom. The other two flags are from aiokafka,
+which calls them `retriable` and `invalid_metadata`.
 """
 
 from __future__ import annotations

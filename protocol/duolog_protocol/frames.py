@@ -1,15 +1,18 @@
 """The length-prefixed frames of duolog's native protocol.
 
+The first line below lists the parts of a frame in their order, and the other lines explain them.
+The header has the fields of the message, and the attachments are its large values.
+
     frame       = length header_length header attachments
     length        u32, number of bytes after this field
     header_length u32, size of the msgpack header in bytes
     attachments   the remaining bytes; the fields of the header give the length of each attachment
 
-This module splits a byte stream into frames and does nothing else. A frame is a tuple
-`(buffer, header_start, header_end, end)` of positions. For a small frame, the buffer is the
-immutable `bytes` of one read from the socket. A large frame has its own `bytearray`. Neither is
-copied again. A frame whose length field exceeds `max_frame_bytes` is refused before the rest of the
-frame arrives.
+This module splits a byte stream into frames and does nothing else. It returns each frame as a tuple
+`(buffer, header_start, header_end, end)`: a buffer and three positions in it. For a small frame,
+the buffer is the immutable `bytes` of one read from the socket. A large frame has its own
+`bytearray`. Neither is copied again. A frame whose length field exceeds `max_frame_bytes` is
+refused before the rest of the frame arrives.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Identifies the client protocol from the first bytes of a connection.
 
-A native client begins with eight bytes: the magic `DUO1`, the version of the framing, flags and two
-reserved bytes. Other protocols on the same port differ in their first bytes: TLS, ZooKeeper's
-four-letter words, ZooKeeper clients (jute) and Kafka clients.
+A client of duolog's own (native) protocol begins with eight bytes: the magic `DUO1`, the version of
+the framing, flags and two reserved bytes. Other protocols on the same port differ in their first
+bytes: TLS, ZooKeeper's four-letter words, ZooKeeper clients (jute) and Kafka clients.
 
 A client that does not know whether its server is duolog's or Apache's begins with an *offer*. This
 is a valid first frame of Kafka's or ZooKeeper's protocol, which also carries the start of a native

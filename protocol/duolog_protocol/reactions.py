@@ -1,7 +1,8 @@
 """Lists the error codes of Kafka after which a client retries or refreshes its metadata.
 
-`BrokerError` takes its flags from these lists. The client raises every other code to the program.
-Source: the subclasses of `RetriableException` and `InvalidMetadataException` in Kafka's `Errors`.
+The exception class `BrokerError` takes its flags, such as `retriable`, from these lists. The client
+raises every other code to the program. Source: the subclasses of `RetriableException` and
+`InvalidMetadataException` in Kafka's `Errors`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The client's side of a SASL login at a broker, with re-authentication (KIP-368).
 
 Clients use this module, and so do brokers when they connect to each other. It logs in again before
-the SASL session expires. In duolog's own (native) protocol, other requests continue meanwhile.
+the SASL session expires. On a connection with duolog's own (native) protocol, other requests
+continue during that new login.
 """
 
 from __future__ import annotations

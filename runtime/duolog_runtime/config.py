@@ -1,17 +1,19 @@
 """Settings of the daemons: frozen dataclasses filled from a file, the environment and flags.
 
-This module owns the conversion of text to typed values and the order of the sources: defaults <
-TOML file (`--config`) < environment < flags. An unknown setting raises an error that names the most
-similar known one. An invalid value raises an error with the setting, the value and the rule. The
-settings classes check combinations of values themselves, in `__post_init__` with `require`.
+This module owns the conversion of text to typed values and the order of the sources. A TOML file
+(`--config`) overrides the defaults, environment variables override the file, and flags override all
+of them. An unknown setting raises an error that names the most similar known one. An invalid value
+raises an error with the setting, the value and the rule. The settings classes check combinations of
+values themselves, in `__post_init__`, with the function `require`.
 
 A settings class is a frozen dataclass. Each field has a default and a docstring with its meaning,
-its unit and its original name, which `--help` prints. Field types are int, float, bool, str,
-Literal[...] of str, tuple[str, ...], and each of these or None. The text for a field whose name
-ends in `_bytes` can have a unit, as in "64MiB"; for `_ms` as in "30s". `field(metadata={"flag":
-"data"})` gives a setting another name than its field. A field with the metadata `internal` is no
-setting: no flag, variable or file can fill it. The attribute `SUBJECTS` of the first class groups
-the settings in `--help` and in the reference; see `by_subject`.
+its unit and its name in Kafka or ZooKeeper, which `--help` prints. Field types are int, float,
+bool, str, Literal[...] of str, tuple[str, ...], and each of these or None. The text for a field
+whose name ends in `_bytes` can have a unit, as in "64MiB"; so can that of a field that ends in
+`_ms`, as in "30s". `field(metadata={"flag": "data"})` gives a setting another name than its field.
+A field with the metadata `internal` is no setting: no flag, variable or file can fill it. A daemon
+can have several settings classes. The attribute `SUBJECTS` of the first one groups the settings
+under headings, in `--help` and in the reference documentation; see the function `by_subject`.
 """
 
 from __future__ import annotations

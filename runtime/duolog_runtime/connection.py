@@ -1,12 +1,13 @@
-"""TCP connections for the I/O-free protocol code: one `Link` per connection.
+"""The class `Link`: one TCP connection, which does the I/O for protocol code that has none.
 
-Owns the transport, the batching of writes (all data written in one iteration of the event loop is
-sent with one call) and two kinds of back-pressure: the owner can call `pause_reading`, and the
-amount of data that a slow peer leaves unread is limited. Does not interpret frames.
+A link owns the asyncio transport. It batches writes: all data written in one iteration of the event
+loop is sent with one call. It has two kinds of back-pressure: the link's owner can call
+`pause_reading`, and the amount of data that a slow peer leaves unread is limited. It does not
+interpret frames.
 
-A link has one owner, which it informs through synchronous callbacks. Three properties of uvloop
-matter here: its low-water mark is 16 bytes unless it is set, `get_buffer` must never return an
-empty buffer, and written buffers are kept and not copied.
+A link has one owner, which it informs through synchronous callbacks. Three properties of the event
+loop uvloop matter here: the low-water mark of its write buffer is 16 bytes unless it is set,
+`get_buffer` must never return an empty buffer, and written buffers are kept and not copied.
 """
 
 from __future__ import annotations

@@ -1,11 +1,13 @@
-"""Any number of open files with a limited number of file descriptors.
+"""Lets a server keep any number of files open with a limited number of file descriptors.
 
-`FilePool` wraps a file system. Above its limit, it closes the descriptor that was opened first; the
-next use of that file opens it again. Reopening still works after the file was renamed through the
-pool, but not after its directory was renamed. It fails if another program has replaced the file
-meanwhile. A sync through a new descriptor covers the writes through earlier ones.
+The class `FilePool` wraps the object through which a server accesses its files. When it has more
+descriptors than its limit, it closes the descriptor that was opened first; the next use of that
+file opens it again. Reopening still works after the file was renamed through the pool, but not
+after its directory was renamed. It fails if another program has replaced the file meanwhile. A sync
+through a new descriptor covers the writes through earlier ones.
 
-All methods may be called from any thread, also `close` while another thread uses the file.
+All methods may be called from any thread. A thread may even close a file while another thread uses
+it.
 
 Source: PostgreSQL's virtual file descriptors (`fd.c`).
 """

@@ -5,7 +5,8 @@ never part of a cycle. CPython's collector nevertheless visits all of them repea
 million znodes, during which no request is answered. Therefore all objects that have survived two
 collections are excluded from later ones with `gc.freeze`, which takes no time. The disadvantage is
 that a cycle that was excluded while it was in use is never freed. Code that creates cycles, such as
-a connection and its link, must break them at their end.
+two objects of one connection that refer to each other, must therefore break each cycle when it no
+longer needs the objects.
 """
 
 from __future__ import annotations

@@ -2,13 +2,13 @@
 
 This module owns the listener, the parsing of requests and all limits: the size of headers and body,
 the duration and the number of connections. The daemon provides a handler for each path. The server
-ignores forwarded headers (CVE-2024-51504) and supports neither persistent connections nor
-streaming. On a loopback address it accepts only requests whose `Host` is an IP address or
-localhost. This protects it from web pages that reach it by DNS rebinding, because their requests
-contain the name of the page's server.
+ignores the headers that a proxy adds, such as X-Forwarded-For (CVE-2024-51504). It supports neither
+persistent connections nor streaming. On a loopback address it accepts only requests whose `Host` is
+an IP address or localhost. This protects it from web pages that reach it by DNS rebinding, because
+their requests contain the name of the page's server.
 
-Handlers run in the event loop and must not block. A handler that needs the disk can call `respond`
-later, before the time limit of the connection.
+Handlers run in the event loop and must not block. A handler that needs the disk can send its
+response later, with the callback `respond`, before the time limit of the connection.
 """
 
 from __future__ import annotations

@@ -8,7 +8,8 @@ module.
 
 The import of structlog takes longer than the start of a daemon. The first debug and info events are
 therefore stored with their timestamps until `DaemonLogs.open()`, which the daemon calls after its
-start. A warning, an error or more than MAX_WAITING events import it at once.
+start. structlog is imported earlier if a warning or an error is logged, or if more than MAX_WAITING
+events are stored.
 """
 
 from __future__ import annotations

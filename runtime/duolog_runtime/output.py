@@ -1,4 +1,7 @@
-"""Makes each write to standard output complete or raise an error, so that none is silently cut."""
+"""Ensures that a write to standard output either writes all its data or raises an error.
+
+Otherwise the output could be cut off silently when `PYTHONUNBUFFERED` is set.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Collects the errors of settings, so that one start reports all of them."""
+"""Collects the errors in a server's settings, so that one failed start reports all of them."""
 
 from __future__ import annotations
 

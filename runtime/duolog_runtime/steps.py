@@ -1,9 +1,10 @@
 """Runs a task that alternates between the event loop and blocking calls on a disk thread.
 
 The task is a generator. Its own code runs in the event loop, so it may change any state without a
-lock. It passes each blocking call to `blocking`, and resumes with the result. Unlike a coroutine,
-it needs no asyncio task and starts at once. A caller that may block can run the same generator in
-its own thread with `run_now`.
+lock. It passes each blocking call to the function `blocking`, which has it run on the thread for
+disk operations, and the generator resumes with the result. Unlike a coroutine, it needs no asyncio
+task and starts at once. A caller that may block can run the same generator in its own thread with
+the function `run_now`.
 """
 
 from __future__ import annotations

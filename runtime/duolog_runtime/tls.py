@@ -2,17 +2,22 @@
 
 It behaves the same on asyncio's event loop and on uvloop.
 
+The class `TlsLayer` sits between the two. The first line below shows the path of received data, and
+the second the path of sent data. "Protocol" and "transport" are asyncio's terms.
+
     socket -> TlsLayer (protocol of the socket's transport) -> link.get_buffer / buffer_updated
     link.write -> flush -> TlsLayer (transport of the link) -> the socket's transport
+
+The layer has three states. The arrows are labelled with the causes of each change:
 
     HANDSHAKE --finished--> OPEN --close, close_notify, failure, end of the socket--> CLOSED
 
 This module owns the handshake, its size limit and the encryption of both directions. Links without
 TLS do not use this module and have no additional cost. Data is decrypted directly into the read
 buffer of the link, so that one read of the socket causes one call of the link, as without TLS. Data
-that is flushed together is sent with one write for each `_WRITE_BYTES`. Back-pressure is that of
-the socket's transport and counts encrypted bytes. The owner limits the time of the handshake by
-aborting the link.
+that is flushed together is sent with one write for each 128 KiB (`_WRITE_BYTES`). Back-pressure is
+that of the socket's transport and counts encrypted bytes. This module has no timeout for the
+handshake: the owner of the link aborts the link if the handshake takes too long.
 """
 
 from __future__ import annotations

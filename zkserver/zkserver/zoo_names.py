@@ -1,8 +1,8 @@
 """What each setting of Apache ZooKeeper 3.9 means for zkserver.
 
-The names are in lower case, and have neither the prefix `zookeeper.` nor separators. So they also
-match the environment variables of the container images, whose spelling differs. Source: ZooKeeper
-`QuorumPeerConfig`, and the system properties of its server.
+This module writes the names of the settings in lower case, without the prefix `zookeeper.` and
+without separators. So they also match the environment variables of the container images, whose
+spelling differs. Source: ZooKeeper `QuorumPeerConfig`, and the system properties of its server.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """`Admin`: manages topics, partitions, settings, consumer groups and transactions.
 
 Each operation is a stateless function in the module for its subject, such as `topics` or `groups`.
-These functions send their requests through `AdminCalls`. The method names follow aiokafka and
-Kafka's Java `Admin`.
+These functions send their requests through the class `AdminCalls`, which finds the right brokers
+and retries. The method names follow aiokafka and Kafka's Java `Admin`.
 """
 
 from __future__ import annotations

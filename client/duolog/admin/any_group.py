@@ -1,6 +1,7 @@
 """Calls of `Admin` for tools that treat consumer groups and share groups alike.
 
-The position of a share group in a partition is its start offset.
+These calls describe groups, and read and set a group's position: the offset at which it continues
+in a partition. For a share group (KIP-932), the position is its start offset.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The operations of `Admin` on partitions: number, records, leaders, replicas and files."""
+"""The operations of `Admin` on partitions.
+
+They concern the number of a topic's partitions, and the records, leaders, replicas and files of
+partitions.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
 """Connections to brokers: one per address and purpose, opened on demand.
 
-Owns connecting, the choice of the protocol, the login, reconnection with exponential backoff and
-jitter, the pauses that a quota requires (KIP-219), idle connections, and the timeouts of single
-requests. It never repeats a request, because only the sender can decide whether that is safe.
+This module owns connecting, the choice between Kafka's protocol and duolog's own (native) one, the
+login, reconnection with exponential backoff and jitter, the pauses that a quota requires (KIP-219),
+idle connections, and the timeouts of single requests. It never repeats a request, because only the
+sender can decide whether that is safe.
 
 Fetches have separate connections (`Purpose.FETCH`), because a broker may delay its response to a
 fetch, and later requests would wait behind it. The requests of group members have separate

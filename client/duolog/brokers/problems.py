@@ -1,6 +1,7 @@
-"""Logs the errors that a client keeps retrying in the background, and keeps them for `health()`.
+"""Logs and remembers the errors after which a client keeps retrying in the background.
 
-No call raises these errors, so a program would not notice them otherwise.
+No call raises these errors, so a program would not notice them otherwise. The client's method
+`health()` reports the remembered errors.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 """The retry loop for requests to brokers.
 
-Each error has flags, such as `retriable`, that decide whether the request is retried.
+Each error has flags, such as `retriable`, that decide whether the request is retried. The module
 `duolog_protocol.reactions` sets these flags for each error code.
 
 The producer's sender, the consumer's fetcher and the state machines of group members do not use
-this loop, because they must not wait. They read the same flags, and schedule their next attempt
-themselves.
+this loop, because they must not block between two attempts. They read the same flags, and schedule
+their next attempt themselves.
 """
 
 from __future__ import annotations

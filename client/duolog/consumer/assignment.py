@@ -1,7 +1,9 @@
 """The partitions that a `Consumer` reads, and how they follow its subscription and the metadata.
 
-The partitions come from `assign`, from the metadata of the subscribed topics if the consumer has no
-group, or from the group. In the last case, `group_member.py` adds and removes them.
+A consumer gets its partitions in one of three ways. The program names them with `Consumer.assign`.
+Or the consumer subscribes to topics without a group, and reads all partitions that the metadata
+lists for them. Or its consumer group assigns them; then the module `group_member` adds and removes
+them.
 """
 
 from __future__ import annotations

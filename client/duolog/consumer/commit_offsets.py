@@ -1,7 +1,7 @@
-"""Checks the offsets that a program commits, and records them after a successful commit.
+"""Checks the offsets that a program commits, and remembers them after a successful commit.
 
 Both `Consumer.commit` and the offset commits of a producer's transaction use this module. The build
-compiles this module.
+compiles this module with mypyc.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """The producer's buffer: all record batches that are not yet acknowledged and have not failed.
 
 This module accounts for `buffer_memory`, applies the linger time and the delivery deadlines, and
-chooses the batches for the next requests. `partition_queue.py` keeps the order within a partition.
-The module works on whole batches, so it has no cost per record; only `Producer.send` handles single
-records. Source: Kafka's RecordAccumulator.
+chooses the batches for the next requests. The module `partition_queue` keeps the order within a
+partition. The buffer works on whole batches, so it has no cost per record; only `Producer.send`
+handles single records. Source: Kafka's RecordAccumulator.
 """
 
 from __future__ import annotations

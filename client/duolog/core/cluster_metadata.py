@@ -1,10 +1,12 @@
 """The client's metadata of the cluster: brokers, controller, topics and leaders.
 
-Owns the merge of Metadata responses. A response for some topics replaces only those topics. The
-leader of a partition never changes back to an older leader epoch of the same topic id (KIP-320),
-because a broker with old metadata would otherwise send the client to a former leader.
+This module merges each Metadata response into what the client already knows. A response for some
+topics replaces only those topics. The leader of a partition never changes back to an older leader
+epoch of the same topic id (KIP-320), because a broker with old metadata would otherwise send the
+client to a former leader.
 
-The build compiles this module. Arguments that come unchecked from a program have the type `Any`.
+The build compiles this module with mypyc. Compiled code checks type annotations at run time, so
+parameters whose values come unchecked from the user's program are annotated as `Any`.
 """
 
 from __future__ import annotations

@@ -1,14 +1,18 @@
 """The state machine of a group member with `group_protocol="consumer"` (KIP-848).
 
 In this protocol, the broker assigns the partitions. The module does no I/O. It has the same
-methods, phases and returned actions as `group_membership`, which implements the classic protocol.
-In GIVING_UP and TAKING, the rebalance listener handles the revoked or the new partitions.
+methods, phases and returned actions as the module `group_membership`, which implements the classic
+protocol.
 
-    OUTSIDE, IDLE --subscribed, poll-->        JOINING     heartbeats with epoch 0
-    JOINING, STABLE --fewer partitions-->      GIVING_UP   then reports them as released
-    JOINING, STABLE --more partitions-->       TAKING
-    GIVING_UP, TAKING --done-->                STABLE
-    any --the broker has removed the member--> GIVING_UP   all partitions are lost, then JOINING
+Each row of the table has the old phases, the cause of the change in the arrow, the new phase, and
+what happens in the new phase. The listener is the program's rebalance listener.
+
+    OUTSIDE, IDLE --subscribe or poll-->  JOINING     the member sends heartbeats with epoch 0
+    JOINING, STABLE --fewer partitions--> GIVING_UP   the listener handles the revoked partitions,
+                                                      then the member reports them as released
+    JOINING, STABLE --more partitions-->  TAKING      the listener handles the new partitions
+    GIVING_UP, TAKING --listener done-->  STABLE
+    any --broker removed the member-->    GIVING_UP   all partitions are lost; JOINING follows
 
 Source: KIP-848.
 """

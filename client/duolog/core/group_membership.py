@@ -1,7 +1,11 @@
 """Decides when a consumer joins its group, sends heartbeats, and takes or gives up partitions.
 
-Pure. Each method returns the next actions. The owner of the object carries them out and reports
-their results.
+This module is a state machine for Kafka's classic group protocol, and does no I/O. Each method
+returns the next actions. The owner of the object carries them out and reports their results.
+
+Each row of the table has the old phase, the cause of the change in the arrow, the new phase, and a
+note on the new phase. The leader is the member that computes the group's assignment, and the
+listener is the program's rebalance listener.
 
     OUTSIDE    --subscribed-->                   UNJOINED
     UNJOINED   --coordinator is known-->         JOINING     until all members have joined
@@ -9,7 +13,7 @@ their results.
     JOINING, ASSIGNING -->                       SYNCING     until the leader has assigned
     SYNCING    --assignment-->                   TAKING      the listener prepares new partitions
     TAKING     --done-->                         STABLE      sends heartbeats
-    STABLE     --rebalance, other topics-->      GIVING_UP   the listener gives up partitions
+    STABLE     --rebalance or new topics-->      GIVING_UP   the listener gives up partitions
     GIVING_UP  --done-->                         UNJOINED, TAKING or OUTSIDE
     STABLE     --no polls-->                     IDLE        until the next poll
     any        --fenced or refused-->            FAILED      until the next subscription

@@ -5,6 +5,10 @@ proves that a batch was stored, and when the producer epoch is raised. It uses n
 clock. A batch is *numbered* once it has a sequence number of the idempotent producer. Source:
 Kafka's RecordAccumulator and TransactionManager; KIP-98, KIP-360.
 
+The diagram shows the states of a batch. An open batch still takes records, and a closed one waits
+to be sent. "Unnumber" means that a batch which was not stored loses its sequence number, and waits
+for a new one.
+
     open --close--> waiting --number, send--> numbered: in flight <--> waiting for its retry
                        ^                         |            |
                        +------- unnumber --------+            +--> done: success or failure
@@ -20,8 +24,9 @@ Rules, with the reason for each:
   first.
 - A failed batch leaves a gap in the sequence numbers. No new batch gets a number until every
   numbered batch has a result; the partition then continues at 0 in the next epoch. Batches after
-  the gap are renumbered if they were certainly not stored. Otherwise they fail as "unknown",
-  because a second copy under a new number could be stored as well.
+  the gap are renumbered if they were certainly not stored. Otherwise they fail with an error that
+  says that their outcome is unknown. They are not sent again, because a second copy under a new
+  number could be stored as well.
 
 Each partition has its own producer epoch. Brokers keep the state of a producer per partition, so
 without transactions the epochs of two partitions are independent. With transactions, the

@@ -2,7 +2,7 @@
 
 All such records go to one "sticky" partition until it has got `batch_size` bytes; then another one
 is chosen at random. Partitions with fewer waiting batches are more likely, so that a slow broker
-does not accumulate records. The random source is passed in.
+does not accumulate records. The caller supplies the random generator.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
 """Orders the clients that wait for a lock, and distributes the items of a `SetPartitioner`.
 
-Pure. A contender is a sequential znode named `<32 hex digits><kind><sequence>`, as in kazoo, so
-that locks of both libraries exclude each other.
+The module does no I/O. Each client that holds or waits for a lock has a sequential znode, called a
+contender. Its name is `<32 hex digits><kind><sequence>`, where the kind tells the type of the lock.
+kazoo uses the same names, so locks of both libraries exclude each other.
+
+`SetPartitioner` is a ZooKeeper recipe that divides a set of items among the members of a group.
 
 Source: the lock recipes in ZooKeeper's documentation; kazoo's `Lock` and `SetPartitioner`; kazoo
 issue 730 for the overflow of the sequence number.

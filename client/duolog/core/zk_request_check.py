@@ -1,8 +1,9 @@
 """Checks a request to zkserver before it is sent.
 
 A server closes the connection when it receives a request that is too large or invalid. Other calls
-on the connection would then fail, and a held lock would be in doubt. So the client refuses such a
-request itself, with an error that says what is wrong. Pure.
+on the connection would then fail, and the client could no longer be sure that it still holds its
+locks. So the client refuses such a request itself, with an error that says what is wrong. The
+module does no I/O.
 """
 
 from __future__ import annotations

@@ -4,11 +4,12 @@ The module does no I/O. After a reconnect, the client gives zkserver the last zx
 has certainly received all events. The server then *replays* (sends again) all later events. The
 client may have delivered some of these already, because a connection can end between two events of
 one transaction. An event that is replayed for one watch can also match other watches of the
-connection. Each watch has a `Position`, which removes both kinds of duplicates:
+connection. Each watch has an object of the class `Position`, which removes both kinds of
+duplicates:
 
 - Normally events arrive in the order of their zxids and are delivered at once.
-- During a replay (`hold` ... `release`) events are held. At its end they are sorted, and those that
-  were delivered before are dropped.
+- During a replay (from `Position.hold` to `Position.release`) events are held. At its end they are
+  sorted, and those that were delivered before are dropped.
 
 A client with many watches registers them again in several requests, called *chunks*, and the server
 replays the events of one chunk after the other. The replay for a watch's own chunk contains all of
@@ -16,8 +17,8 @@ its events. The replays for other chunks may contain some of them. A watch there
 events of each transaction from one chunk only. That is its own chunk or, if the transaction
 happened after the replay of that chunk, the first chunk that contains the transaction.
 
-If the events of one transaction consist of the same sequence twice, the second sequence counts as a
-duplicate.
+One case is ambiguous: if the events received for one transaction consist of the same sequence of
+events twice, the second sequence counts as a duplicate.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """The session of a ZooKeeper client: its state, its deadlines and the choice of the server.
 
-Pure; the time is passed in as `now_ms`.
+The module does no I/O, and the caller passes the time in as `now_ms`. Each row of the table has a
+change of the state and its cause. A client without a session is in the state LOST. The timeout is
+the session timeout.
 
     LOST        -> CONNECTED   a server accepted the session, or opened a new one
     CONNECTED   -> SUSPENDED   the connection ended, or the server was silent for 2/3 of the timeout

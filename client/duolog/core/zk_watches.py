@@ -1,8 +1,9 @@
 """The watches of a client, and the requests that register them again after a reconnect.
 
-Pure. Owns the one-shot watches by kind and path, and the persistent ones by path. As on the server,
-an event removes the one-shot watches that it triggers. A persistent watch receives each event once
-and in order, even if the server sends some of them again (`zk_resume.py`).
+The module does no I/O. It stores the one-shot watches by kind and path, and the persistent ones by
+path. As on the server, an event removes the one-shot watches that it triggers. A persistent watch
+receives each event once and in order, even if the server sends some of them again; the module
+`zk_resume` removes those duplicates.
 
 Source: ZooKeeper's `ZKWatchManager`.
 """

@@ -1,7 +1,8 @@
 """Checks a record, chooses its partition and finds room for it in a batch, without waiting.
 
-`Producer.send` needs these steps whenever `Appender.try_append` declines a record, for example for
-the first record of each batch. The build compiles this module.
+`Producer.send` first tries its fast path, `Appender.try_append`, which only appends to an open
+batch that has room. It uses this module whenever the fast path declines a record, for example for
+the first record of each batch. The build compiles this module with mypyc.
 """
 
 from __future__ import annotations

@@ -9,8 +9,8 @@ library work together. All recipes share these properties:
 - Cancellation is safe at every await. A task of the client deletes the znode of the cancelled call;
   the end of the session deletes it as well.
 - Each waiting client watches one other znode, so that a change wakes one client and not all.
-- While the session is SUSPENDED the server may expire it, and locks and leases may pass to other
-  clients. A lock or lease therefore sets its event `lost` as soon as the session is SUSPENDED. Use
-  its fencing `token` or its `transaction()` to protect work that two clients must not do at the
-  same time.
+- While the client is disconnected (the state SUSPENDED), the server may expire its session, and its
+  locks and its leases of a `Semaphore` may pass to other clients. Such a lock or lease therefore
+  sets its asyncio event `lost` as soon as the session is SUSPENDED. Use its fencing `token` or its
+  `transaction()` to protect work that two clients must not do at the same time.
 """

@@ -2,7 +2,8 @@
 
 A lease is independent of the session: it is a persistent znode with the name of the holder and the
 end time. Two machines can both hold it if their clocks differ; use `Lock` if this is a problem. The
-znodes are kazoo's: JSON in `lease_holder` below the path, written while a lock on the path is held.
+znodes are the same as in kazoo: the lease is JSON in the znode `lease_holder` below the lease's
+path, and a client writes it only while it holds a lock on that path.
 
 Source: kazoo's `NonBlockingLease` and `MultiNonBlockingLease`.
 """

@@ -1,4 +1,4 @@
-"""`Party` and `ShallowParty`: the current members of a group.
+"""`Party` and `ShallowParty`: ZooKeeper recipes that list the clients that have joined a group.
 
 Source: kazoo's `Party` and `ShallowParty`; group membership in ZooKeeper's documentation.
 """

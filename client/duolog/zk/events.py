@@ -1,6 +1,7 @@
 """`WatchStream`: the events of a persistent watch as an async iterator.
 
-Owns the bounded buffer between the connection and the reader. An overflow raises an error.
+This module owns the buffer of limited size between the connection and the program that iterates. If
+the program is too slow and the buffer overflows, the iteration raises an error.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The header of a record batch, and its checks. `records` describes the format.
+"""Reads and checks the header of a record batch. The module `records` describes the format.
 
-The build compiles this module. Source: Kafka `DefaultRecordBatch`.
+The build compiles this module with mypyc. Source: Kafka `DefaultRecordBatch`.
 """
 
 from __future__ import annotations

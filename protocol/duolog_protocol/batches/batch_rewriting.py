@@ -2,8 +2,9 @@
 
 The result has the same base offset, last offset, sequence numbers and codec, and the same bytes for
 every remaining record, so offsets, timestamps and producer state do not change. A batch without any
-remaining record is a header only (`empty_batch`). `retain_in_steps` reads the records as a stream;
-`read_keys` and `retain_records` keep the whole batch in memory.
+remaining record is a header only (see the function `empty_batch`). The function `retain_in_steps`
+reads the records as a stream. The functions `read_keys` and `retain_records` keep the whole batch
+in memory.
 
 A batch with tombstones also gets a delete horizon: the time from which they may be removed. Kafka
 stores it as the base timestamp, so the timestamp delta of each record changes.

@@ -1,6 +1,6 @@
-"""Passes the records of a batch to the loops of `record_walk`, one decompressed chunk at a time.
+"""Passes the records of a batch to the per-record loops, one decompressed chunk at a time.
 
-These loops validate records, or select them for compaction.
+These loops are in the module `record_walk`. They validate records, or select them for compaction.
 
 A compressed batch of a megabyte can decompress to gigabytes. The generators here therefore yield
 after each chunk, so that their caller can let other work run. They hold only a limited number of

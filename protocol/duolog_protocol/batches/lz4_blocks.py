@@ -1,7 +1,8 @@
-"""LZ4 frames with cramjam, for installations without the package `lz4`.
+"""Handles LZ4 frames with the library cramjam, for installations without the package `lz4`.
 
-cramjam decompresses only whole frames. Each block therefore gets a frame of its own, which limits
-the memory to one block. The checksum of the whole content is skipped; the batch has a CRC.
+cramjam decompresses only whole frames. This module therefore wraps each block of a frame in a frame
+of its own and decompresses that, which limits the memory to one block. The checksum of the whole
+content is not verified, because the record batch has its own CRC.
 
 Source: LZ4 Frame Format Description 1.6.
 """

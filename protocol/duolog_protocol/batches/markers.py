@@ -1,5 +1,8 @@
 """Transaction markers: the control batches that end a transaction in a partition.
 
+A marker has one record. Its key and its value consist of these fields, separated by `|`, each with
+its type:
+
     key   = version i16 = 0 | type i16: 0 abort, 1 commit
     value = version i16 = 0 | coordinator_epoch i32
 

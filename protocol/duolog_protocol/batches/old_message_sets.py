@@ -1,5 +1,8 @@
 """Messages in the formats that Kafka had before record batches: magic 0 (0.8) and magic 1 (0.10).
 
+The lines below give the byte layout of a message set and of a message. `|` separates the fields,
+each with its type, and `{ }*` means any number of repetitions.
+
     set     = { offset i64 | size i32 | message }*            the last message may be cut off
     message = crc u32 | magic i8 | attributes i8 | timestamp i64 (magic 1) | key i32 size, bytes
             | value i32 size, bytes                           size -1 means null
@@ -8,9 +11,9 @@
 magic 1, the timestamp type (create time or log append time). The value of a compressed message is
 another set, whose messages are not compressed.
 
-A broker stores only record batches. `to_batch` converts the messages of old producers to a batch,
-and `from_batches` converts batches to messages for old consumers. Record headers and transaction
-markers are lost in the old formats.
+A broker stores only record batches. The function `to_batch` converts the messages of old producers
+to a batch, and `from_batches` converts batches to messages for old consumers. Record headers and
+transaction markers are lost in the old formats.
 
 Source: Kafka `LegacyRecord`, `AbstractLegacyRecordBatch`, `LogValidator`, `RecordsUtil`.
 """

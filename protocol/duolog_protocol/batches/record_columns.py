@@ -1,9 +1,11 @@
-"""The loop that decodes the records of a batch for a consumer. The build compiles this module.
+"""The loop that decodes the records of a batch for a consumer.
+
+The build compiles this module with mypyc.
 
 The loop returns one list (a column) for each field of the records. It decodes varints of one and
 two bytes inline. If this module is not compiled, the loop passes each run of records with the same
-layout to `record_runs`, which is faster in that case. Both ways give the same records, and both
-refuse inconsistent lengths.
+layout to the module `record_runs`, which is faster in that case. Both ways give the same records,
+and both refuse inconsistent lengths.
 
 Source: Kafka `DefaultRecord.readFrom`.
 """

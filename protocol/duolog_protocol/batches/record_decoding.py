@@ -2,8 +2,8 @@
 
 The result has one *column* for each field: all offsets, all keys, all values, and so on. A consumer
 can thus build its record objects with one call of `zip`, and deserialize all keys or all values
-with one call of `map`. `record_columns` has the loop over the records. Time and memory are
-proportional to the decompressed size, which the caller can limit.
+with one call of `map`. The module `record_columns` has the loop over the records. Time and memory
+are proportional to the decompressed size, which the caller can limit.
 
 Source: Kafka `DefaultRecord.readFrom`.
 """

@@ -1,13 +1,15 @@
 """Decodes runs of records that have the same layout with one call of `struct`.
 
 Many producers send records whose lengths are all equal. Such records follow each other at a fixed
-stride. A byte that must be the same in all of them (a length, the number of headers) is a *column*:
-a slice with a step, which is compared in C. After the columns of all length bytes are compared, the
-layout is verified and one `struct.iter_unpack` returns the keys and values. This takes a third of
-the time of decoding each varint.
+stride. Some bytes must be the same in all of them, such as a length or the number of headers. One
+Python slice with that stride as its step collects such a byte from all records. This slice is
+called a *column*, and comparing it needs no loop in Python. After the columns of all length bytes
+are compared, the layout is verified and one `struct.iter_unpack` returns the keys and values. This
+takes a third of the time of decoding each varint.
 
-A run is only an optimization: at the first difference `read_run` stops or returns None, and
-`record_columns` continues record by record. Source: the layout of Kafka's `DefaultRecord`.
+A run is only an optimization: at the first record with another layout, the function `read_run`
+stops or returns None, and the module `record_columns` continues record by record. Source: the
+layout of Kafka's `DefaultRecord`.
 """
 
 from __future__ import annotations

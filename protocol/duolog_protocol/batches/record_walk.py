@@ -3,8 +3,9 @@
 Compaction first collects the latest offset of each key in a hash table, and then copies the records
 that stay.
 
-The build compiles this module (`duolog_protocol.compiled`). The compiled and the interpreted form
-must give the same results, so no value of type `i64` may overflow.
+The build compiles this module with mypyc (see the module `duolog_protocol.compiled`). The compiled
+and the interpreted form must give the same results, so no value of mypyc's type `i64` may overflow:
+it has 64 bits in compiled code, but no limit in interpreted code.
 
 Records arrive in chunks that may end anywhere, so memory does not depend on the size of a record.
 Compiled code does not release Python's global interpreter lock, so the size of a chunk limits how

@@ -1,5 +1,8 @@
 """RecordBatch v2: Kafka's batch of records, byte for byte.
 
+The lines below give the byte layout of a batch and of a record. `|` separates the fields, each with
+its type, and `( )*` means any number of repetitions.
+
     batch  = base_offset i64 | batch_length i32 | leader_epoch i32 | magic i8 = 2 | crc u32
              | attributes i16 | last_offset_delta i32 | base_timestamp i64 | max_timestamp i64
              | producer_id i64 | producer_epoch i16 | base_sequence i32 | records_count i32
@@ -9,8 +12,9 @@
              | headers count varint | (key length varint | key | value length varint | value)*
 
 `crc` is the CRC-32C of everything from `attributes` on, so a broker can write the base offset and
-the leader epoch without changing it. This module owns the encoding. `batch_headers` reads headers,
-`record_validation` defines what a broker accepts, and `record_decoding` decodes the records.
+the leader epoch without changing the CRC. This module owns the encoding. Of its sibling modules,
+`batch_headers` reads the headers of batches, `record_validation` defines what a broker accepts, and
+`record_decoding` decodes the records.
 
 Source: Kafka `DefaultRecordBatch`, `DefaultRecord`, KIP-98.
 """

@@ -1,7 +1,8 @@
 """Zigzag variable-length integers of Kafka's records.
 
-This is the general form. `record_columns` decodes one- and two-byte varints inline, and `records`
-encodes small numbers with the table `VARINT`. Source: Kafka `ByteUtils`.
+The functions here handle numbers of any size. Two other modules take shortcuts for small numbers:
+`record_columns` decodes one- and two-byte varints inline, and `records` encodes small numbers with
+the lookup table `VARINT`. Source: Kafka `ByteUtils`.
 """
 
 from __future__ import annotations

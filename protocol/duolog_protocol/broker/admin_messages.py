@@ -1,11 +1,11 @@
 """The administrative requests and responses of kbroker, in duolog's own (native) protocol.
 
-Those that create and delete topics are in `broker_messages`.
+The messages that create and delete topics are in the module `broker_messages`.
 
 API keys and fields are those of Kafka 4.4, newest version. Kafka groups partitions by topic; here
-each partition names its topic. `DESCRIBE_RESOURCES` is Kafka's DescribeConfigs with all its fields.
-It has an API key of its own, because the native API with the key of DescribeConfigs (32) supports
-only topics.
+each partition names its topic. The API `DESCRIBE_RESOURCES` is Kafka's DescribeConfigs with all its
+fields. It has an API key of its own, because the native API with the key of DescribeConfigs (32)
+supports only topics.
 """
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.

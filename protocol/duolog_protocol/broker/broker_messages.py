@@ -1,9 +1,9 @@
 """The main messages between a client and kbroker, in duolog's own (native) protocol.
 
 API keys and fields are those of Kafka. Where Kafka nests partitions in topics, the list here is
-flat and every partition names its topic. Every response has an envelope (see `apis`) with
-`throttle_time_ms` and with an error code for the whole request. An error code inside the message is
-a `KafkaErrorCode`, and concerns only its own entry, such as one partition.
+flat and every partition names its topic. Every response begins with an envelope (see the module
+`apis`), which has `throttle_time_ms` and an error code for the whole request. An error code inside
+the message is a `KafkaErrorCode`, and concerns only its own entry, such as one partition.
 """
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.

@@ -1,14 +1,18 @@
 """Encodes and decodes the subscription and the assignment of a consumer group's member.
 
+The lines below give the byte layout of both. `|` separates the fields, `?` marks a field that may
+be null, and `v1:` marks a field that exists from version 1 on.
+
     subscription = version i16 | topics array of string | user data bytes?
                    | v1: owned array of (topic string, partitions array of i32)
                    | v2: generation i32 | v3: rack string?
     assignment   = version i16 | array of (topic string, partitions array of i32) | user data bytes?
 
-Members send these bytes in JoinGroup and SyncGroup. The broker uses this module only for members
-that still use these requests in a group with the protocol of KIP-848. The format is that of Kafka's
-clients, so the members of one group can use different client libraries. Each version adds fields at
-the end. Data of a version above 3 is read as version 3.
+Members send these bytes in JoinGroup and SyncGroup. The broker needs to decode them only in one
+case: when a group has the protocol of KIP-848, and some of its members still send these two
+requests. The format is that of Kafka's clients, so the members of one group can use different
+client libraries. Each version adds fields at the end. Data of a later version than 3 is read as if
+it had version 3.
 
 Source: Kafka's `ConsumerProtocolSubscription.json`, `ConsumerProtocolAssignment.json` and
 `ConsumerProtocol`.

@@ -1,4 +1,8 @@
-"""Messages that list partitions, resources and problems, and that change feature levels.
+"""Administrative requests and responses of kbroker that concern the cluster or a whole broker.
+
+They describe partitions page by page, list the resources that have settings, change feature levels,
+and move replicas between log directories. One request, which Kafka does not have, asks a broker for
+its current problems.
 
 Source: KIP-966 (DescribeTopicPartitions), KIP-1142 (ListConfigResources), KIP-584 and KIP-778
 (UpdateFeatures).

@@ -3,8 +3,9 @@
 The type annotations of the request class and the response class define the native (msgpack) schema,
 which has all fields. If the classes have Kafka's fields in Kafka's order, the annotations also
 define the layout in Kafka's protocol. For example, `Annotated[Int8, "@1+=3"]` is a field that
-exists from version 1 on, with the default 3 (see `kafka.notation`). For other classes, the
-declaration gives Kafka's layout as text in that notation.
+exists from version 1 on, with the default 3 (the module `kafka.notation` defines this notation). If
+the classes differ from Kafka's messages, the declaration gives Kafka's layout as text in that
+notation.
 
 The declared versions include the old ones that Kafka 4 no longer supports.
 

@@ -1,8 +1,10 @@
 """Codec between Kafka frames and the native messages of kbroker's handlers.
 
-It decodes the request header and selects the layout for the API and version. It answers some
-requests without a handler, for example an unsupported version of ApiVersions. It does no I/O. One
-`KafkaCodec` serves all connections.
+The handlers work with the messages of duolog's own (native) protocol. The class `KafkaCodec`
+converts Kafka's requests to these messages, and the handlers' responses back. The codec decodes the
+request header and selects the layout for the API and version. It answers some requests without a
+handler, for example an unsupported version of ApiVersions. It does no I/O. One `KafkaCodec` serves
+all connections.
 
 Source: Kafka `RequestHeader`, `RequestContext`, `ApiVersionsRequest`; KIP-511.
 """

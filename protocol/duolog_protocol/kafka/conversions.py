@@ -1,5 +1,6 @@
 """Conversions between Kafka messages and native messages that differ in more than the layout.
 
+Native messages are those of duolog's own protocol, with which the broker's request handlers work.
 Each conversion is a pure function. It raises `RefusedError` to answer a request with an error,
 without calling the handler.
 """

@@ -1,4 +1,8 @@
-"""Encodes ApiVersions, a client's first request in Kafka's protocol, without loading the codec."""
+"""Encodes ApiVersions, a client's first request in Kafka's protocol.
+
+With this module, a client can send that request without importing the general encoders for Kafka's
+protocol.
+"""
 
 from __future__ import annotations
 

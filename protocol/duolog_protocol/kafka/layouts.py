@@ -1,4 +1,7 @@
-"""The APIs of Kafka 4.4 that the codec supports, collected from their declarations."""
+"""Lists the APIs of Kafka 4.4 that duolog can encode and decode, with their versions and fields.
+
+The list is collected from the declarations of the APIs in the package `broker`.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,9 @@
 """Parser for the notation that describes Kafka's messages in the declarations of APIs.
 
+A text in this notation lists the fields of a message as Kafka sends them. It also maps them to the
+Python class that holds the message (the message class). This is the grammar, with a comment after
+each `;`:
+
     message = field *("," field)
     field   = name type ["?"] ["@" versions] ["#" tag] ["=" default]
     type    = b h i l          ; integers of 8, 16, 32, 64 bits
@@ -16,8 +20,9 @@
             | "true"           ; no bytes: true in these versions
             | ""               ; no bytes: always the default
 
-`?` allows null. `versions` is `3`, `3-5` or `3+`. `default` is a Python literal: the value in
-versions without the field. In a request, a field that the message class does not have is skipped.
+`?` allows null. `#` gives the number of a tagged field. `versions` is `3`, `3-5` or `3+`. `default`
+is a Python literal: the value in versions without the field. In a request, a field that the message
+class does not have is skipped.
 
 A list that starts with `*` is merged into the list around it. For `partitions [topic s, *[partition
 i, offset l]]`, the message class has one flat list, whose elements have the fields topic, partition

@@ -1,7 +1,7 @@
 """Generates a Python function that decodes one version of a message in Kafka's protocol.
 
-The input is the layout of the message (see `notation`). Brokers decode requests with such
-functions, and clients decode responses.
+The input is the layout of the message (see the module `notation`). Brokers decode requests with
+such functions, and clients decode responses.
 
 Adjacent fields of fixed size, with the length or count that follows them, are decoded by one
 `struct` call. Before each call, the function checks that these fields are within the request. This

@@ -1,9 +1,8 @@
 """Splits the data that a Kafka client sends into frames.
 
-    stream = *frame
-    frame  = length content        ; i32, bytes after it
+Each frame is a signed length of 32 bits, followed by that many bytes of content.
 
-The codec decodes the content of a frame, which is not copied.
+This module neither copies nor decodes the content. The module `codec` decodes it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Conversions for the APIs whose errors and rules depend on the version of the request.
 
-Handlers do not know the version. `conversions.CONVERSIONS` assigns these functions to their APIs.
+The broker's request handlers do not know which version of Kafka's API a client has used, so the
+functions here adapt requests and responses to that version. The table `CONVERSIONS` in the module
+`conversions` assigns these functions to their APIs.
 
 Source: Kafka `KafkaApis`, `AbstractResponse` and its subclasses.
 """

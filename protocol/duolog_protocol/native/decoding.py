@@ -1,6 +1,7 @@
 """Unpacks msgpack with limits, and checks each value against the type of its field.
 
-`codec` declares the field types, and explains the limits. The build compiles this module.
+The module `duolog_protocol.codec` declares the field types, and explains the limits. The build
+compiles this module with mypyc.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Packs the fields of a message into the header of a frame, and collects its attachments.
 
-`codec` declares the field types. The build compiles this module.
+This is the encoder of duolog's own (native) protocol. The header is a msgpack array, and
+attachments are large values that follow it in the frame. The module `duolog_protocol.codec`
+declares the field types. The build compiles this module with mypyc.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Decodes the envelope of a message in duolog's native protocol.
 
 The envelope consists of the values before the message's own fields, such as the API key and the
-correlation id. `apis` describes its layout.
+correlation id. The module `duolog_protocol.apis` describes its layout.
 
-The build compiles this module.
+The build compiles this module with mypyc.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Finds the frames in received bytes; `frames` has their layout. The build compiles this module."""
+"""Finds the frames of duolog's own (native) protocol in received bytes.
+
+The module `duolog_protocol.frames` describes their layout. The build compiles this module with
+mypyc.
+"""
 
 from __future__ import annotations
 

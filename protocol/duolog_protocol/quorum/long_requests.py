@@ -1,6 +1,7 @@
 """Schemas for forwarding oversized requests from a follower or observer to the leader.
 
-    fields = one msgpack array: the request's fields in order, including strings and data
+Such a request is encoded as one msgpack array of its fields in their order, including its strings
+and data.
 
 A client that uses ZooKeeper's protocol (jute) may send requests that exceed the limits of duolog's
 native protocol: paths, member lists and passwords of any length, a multi with many long paths, or
@@ -8,8 +9,9 @@ data over 1 MiB. The leader accepts such a request from a client that is connect
 The client of a follower or observer must get the same answer, so that server forwards the request
 in a `LongRequest` message.
 
-This module owns the schemas of the forwarded fields. They apply only the limits of `JuteDecoder`: a
-string, the data or the list of operations may fill the whole `LongRequest`.
+This module owns the schemas of the forwarded fields. They apply only the limits of the decoder for
+ZooKeeper's protocol (the class `JuteDecoder`): a string, the data or the list of operations may
+fill the whole `LongRequest`.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """Decodes the bytes of another server of the ensemble into messages, without I/O.
 
+The table lists the stages of a connection, and which messages the decoder accepts in each.
+PeerHello is the first message of the server that opens a connection, and PeerWelcome accepts it.
+
     HANDSHAKE  only the first message is allowed: PeerHello, or the answer to this server's hello
     OPEN       the messages that the purpose of the connection allows
     CLOSED     the connection was refused
@@ -11,7 +14,7 @@ PeerWelcome, because more messages may follow at once.
 
 During the handshake, and on connections for leader election, only small frames are accepted. The
 decoder never sees the preamble (the first eight bytes of a connection):
-`connection.ServerConnection` removes it, and passes the rest to this class.
+`connection.ServerConnection` removes it, and passes the rest to the decoder.
 """
 
 from __future__ import annotations

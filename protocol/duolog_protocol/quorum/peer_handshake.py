@@ -1,5 +1,9 @@
 """The handshake of two servers of an ensemble.
 
+The diagram shows the messages. The dialling server is the one that opens the connection. It sends
+the PREAMBLE (eight bytes that identify the protocol) and a hello. The accepting server answers with
+one of two messages.
+
     dialling server                   accepting server
     PREAMBLE, PeerHello   ------->
                           <-------    PeerWelcome    the connection is open

@@ -1,16 +1,21 @@
 """Encoding and decoding of the messages between the servers of an ensemble.
 
+The first line below lists the parts of a frame. The second shows its header, a msgpack array in
+which `key` identifies the kind of message. Clients get their events in the same layout (see the
+module `apis`).
+
     frame   = length header_length header records
-    header  = [0, key, context, *fields]       the layout of an event in `apis`, in both directions
+    header  = [0, key, context, *fields]       in both directions
 
 `context` is the last zxid that the sender knows to be committed. It is 0 if the sender knows none,
-and during the handshake. Logs and metrics use it, for example to show how far a learner is behind.
-The value is the same for all receivers, so a message for several learners is encoded only once. A
-receiver never commits anything because of `context`; only a `Commit` message has that effect.
+and during the handshake. Logs and metrics use it, for example to show how far a learner (a follower
+or an observer) is behind. The value is the same for all receivers, so a message for several
+learners is encoded only once. A receiver never commits anything because of `context`; only a
+`Commit` message has that effect.
 
 This module checks each message by itself: first the schema, then whether the fields are consistent.
 Whether the message fits the state of the protocol is checked by zkserver. The messages are defined
-in `quorum_messages` and specified in WIRE.md, section 6.
+in the module `quorum_messages` and specified in WIRE.md, section 6.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ arrive in order or not at all. The notifications of an election are independent 
 since only the newest one of a server counts. The protocol is ZooKeeper's, its encoding is not.
 Source: Zab (DSN 2011); ZooKeeper `FastLeaderElection`, `LearnerHandler`, `Learner`.
 
+The table lists who sends (left) which messages (right). The dialling server is the one that opens a
+connection.
+
     dialling server     PeerHello
     accepting server    PeerWelcome, PeerRefusal
     any server          Notification
@@ -15,9 +18,10 @@ Source: Zab (DSN 2011); ZooKeeper `FastLeaderElection`, `LearnerHandler`, `Learn
                         SessionsHeard                     adopted the leader's epoch
     leader -> learner   Answers, SessionTaken
 
-A message is a NamedTuple in wire order. Its schema is at the end of this file, its number in
-`PEER_MESSAGES`. `quorum_codec` checks each message by itself; `zkserver.zab` checks whether it
-fits the state of the protocol.
+Each message is a NamedTuple whose fields are in the order in which they are sent. Its schema is at
+the end of this file, and its number is in the table `PEER_MESSAGES`. The module `quorum_codec`
+checks each message by itself. The package `zkserver.zab` checks whether it fits the state of the
+protocol.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """Jute: the encoding of ZooKeeper's client protocol.
 
+The table shows each type of jute (left) and its bytes (right), with a comment after `;`. u8 is one
+byte, and i32 and i64 are signed integers of 32 and 64 bits.
+
     boolean = u8                      ; 0 is false, every other value is true
     int     = i32                     ; big-endian, as all integers
     long    = i64

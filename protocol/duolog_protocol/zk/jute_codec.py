@@ -1,12 +1,15 @@
 """Replies and events of zkserver, encoded for a client that speaks ZooKeeper's protocol (jute).
 
+The lines below give the byte layout of a reply's frame, of its header, and of a watch event (a
+notification), whose xid is -1.
+
     frame        = length header body
     header       = xid zxid err         ; i32, i64, i32; a reply with an error has no body
     notification = header(-1, zxid, 0) type state path
 
 A reply that contains a znode consists of a packed header and the node's encoded body. The body is
-cached on the node until `apply` changes the node. Its last 68 bytes are the Stat, which is the
-reply to exists and setData.
+cached on the node until a transaction changes that node. Its last 68 bytes are the Stat, which is
+the reply to exists and setData.
 
 The first reply of a connection answers its connect request and has no header. If the session has
 expired, that reply consists of zeros; for every other refusal the connection is closed without a

@@ -1,8 +1,9 @@
 """The client end of a connection in ZooKeeper's protocol (jute), without I/O.
 
 The caller passes and receives the message classes of duolog's native protocol, and this module
-translates them. Its counterparts on the server are `jute_requests`, which decodes the requests, and
-`jute_codec`, which encodes the replies. Source: ZooKeeper `ClientCnxn`, `zookeeper.jute`.
+translates them. Its counterparts on the server are the modules `jute_requests`, which decodes the
+requests, and `jute_codec`, which encodes the replies. Source: ZooKeeper `ClientCnxn`,
+`zookeeper.jute`.
 """
 
 from __future__ import annotations

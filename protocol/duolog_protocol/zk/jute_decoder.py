@@ -1,16 +1,22 @@
 """Decodes the bytes of a client that speaks ZooKeeper's protocol (jute) into requests, without I/O.
 
+A client sends one frame with its connect request, and then any number of frames with a header and a
+body. The lines below give this layout, with a comment after each `;`.
+
     stream  = frame(connect) *frame(header body)
     frame   = length content          ; i32, bytes after it; at least 0, at most `max_frame_bytes`
     header  = xid type                ; i32, i32: the client's request number, operation code
 
 Splitting the stream and decoding the requests happen in one pass, because a second pass is too
 expensive at half a million requests a second. Hand-written code decodes the common requests; the
-readers of `jute_requests` decode all others. Both give equal values, which a test compares.
+functions of the module `jute_requests` decode all others. Both give equal values, which a test
+compares.
 
-Nothing here raises. A request that cannot be served becomes a `Refusal` at its place in the list,
-so that the replies before it still leave in order. After an invalid frame, all further bytes are
-ignored. The reactions to invalid requests were observed on Apache ZooKeeper 3.8.0:
+The decoder raises no exception. It returns a list of requests, and a request that cannot be served
+becomes a `Refusal` object at its place in that list, so that the replies before it still leave in
+order. After an invalid frame, all further bytes are ignored. Each line below has a kind of invalid
+request and, after the colon, the server's reaction, as observed on Apache ZooKeeper 3.8.0. "Closed"
+means that the server closes the connection.
 
     negative or too large length, incomplete header, undecodable connect, auth or SASL: closed
     unknown operation, or check outside a multi: UNIMPLEMENTED with zxid -1, then closed

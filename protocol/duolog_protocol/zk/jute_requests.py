@@ -1,9 +1,9 @@
 """Requests of ZooKeeper's client protocol: operation codes and the contents of each body.
 
-Each reader converts one body into the request value of the native protocol. Fields that only native
-clients have get their default. As in Java, bytes after the last field are ignored. Every reader
-raises DecodeError for a body that does not match. Source: ZooKeeper `ZooDefs.OpCode`,
-`MultiOperationRecord`.
+For each operation, a function (a reader) converts the body of the request into the corresponding
+request object of duolog's own (native) protocol. Fields that exist only in the native protocol get
+their default. As in Java, bytes after the last field are ignored. Every reader raises DecodeError
+for a body that does not match. Source: ZooKeeper `ZooDefs.OpCode`, `MultiOperationRecord`.
 """
 
 from __future__ import annotations

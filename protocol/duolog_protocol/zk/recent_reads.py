@@ -1,4 +1,7 @@
-"""A cache of decoded read requests of native clients, keyed by their encoded fields."""
+"""A cache of decoded read requests, with which zkserver avoids decoding a repeated read again.
+
+It serves clients of duolog's own (native) protocol. The key is the encoded fields of the request.
+"""
 
 from __future__ import annotations
 

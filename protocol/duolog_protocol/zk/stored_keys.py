@@ -1,4 +1,7 @@
-"""Hides the SCRAM keys that brokers store in znodes, for the interfaces that show znodes."""
+"""Hides the SCRAM keys that brokers store in znodes, before a znode's data is shown to a user.
+
+The command-line tool and the web console use it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Transactions and their records in the log.
+"""The transactions (Txns) of zkserver, and their encoding as records in its log.
+
+The first line below lists the fields of a record. The other lines give the type and the meaning of
+each field before the body. u64 is an unsigned integer of 64 bits, i16 a signed one of 16 bits, and
+so on.
 
     record = zxid session_id correlation_id wall_ms kind body
     zxid           u64     epoch << 32 | counter
@@ -11,8 +15,12 @@ A Txn contains results, not the request: the version after the change, the path 
 number, the ephemeral nodes that a closed session deletes. Applying it cannot fail and does not read
 a clock, so every server and every recovery builds the same tree (ZooKeeper `*Txn`, ZOOKEEPER-3145).
 
-In memory a body is a plain tuple that starts with its kind. A class would cost more time than the
-rest of a write.
+In memory a body is a plain tuple that starts with its kind. Creating an instance of a class would
+cost more time than the rest of a write.
+
+The table shows the tuple of each kind (left) and how its body is encoded (right, or below).
+"u16+bytes" is a length followed by that many bytes, and `*` means repetition. "path u16" and "data
+i32" are lengths, whose bytes come at the end.
 
     (NEW_EPOCH, secret)                     secret u8+bytes, empty if it does not change
     (CREATE_SESSION, timeout_ms)            i32; the zxid of the record is the session id
@@ -32,8 +40,8 @@ rest of a write.
     (LEVEL, level)                          u8
 
 The length of a path and the number of operations are u16. The value 65,535 means that the real one
-follows as u32, directly before the bytes of the path or the first operation. Servers below feature
-level 2 cannot read such records.
+follows as u32, directly before the bytes of the path or the first operation. Servers of older
+releases, which do not support feature level 2, cannot read such records.
 
 The decoder refuses missing and surplus bytes, and allocates no more than the length of the record.
 """

@@ -1,16 +1,18 @@
-"""Decodes the bytes of a native client of zkserver into requests, without I/O.
+"""Decodes the requests that a client sends to zkserver in duolog's native protocol, without I/O.
 
-    stream = *frame          ; one request each, see `frames` and `apis`; the preamble is removed
+The input is a stream of frames with one request each (see the modules `frames` and `apis`). The
+first eight bytes of the connection, which identify the protocol, are already removed.
 
 Splitting the stream and decoding the requests happen in one pass, because a second pass is too
 expensive at half a million requests a second. Hand-written code decodes GetData, Exists,
-GetChildren and SetData in their usual encodings (`zk_forms`) and runs of similar requests at once
-(`zk_runs`). The schemas decode all other requests. All ways give equal values, which a test
-compares.
+GetChildren and SetData in their usual encodings, with the module `zk_forms`. The module `zk_runs`
+decodes several consecutive requests of the same layout at once. The general decoder, which follows
+the schema of each message, decodes all other requests. All three ways give equal values, which a
+test compares.
 
-An invalid frame raises an exception, as in `FrameDecoder`. A request that cannot be served does
-not: it becomes a `Refusal` at its place in the list, so that the replies before it still leave in
-order.
+An invalid frame raises an exception, as in the class `FrameDecoder`. A request that cannot be
+served does not: it becomes a `Refusal` object at its place in the returned list of requests, so
+that the replies before it still leave in order.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """A lookup table that speeds up the decoding of native GetData, Exists, GetChildren and SetData.
 
-The table lists the usual encodings of these requests, by the length of the header and its first six
-bytes. Each entry gives the msgpack type byte that the path must have. The decoder then only
-compares values, which is faster in Python than computing them.
+"Native" means duolog's own protocol, in which the header of a request is a msgpack array. The table
+lists the usual encodings of these requests, by the length of the header and its first six bytes.
+Each entry gives the msgpack type byte that the path must have. The decoder then only compares
+values, which is faster in Python than computing them.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Messages between a native client and zkserver.
+"""The messages between a client and zkserver in duolog's own (native) protocol.
 
 API keys are 1000 plus ZooKeeper's operation code if there is one. Fields are those of
-`zookeeper.jute` in the same order, so the jute decoder produces the same request values. The
-context of every response and event is the last zxid that the server had processed when it created
-the message.
+`zookeeper.jute` in the same order, so the decoder for ZooKeeper's protocol (jute) produces the same
+request objects. Every response and every watch event also carries a value called `context`: the
+last zxid that the server had processed when it created the message.
 """
 
 from __future__ import annotations

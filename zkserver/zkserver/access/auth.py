@@ -5,13 +5,18 @@ credential becomes an identity, which ids an ACL may name, which identity matche
 which schemes the server requires. It stores no passwords, only the digest of each super user and a
 hash for each SASL user.
 
-An identity is (scheme, id). A connection has a tuple of identities: `ip` and `x509` from the start,
-others after AUTH and SASL requests. The tuple has no duplicates and has the order in which Apache
-ZooKeeper lists identities, so that whoAmI and an expanded `auth` entry have the same result.
+An identity is (scheme, id). A connection has a tuple of identities: it has those of the schemes
+`ip` and `x509` from the start, and gets others through AUTH and SASL requests. The tuple has no
+duplicates and has the order in which Apache ZooKeeper lists identities, so that a whoAmI request,
+and the expansion of an ACL entry with the scheme `auth`, give the same result as in ZooKeeper.
+
+The table shows, for each scheme, how an ACL entry writes the id, and which clients match that
+entry. The scheme `auth` is only a placeholder: when a client writes an ACL, the server replaces
+such an entry with the identities of that client.
 
     scheme  id in an ACL           clients with this identity
     world   anyone                 every client
-    auth    ignored                in an ACL only: every digest, x509, sasl identity of the writer
+    auth    ignored                stands for the writer's digest, x509 and sasl identities
     digest  user:base64(sha1)      clients that sent `user:password`
     ip      address[/bits]         clients that connect from this address
     x509    subject, RFC 2253      clients with this certificate

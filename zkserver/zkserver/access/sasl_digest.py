@@ -1,16 +1,21 @@
 """Server side of SASL DIGEST-MD5: one exchange on one connection, without I/O.
 
+The diagram shows the messages of an exchange, from top to bottom. The words in capitals are the
+states of the server's side. kazoo and ZooKeeper's Java client send an empty first token.
+
     client                                    server
     any token (kazoo, Java: empty)  ------->  NEW -> CHALLENGED
                                     <-------  realm, nonce, charset, algorithm
     username, ..., response         ------->  CHALLENGED -> DONE
                                     <-------  rspauth
 
-An invalid token ends the exchange in FAILED. FAILED is final, so the identity of a
-connection never changes. A recorded response is useless, because each exchange has its own nonce.
+An invalid token ends the exchange in the state FAILED. FAILED is final, so the identity of a
+connection never changes. An attacker cannot reuse a recorded response, because each exchange has
+its own nonce.
 
-This module owns the grammar, the computation and the comparison. It stores no passwords, only the
-hash that the computation starts with. An unknown user takes the same time as a wrong password. The
+This module owns the grammar of the tokens, the computation of the expected response, and its
+comparison with the client's response. It stores no passwords, only the hash that the computation
+starts with. Refusing an unknown user takes the same time as refusing a wrong password. The
 mechanism is obsolete (RFC 6331) and MD5 is weak: use it inside TLS only.
 
 Source: RFC 2831; Java's `DigestMD5Server`, ZooKeeper `SaslServerCallbackHandler`. Apache ZooKeeper

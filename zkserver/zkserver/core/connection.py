@@ -1,9 +1,10 @@
 """State of one client connection: its session, its pending requests and its unsent replies.
 
-Replies leave in the order of the requests. A write is answered when its Txn is applied. A read is
-answered at once, unless writes of the same connection are outstanding: then it waits for them (the
-FIFO guarantee of ZooKeeper's `CommitProcessor`). This module has no socket; `link` belongs to the
-shell, which is the part of the server that does the I/O.
+Replies leave in the order of the requests. A write is answered when its transaction is applied to
+the tree of znodes. A read is answered at once, unless writes of the same connection are
+outstanding: then it waits for them (the FIFO guarantee of ZooKeeper's `CommitProcessor`). This
+module does no I/O. The attribute `link` of a connection refers to its socket connection, and only
+the part of the server that does the I/O uses it.
 """
 
 from __future__ import annotations

@@ -1,19 +1,26 @@
 """The core of zkserver: processes the requests of clients, as a state machine without I/O.
 
-The server passes events to `ZkCore`, such as received requests, and performs the effects that it
-returns, such as an append to the log. The core assigns zxids, keeps the transactions (Txns) that
-are logged and not yet applied, and orders the replies of each connection. Three rules always hold:
+The state machine is the class `ZkCore`. The server passes it events, such as received requests, and
+performs the actions (effects) that it returns, such as an append to the log. The core assigns
+zxids, keeps the transactions (Txns) that are logged and not yet applied, and orders the replies of
+each connection. Three rules always hold:
 
-- A Txn is applied to the tree only after a `Durable` event has reported that it is on disk.
+- A Txn is applied to the tree only after a `Durable` event for it. That event normally means that
+  the Txn is on disk. A standalone server with a fast disk sends the event before the sync has
+  ended, and then performs the returned effects only after the sync (see the module
+  `server.engine`).
 - A write is answered only after it is applied.
 - A connection gets the watch events of a change before any reply that contains that change.
 
-    Received --> prepare --> Append --------------> (disk) --> Durable --> apply --> events, replies
+The diagram shows the path of a request. `Received` and `Durable` are events, and `Append` is an
+effect. The step "prepare" validates a write and turns it into a Txn.
+
+    Received --> prepare --> Append --> (disk) --> Durable --> apply --> watch events, replies
         \\-> reads: at once, or after the connection's own writes
 
-    answered <= durable <= logged
-
-The zxids in the log rise by one, or a new epoch begins with counter 0.
+At any time, the zxid of the last answered write is at most the last durable zxid, which is at most
+the last logged zxid. Each zxid in the log is the previous one plus one, or the first zxid (counter
+0) of a new epoch.
 
 Source: the request processors of ZooKeeper (`PrepRequestProcessor`, `SyncRequestProcessor`,
 `FinalRequestProcessor`).

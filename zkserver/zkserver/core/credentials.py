@@ -1,7 +1,8 @@
 """Handles AUTH and SASL requests, and rejects clients that skip a required authentication.
 
-New identities apply from the moment the request is read, as in ZooKeeper; the reply waits for the
-replies to earlier requests. This module changes the identities of connections; `access.auth`
+Such a request gives its connection a new identity for ACL checks. As in ZooKeeper, the identity
+applies from the moment when the request is read. The reply is sent only after the replies to
+earlier requests. This module changes the identities of connections. The module `access.auth`
 verifies the credentials.
 
 Source: ZooKeeper `ZooKeeperServer.processPacket`, `processSasl`, `AuthenticationHelper`.

@@ -1,6 +1,8 @@
-"""Processes client requests on a member of an ensemble: `ZkCore` as leader or learner.
+"""Processes the requests of clients on a member of an ensemble, in each role of that member.
 
-A learner is a follower or an observer. The arrows are the methods that change the role:
+This module extends `ZkCore`, the request processor of a standalone server. A learner is a follower
+or an observer. The diagram shows the roles, with what the server does in each. The labels on the
+arrows are the methods that change the role:
 
     not serving ── lead ────────────► leader     prepares and logs requests, also for learners
       ▲   ├────── follow ──────────► learner    forwards writes, applies what is committed
@@ -8,10 +10,11 @@ A learner is a follower or an observer. The arrows are the methods that change t
       └────────── end_term ─────────────┘
 
 A leader applies its own transactions (Txns) when a `Durable` event reports that they are committed.
-Everything else in the log arrives as `Committed` events, also while this server does not serve.
+All other Txns of the log reach this state machine as `Committed` events. Such events also arrive
+while this server serves no clients.
 
 Two rules hold in addition to those of `ZkCore`: a session expires only by a Txn of the leader, and
-a sync is answered only after a quorum has confirmed the leader.
+a client's sync request is answered only after a quorum has confirmed that the leader still leads.
 
 Source: ZooKeeper `LeaderZooKeeperServer`, `FollowerZooKeeperServer`, `ObserverZooKeeperServer`.
 """

@@ -1,7 +1,9 @@
 """Inputs (events) and outputs (effects) of the request processor that exist only in an ensemble.
 
-Those of a standalone server are in `events`. A field `link` identifies the connection to a follower
-or observer. The request processor only uses it as a key, and never calls it.
+The request processor is a state machine without I/O. The events and effects that a standalone
+server also has are in the module `events`. Where an event or effect has a field `link`, that field
+identifies the connection to a follower or observer. The request processor only uses it as a key,
+and never calls it.
 """
 
 from __future__ import annotations

@@ -1,13 +1,16 @@
 """Forwards writes from the clients of a follower or observer to the leader, and answers them.
 
+The diagram shows the path of a forwarded write. The capitalized names are messages between this
+server and the leader.
+
     forward ──► Requests or LongRequest ──► leader ──► Answers: a zxid for each request
                                                  └──► Proposal, Commit ──► apply ──► reply
 
 Each forwarded request has a number. The leader answers with the zxid of the request's transaction,
 and this server replies to its client once it has applied that zxid. A request without a transaction
-(a sync, a session that reconnects, a refusal) gets the zxid after which the reply is due. The
-leader sends its answer before it proposes that zxid, so this server always knows which proposals
-belong to its own clients.
+(a sync, the reconnect of a session, or a request that the leader refuses) also gets a zxid: the one
+that this server must have applied before it replies. The leader sends its answer before it proposes
+the request's transaction, so this server always knows which proposals belong to its own clients.
 
 A request that is too large to forward is refused at once, and the amount of unanswered requests is
 limited, so that no client can overload the link to the leader.

@@ -1,4 +1,4 @@
-"""A write whose transaction is logged but not yet applied, and the encoding of its reply."""
+"""Represents a write whose transaction is logged but not yet applied, and encodes its reply."""
 
 from __future__ import annotations
 

@@ -2,11 +2,13 @@
 
 This is the counterpart of ZooKeeper's `PrepRequestProcessor`.
 
-Requests are validated against the tree plus all outstanding Txns. The order of the checks decides
-which error a client gets, and follows ZooKeeper. This module changes no replicated state.
+Requests are validated against the tree plus all outstanding Txns, which are those that are queued
+for the log or logged, but not yet applied. The order of the checks decides which error a client
+gets, and follows ZooKeeper. This module changes no replicated state.
 
-`RequestError` means that the write fails and takes a zxid as an error Txn. `UnloggedError` means
-that the request exceeds a limit or is not supported, and is not logged.
+The validation raises one of two exceptions. After a `RequestError`, the write fails, but it still
+takes a zxid and is logged as an error Txn. After an `UnloggedError`, nothing is logged; it means
+that the request exceeds a limit or is not supported.
 """
 
 from __future__ import annotations

@@ -1,14 +1,20 @@
 """The life cycle of sessions: created, attached to a connection, moved, closed or expired.
 
-    Connect, new session             CreateSession is logged ──► applied: attached
-    Connect, with id and password    attached at once; the session's previous connection is closed
-    CloseSession, or timeout         `closing`, CloseSession is logged ──► applied: deleted, and its
-                                     connection is closed
-    disk full                        the record is undone: the session stays as it was
+The table shows what the server does (right) after a request or another cause (left). A new session
+and the end of a session each need a transaction, CreateSession or CloseSession.
+
+    connect request for a new session   logs CreateSession; once that is applied, attaches the
+                                        session to the connection
+    connect request with the id and     attaches the session at once, and closes the session's
+    password of an existing session     previous connection
+    close request, or session timeout   marks the session as `closing` and logs CloseSession; once
+                                        that is applied, deletes it and closes its connection
+    the disk is full, so that such a    undoes the creation or the end: the session stays as it was
+    transaction is not written
 
 A reconnect closes the previous connection of the session only after the session's password has been
-checked. `tree.session_tracker` keeps the time of the last activity. Source: ZooKeeper
-`ZooKeeperServer.processConnectRequest`, `reopenSession`, `SessionTrackerImpl`.
+checked. The module `tree.session_tracker` keeps the time of each session's last activity. Source:
+ZooKeeper `ZooKeeperServer.processConnectRequest`, `reopenSession`, `SessionTrackerImpl`.
 """
 
 from __future__ import annotations

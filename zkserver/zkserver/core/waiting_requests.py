@@ -4,11 +4,13 @@ Replies leave in the order of the requests (ZooKeeper's FIFO guarantee). Writes 
 arrive. A read waits until all earlier writes are answered. A request that affects later ones, such
 as a CloseSession, is a barrier: it waits for everything before it, and later writes wait for it.
 
-    waiting = (ordinal, run of reads | request)*    served once `completed` reaches the ordinal
+Each connection has a queue `waiting`. An entry of the queue is a pair: a number (the ordinal), and
+either one request or several consecutive reads.
 
-The ordinal is the number of the connection's writes that must be answered first, and `completed`
-counts the answered ones. Consecutive reads that wait for the same write are stored and answered
-together, as one run.
+The ordinal is the number of the connection's writes that must be answered first, and the
+connection's counter `completed` is the number of writes that are answered. An entry is served once
+`completed` reaches its ordinal. Consecutive reads that wait for the same write are stored and
+answered together, as one entry (a run of reads).
 """
 
 from __future__ import annotations

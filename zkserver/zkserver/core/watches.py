@@ -1,17 +1,21 @@
 """Stores the watches of all connections, and finds those that a change fires.
 
-There are one-shot data and child watches, persistent ones, and persistent recursive ones. Source:
-ZooKeeper `WatchManager`, and `PathParentIterator` for recursive watches. The table shows which
-watches a change of the path p fires, and with which event. `data(p)` means the data watches on p,
-and so on. The creation or deletion of p also fires the watches in the last row, "the parent's":
+There are one-shot data and child watches, persistent ones, and persistent recursive ones. The table
+shows which watches a change of the path p fires, and with which event. "Recursive" means the
+recursive watches on p and on all its ancestors.
 
-    created p    data(p), persistent(p), recursive(p and above): CREATED p; then the parent's
-    deleted p    data(p), child(p), persistent(p), recursive(p and above): DELETED p; then the
-                 parent's
-    changed p    data(p), persistent(p), recursive(p and above): CHANGED p
-    the parent's child(parent), persistent(parent): CHILD parent; never recursive (ZOOKEEPER-4475)
+    change            watches that fire                            event
+    p is created      data and persistent on p; recursive          CREATED p
+    p is deleted      data, child and persistent on p; recursive   DELETED p
+    p gets new data   data and persistent on p; recursive          CHANGED p
+
+After those events, the creation or deletion of p also fires the child watches and the persistent
+watches on the parent of p, with the event CHILD for the parent. Recursive watches never get a CHILD
+event (ZOOKEEPER-4475).
 
 A connection gets one event per change and path, even if it has several watches on that path.
+
+Source: ZooKeeper `WatchManager`, and `PathParentIterator` for recursive watches.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Administration: four-letter words on the client port, and HTTP.
+"""The administrative interfaces of zkserver: four-letter words on the client port, and HTTP.
 
-This module checks what is allowed and routes requests. The answers are in `four_letter_words`,
-`commands` and `metrics`.
+This module checks what is allowed and routes requests. The answers are built by the modules
+`four_letter_words`, `commands` and `metrics`.
 
-Only the command `snapshot` authenticates its client. The other commands are protected in these
+Only the HTTP command `snapshot` authenticates its client. The other commands are protected in these
 ways:
 
 - HTTP listens on a loopback address, unless --insecure is given.

@@ -1,11 +1,13 @@
 """Accepts client connections and enforces their limits.
 
 Each read of a socket becomes one event with all its requests, which goes to the request processor.
-If a client begins a TLS handshake, a TLS layer is inserted between its socket and its `Link`. A
-connection counts as *unknown* until it has a session.
+If a client begins a TLS handshake, a TLS layer is inserted between its socket and its connection
+object (the class `Link`). The code calls a connection *unknown* until it has a session. The number
+of unknown connections and their lifetime are limited.
 
-A few connections are reserved beyond the limits. They serve only four-letter words, brokers and the
-command `duolog`, so that ordinary clients cannot lock those out by taking all connections.
+A few connections are reserved beyond the limits. They serve only four-letter words, Kafka brokers
+and the command-line tool `duolog`, so that ordinary clients cannot lock those out by taking all
+connections.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
 """The answers to `/commands/<name>`, with the names and JSON keys of ZooKeeper's AdminServer.
 
-`max_listed` limits all lists; an incomplete answer contains `"truncated": true`. The expensive
-command `snapshot` must be enabled by a setting, and its caller needs all permissions on the znode
-`/`. No command streams, restores or changes data. Source: Apache ZooKeeper 3.8.0, whose answers
-were compared; `snapshot` as in 3.9, without its stream.
+The setting `max_listed` limits the length of every list in an answer. An incomplete answer contains
+`"truncated": true`. The expensive command `snapshot` must be enabled by a setting, and its caller
+needs all permissions on the znode `/`. No command streams, restores or changes data.
+
+Source: the answers were compared with those of Apache ZooKeeper 3.8.0. The command `snapshot`
+follows ZooKeeper 3.9, but does not send the snapshot to the caller.
 """
 
 from __future__ import annotations

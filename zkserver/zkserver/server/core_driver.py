@@ -1,8 +1,10 @@
 """Base class that passes events to the request processor `ZkCore` and performs its I/O.
 
-It processes one event at a time, with all resulting effects; events that arrive meanwhile wait. An
-exception in `ZkCore` or a disk error stops the server. The subclasses, one for a standalone server
-and one for a member of an ensemble, write the log and decide when to take a snapshot.
+`ZkCore` is a state machine without I/O. For each event, it returns actions (effects), such as
+sending a reply. This base class processes one event at a time, and performs all its effects. Events
+that arrive meanwhile wait. An exception in `ZkCore` or a disk error stops the server. The
+subclasses, one for a standalone server and one for a member of an ensemble, write the log and
+decide when to take a snapshot.
 """
 
 from __future__ import annotations

@@ -1,21 +1,25 @@
 """Drives a standalone server: passes events to the request processor (core) and writes its log.
 
+The core is a state machine without I/O. For each event, it returns actions (effects), which this
+module performs. The diagram shows where they go: the effect `Append` leads to a write of the log,
+whose end the event `Durable` reports. The other effects go to the client connections.
+
     event ──► core ──► Append ──► queue ──► group: append and sync ──► Durable ──► core
                  └──► Send, Close, PauseReading, ResumeReading ──► client connections
 
 Group commit: a *group* is a set of records that share one write and one sync. While one group is
 being written, new records are queued, and the next group takes all of them. The write of a group
 starts after the first turn of the event loop in which no client sent anything, but is delayed by at
-most a millisecond. All requests that are waiting in the sockets thus share one sync. A single write
-starts immediately. After the last group of a burst, the server writes an empty group (a trailer),
-from which recovery can tell that the last group was complete.
+most a millisecond. All requests that are waiting in the sockets thus share one sync. A client's
+write that arrives alone starts immediately. After the last group of a burst, the server writes an
+empty group (a trailer), from which recovery can tell that the last group was complete.
 
-Groups are normally written by the disk thread. If the disk is fast, the event loop's thread writes
-the group itself, and the core applies it to the tree while the sync runs. Replies and watch events
-are sent only after the sync.
+Groups are normally written by a separate thread for disk operations. If the disk is fast, the event
+loop's thread writes the group itself, and the core applies it to the tree while the sync runs.
+Replies and watch events are sent only after the sync.
 
-This class has no event loop, socket or thread. They are passed in, so the simulator runs the same
-code.
+The class `Engine` creates no event loop, socket or thread. It gets them as arguments, so the
+simulation tests can run the same code with simulated ones.
 """
 
 from __future__ import annotations

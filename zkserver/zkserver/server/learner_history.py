@@ -1,13 +1,15 @@
 """Brings one follower or observer up to date from the leader's disk: a snapshot, then the log.
 
-    chunks of a snapshot    the next chunk is sent once the learner has stored the previous one
-    parts of the log        at most two parts are unacknowledged, until all durable records are sent
+The follower or observer (the learner) sets the pace. The leader sends a snapshot in chunks, and
+sends the next chunk once the learner has stored the previous one. It then sends the log in parts,
+until all durable records are sent. At most two parts are unacknowledged at any time.
 
 So neither server needs much memory, however far the learner is behind. Each part is at least twice
 as large as what the leader has logged since the previous part. A learner that can store data at
 that speed therefore catches up even while clients write.
 
-Parts are read in the disk thread, one job each. All other methods run in the event loop.
+Each part is read by a separate job on the thread for disk operations. All other code of this module
+runs in the event loop.
 """
 
 from __future__ import annotations

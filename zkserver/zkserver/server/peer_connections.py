@@ -1,13 +1,17 @@
 """The connections between this server and the other servers of its ensemble.
 
+There are two kinds of connections. The table gives the name and the use of each. A learner is a
+follower or an observer.
+
     ELECTION   each server opens one connection to each other server and sends its votes there
     LEARNER    a learner opens a connection to its leader; both sides send messages
 
 One port accepts both kinds. This module limits the number of connections, the time for connecting
 and for the first message, and the amount of unsent data. It does not interpret messages. The
-replication state machine (`Peer`) decides when a silent learner counts as disconnected. Callbacks
-come from the event loop, never during a call of the owner, and never after `close`. Source:
-ZooKeeper `QuorumCnxManager`, `LearnerHandler`, which use two ports.
+replication state machine (`Peer`) decides when a silent learner counts as disconnected. This module
+reports to its owner through callbacks. The event loop makes these callbacks: never while the owner
+is calling this module, and never after the owner has called `close`. Source: ZooKeeper
+`QuorumCnxManager`, `LearnerHandler`, which use two ports.
 """
 
 from __future__ import annotations

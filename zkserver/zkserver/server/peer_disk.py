@@ -1,22 +1,25 @@
 """Does the disk writes that the replication state machine (`Peer`) of an ensemble member requests.
 
-`Peer` requests each job with an effect, and learns the result from an event:
+`Peer` does no I/O. It requests each disk job by returning an object (an effect), which is passed to
+the method `put`. It learns the result from an event. In the diagram, the upper branch lists the
+events after a successful job, and the lower branch has the event after a full disk:
 
     put(effect) ──► queue ──► one job ──► EpochAccepted, EpochAdopted, Logged, Truncated
                                      └──► LogRefused: the queued jobs are dropped
 
 Jobs run one at a time, in order. Consecutive appends share one write and one sync. If the disk is
-full, appends and the jobs after them fail with a single event, but writes of epoch files are
-repeated until there is space. All other errors stop the server.
+full, an append and the jobs queued after it fail together, with one `LogRefused` event. Writes of
+epoch files are instead repeated until there is space. All other errors stop the server.
 
-A leader's snapshot is written chunk by chunk. It replaces this server's state and log only after it
-is complete and has been loaded successfully.
+A snapshot that this server receives from its leader is written chunk by chunk. It replaces this
+server's state and log only after it is complete and has been loaded successfully.
 
-On a leader, this module also reads the snapshots and log records that learners lack
-(`learner_history`). Each job reads only one part, so that writes are not delayed.
+If this server is the leader, this module also reads the snapshots and log records that its
+followers and observers lack, with the module `learner_history`. Each job reads only one part, so
+that writes are not delayed.
 
-This class has no event loop and no thread. The disk executor is passed in, so the simulator runs
-the same code.
+The class `PeerDisk` creates no event loop and no thread. It gets the executor of its disk jobs as
+an argument, so the simulation tests can run the same code with a simulated one.
 """
 
 from __future__ import annotations

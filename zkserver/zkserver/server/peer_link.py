@@ -1,13 +1,18 @@
 """One connection to another server of the ensemble, on the side that opens or accepts it.
 
+The diagram shows the states of a connection that this server opens (outgoing) and of one that it
+accepts (incoming). In the state HELLO, the opening server introduces itself, and the other server
+accepts or refuses it. The lower line of each case shows how the connection can fail before it is
+open.
+
     outgoing    CONNECTING ─► (TLS handshake ─►) HELLO ─► OPEN ─► closed
                     └───────────────┴──────────────┴─► failed: unreachable, refused or timeout
     incoming    accepted ─► (TLS handshake ─►) HELLO ─► OPEN ─► closed
                     └───────────────┴──────────────┴─► refused
 
-When the other server closes its socket, the link ends at once, even if there is still unsent data,
-so that the next election can begin. Source: ZooKeeper `QuorumCnxManager`,
-`Learner.connectToLeader`, `LearnerHandler`.
+When the other server closes its socket, the connection ends at once, even if there is still unsent
+data. Waiting for that data to be sent would delay the next leader election. Source: ZooKeeper
+`QuorumCnxManager`, `Learner.connectToLeader`, `LearnerHandler`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,13 @@
 """Drives one member of an ensemble: connects its state machines to its disk and its sockets.
 
-`Peer` is the state machine for elections and replication (ZAB), and `EnsembleCore` the one that
-processes the requests of clients.
+The class `Peer` is the state machine for elections and replication (ZAB). The class `EnsembleCore`
+is the state machine that processes the requests of clients. Neither does I/O: the classes
+`PeerConnections`, `ClientConnections` and `PeerDisk` do it for them.
+
+The diagram shows the flow between these parts. The other capitalized names are instructions that
+the state machines return. For example, `Peer` tells `EnsembleCore` how far to apply the log, and
+when to serve clients. All `Append` instructions of one turn of the event loop become one `Propose`
+event for `Peer`.
 
     other servers ── PeerConnections ──► Peer ──► PeerDisk ──► log
                            ▲              │ ApplyUpTo, Serve, StopServing
@@ -9,8 +15,8 @@ processes the requests of clients.
     clients ── ClientConnections ──► EnsembleCore ── Append ──► Propose (one per loop turn)
                                           └── SendToLeader, SendToLearner, CheckLeadership
 
-This class has no event loop, socket or thread; they are passed in, as for `Engine`, which drives a
-standalone server.
+This module creates no event loop, socket or thread, but gets them as arguments. The module `engine`
+is its counterpart for a standalone server.
 """
 
 from __future__ import annotations

@@ -1,14 +1,14 @@
 """Takes snapshots and writes them to disk in slices.
 
-    idle -> begin a new log file -> write chunks -> verify -> delete old files -> idle
-             disk full, or replaced by a leader's snapshot: abandon the snapshot
-             any other error: halt
+A snapshot has four steps: begin a new log file, write the snapshot in slices, read it back to
+verify it, and delete old files. If the disk is full, or if a snapshot from the leader replaces this
+server's state, the unfinished snapshot is abandoned. Any other error stops the server.
 
 The server executes new writes meanwhile. The snapshot does not contain them, because the tree saves
-the old fields of a node before it changes the node (`tree.snapshot`). The event loop produces one
-slice at a time and the disk thread writes it between two appends to the log, so that neither is
-blocked for long. Old files are deleted only after the new snapshot was read back successfully
-(ZOOKEEPER-3231).
+the old fields of a node before it changes the node (see the module `tree.snapshot`). The event loop
+produces one slice at a time and the thread for disk operations writes it between two appends to the
+log, so that neither is blocked for long. Old files are deleted only after the new snapshot was read
+back successfully (ZOOKEEPER-3231).
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Rebuilds the tree and the sessions after a truncation of the log or a snapshot from the leader.
 
-The new state is built in the disk thread. The event loop switches to it when it processes the event
-that reports the truncation or the installed snapshot.
+A follower or observer needs this when its leader has told it to truncate its log, or has sent it a
+snapshot. The new state is built on the thread for disk operations. The event loop switches to it
+when it processes the event that reports the truncation or the installed snapshot.
 """
 
 from __future__ import annotations

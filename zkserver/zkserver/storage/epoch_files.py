@@ -3,9 +3,11 @@
 This module owns the files `identity`, `accepted_epoch` and `current_epoch`. An epoch changes first
 in its file, then in memory, and only then do messages to other servers report it (ZOOKEEPER-2307).
 
-Invariant: current_epoch <= accepted_epoch, and the epoch of the last logged zxid is at most
-current_epoch. There is one exception: a learner that lost its leader before it had received the
-whole history may have logged zxids up to accepted_epoch.
+As in ZooKeeper, accepted_epoch is the highest epoch that this server has promised to a leader, and
+current_epoch is the epoch whose history is in its log. current_epoch <= accepted_epoch always
+holds. The epoch of the last logged zxid is at most current_epoch, with one exception: a follower or
+observer that lost its leader before it had received the whole history may have logged zxids of
+epochs up to accepted_epoch.
 """
 
 from __future__ import annotations

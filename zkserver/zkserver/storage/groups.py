@@ -1,5 +1,8 @@
 """The unit of zkserver's transaction log on disk: a group, which has the records of one append.
 
+A group consists of these fields, in this order. `count` is the number of its records,
+`previous_zxid` is the last zxid before the group, and `lengths` has the length of each record.
+
     group = marker crc body_length count previous_zxid last_zxid synced_position lengths records
 
 This module owns the encoding of a group and the reading of one file's groups. `marker` is eight

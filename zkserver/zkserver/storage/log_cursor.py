@@ -1,8 +1,9 @@
 """Reads the durable records of a log in order while the log grows.
 
-This module owns the position in the log and one open file. Use it on the thread that writes the log
-(that of the disk executor), between appends. It never reads a record that is not durable. So a
-record that it cannot read means that the log is damaged, not that a write is in progress.
+This module owns the position in the log and one open file. Use its cursor only between appends, and
+only on the thread for disk operations, which also writes the log. The cursor never reads a record
+that is not durable. So a record that it cannot read means that the log is damaged, not that a write
+is in progress.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
 """Opens a data directory and recovers the state that it contains.
 
-This module owns the order in which a directory is created and the order in which it is read: lock,
-identity, epochs, newest valid snapshot, log. It repairs only an interrupted last write of the log
-(a torn tail) and files that a crash left incomplete; all other damage is an error. Source:
-ZOOKEEPER-2325 (logs without a snapshot), ZOOKEEPER-2354.
+This module owns the order of the steps that create a data directory, and of those that open one.
+Opening takes the directory's lock, and then reads the file with the ids of the ensemble and the
+server (`identity`), the epoch files, the newest valid snapshot, and the log. The module repairs
+only an interrupted last write of the log (a torn tail) and files that a crash left incomplete; all
+other damage is an error. Source: ZOOKEEPER-2325 (logs without a snapshot), ZOOKEEPER-2354.
 """
 
 from __future__ import annotations

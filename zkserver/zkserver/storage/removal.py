@@ -1,7 +1,8 @@
 """The only module of zkserver that deletes, shortens or replaces a file.
 
-Every call states the reason why the data is no longer needed. Records that a leader truncates or
-replaces are never deleted: if several servers have lost their disks, the leader can lack
+Every call states the reason why the data is no longer needed. A leader can make this server
+truncate its log, or replace the log with a snapshot. The records that leave the log in this way are
+never deleted. The reason is that if several servers have lost their disks, the leader can lack
 acknowledged writes, and this server may have their last copy. Those records are moved to folders
 `set-aside.<zxid>.<n>` of the data directory, and stay until the operator deletes them. The callers
 sync the data directory after a removal.

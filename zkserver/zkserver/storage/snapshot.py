@@ -1,11 +1,11 @@
 """Snapshot files: the whole state at exactly one zxid, in chunks with checksums.
 
-    file = header chunk... footer
+A file consists of a header, the chunks, and a footer.
 
 This module owns the files `snapshot.<zxid>`. A file gets this name only when it is complete and
-durable, so a truncated file counts as damaged like any other. This module does not decode the
-chunks. Source: ZooKeeper `FileSnap`, whose snapshots are not exact (fuzzy); ZOOKEEPER-2872 for the
-order of sync and rename.
+durable, so a crash cannot leave an incomplete file with this name. A file that is too short
+therefore counts as damaged. This module does not decode the chunks. Source: ZooKeeper `FileSnap`,
+whose snapshots are not exact (fuzzy); ZOOKEEPER-2872 for the order of sync and rename.
 """
 
 from __future__ import annotations

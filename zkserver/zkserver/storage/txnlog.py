@@ -7,11 +7,14 @@ Source: ZooKeeper `FileTxnLog`; Protocol-Aware Recovery (FAST'18) for the differ
 and a last write that a power loss has interrupted (a torn tail). FORMAT.md describes the file
 format.
 
-    recover -> open -> append_durably (or append and sync) ... write_trailer, if idle ... -> close
-                 |-> offline   permanent, after a failed write, truncation or sync
+The life cycle of the class `TxnLog` is as follows. `recover` reads the log and opens it for
+appends. The caller then adds records with `append_durably`, or with `append` followed by `sync`.
+When the server is idle, the caller calls `write_trailer`, which notes on disk that all earlier
+records are durable. `close` is the last call. After a failed write, truncation or sync, the log is
+permanently offline.
 
-All methods block. Only one thread at a time may call them: that of the disk executor, or that of
-the owner while the executor is idle. Any thread may read the properties.
+All methods block. Only one thread at a time may call them: the thread for disk operations or, while
+that thread is idle, the thread of the log's owner. Any thread may read the properties.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Remembers which snapshots are valid, so that a leader can send them without reading them first.
 
 A snapshot counts as valid after the server has read it completely: at the start, after writing it,
-or after receiving it. The sender checks each chunk again, and the receiver checks the whole
-snapshot. A snapshot that turns out to be damaged is not sent again. Use this object on the thread
-of the disk executor only.
+or after receiving it. When a leader sends a snapshot to a follower or observer, the leader checks
+each chunk again, and the receiver checks the whole snapshot. A snapshot that turns out to be
+damaged is not sent again. Use this object only on the thread for disk operations.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """Converts the znodes and sessions of a server to lines of JSON and back, for export and import.
 
+An export has four kinds of lines, in this order: a header with the numbers of sessions and znodes,
+one line for each session, one line for each znode, and an end line that repeats the numbers.
+
     {"format": "zkserver-export", "version": 1, "zxid": ..., "sessions": n, "nodes": n}
     {"session": ..., "timeout_ms": ...}                              n times
     {"path": ..., "data": ..., "acl": [...], "stat": {...}, ...}     n times, parents first

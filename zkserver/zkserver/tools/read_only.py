@@ -1,9 +1,9 @@
 """Read-only access to data directories for the offline tools.
 
-This module owns the read-only file interface and the check whether a server uses the directory. A
-tool takes a shared lock on the file for which a server takes an exclusive one. So the tool fails
-while a server runs, and no server can start while the tool reads. With `--live`, the tool takes no
-lock.
+This module owns the class through which the tools read files but cannot write them, and the check
+whether a server uses the directory. A tool takes a shared lock on the file for which a server takes
+an exclusive one. So the tool fails while a server runs, and no server can start while the tool
+reads. With the command-line flag `--live`, the tool takes no lock.
 """
 
 from __future__ import annotations

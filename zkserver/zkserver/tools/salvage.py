@@ -1,9 +1,9 @@
 """Recovers as much as possible from a damaged data directory, for `zkserver export --salvage`.
 
 It also reads a folder `set-aside.*`, in which the server has kept records that a leader replaced.
-It needs neither the file `identity` nor the epoch files, and changes nothing. The result is a state
-that the server really had: the newest valid snapshot, and the log up to the first damage or gap
-after it.
+It needs neither the file with the ids of the ensemble and the server (`identity`) nor the epoch
+files, and changes nothing. The result is a state that the server really had: the newest valid
+snapshot, and the log up to the first damage or gap after it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
 """Creates a data directory that contains an imported state.
 
+The state is the znodes and sessions that `zkserver import` has read. This module creates the
+following files, in this order:
+
     lock, snapshot.<zxid>, log.<zxid>, accepted_epoch, current_epoch, identity
 
-This module owns the order of the files. The file `identity` is written last, as in every new
+The file `identity` has the ids of the ensemble and the server. It is written last, as in every new
 directory. If the import crashes before that, the directory has a snapshot without `identity`, and
 no server starts on it. The operator must delete such a directory and import again.
 """

@@ -1,5 +1,8 @@
 """Finds and reads Apache ZooKeeper's files: snapshots, also compressed, and transaction logs.
 
+The first line below gives the names of the files. The other two give the layout of a log file, in
+which `*` means any number of repetitions, and quoted text stands for those bytes.
+
     snapshot.<zxid>[.gz|.snappy]     log.<zxid of its first record>
     log    = "ZKLG" version dbid frame* zeros
     frame  = adler32 i64, length i32, record, "B"

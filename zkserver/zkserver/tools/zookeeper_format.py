@@ -1,12 +1,15 @@
 """Decodes Apache ZooKeeper's snapshots and transactions.
 
+The two lines below list the fields of a snapshot and of a record in the transaction log. `*` means
+any number of repetitions, brackets enclose optional fields, and quoted text stands for those bytes.
+A seal is a checksum followed by the string "/".
+
     snapshot = "ZKSN" version dbid sessions acls (path node)* "/" seal [digest seal] [zxid seal]
     record   = session_id cxid zxid time kind body [digest]
 
 This module owns the binary formats only; it opens no files and builds no tree. Every length is
-checked before it is used. Invalid data raises CorruptRecordError with file and position. A seal is
-a checksum followed by the string "/". Source: `zookeeper.jute`, `SerializeUtils`,
-`DataTree.serialize`, `SnapStream`; versions 3.4 to 3.9.
+checked before it is used. Invalid data raises CorruptRecordError with file and position. Source:
+`zookeeper.jute`, `SerializeUtils`, `DataTree.serialize`, `SnapStream`; versions 3.4 to 3.9.
 """
 
 from __future__ import annotations

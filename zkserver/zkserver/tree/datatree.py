@@ -1,13 +1,14 @@
 """The tree of znodes.
 
 This module owns the nodes, their exact Stat and the total size of the tree. It validates nothing:
-`core.prepare` has validated every change, and every change is durable before it is applied here.
-Source: ZooKeeper `DataTree`, `DataNode`.
+the module `core.prepare` has validated every change. Every change is written to the log before it
+is applied here, and is durable before a client learns of it. Source: ZooKeeper `DataTree`,
+`DataNode`.
 
-Both dicts, `nodes` and each node's `children`, are in order of creation. That order depends only on
-the transaction log, survives a snapshot, and puts every parent before its children. `children`
-holds full paths, the same string objects as `nodes`: separate names would take 60 MB more for a
-million znodes.
+The tree has a dict `nodes` of all nodes, and each node has a dict `children`. Both are in order of
+creation. That order depends only on the transaction log, survives a snapshot, and puts every parent
+before its children. `children` holds full paths, the same string objects as `nodes`: separate names
+would take 60 MB more for a million znodes.
 """
 
 from __future__ import annotations

@@ -5,19 +5,26 @@ written, the tree first saves its fields as a tuple (copy-on-write, without a fo
 deleted node keeps its fields anyway. The bytes are therefore those of the moment when the snapshot
 was created. ZooKeeper's snapshots are fuzzy instead (ZOOKEEPER-3145, -3249, -3125).
 
-Format:
+The following table gives the byte format. A snapshot is a sequence of items: a head, the sessions,
+the nodes and an end. The row of each item has its identifying letter, and then its fields, each
+group of fields followed by its type (u16 is an unsigned integer of 16 bits, i32 a signed one of 32
+bits, and "u8+bytes" a length followed by that many bytes).
 
     snapshot = head session* node* end
     each item: u32 length of the rest, then
-    head     "H" version u16, zxid u64, sessions u32, nodes u64, secret u8+bytes, level u8 (2 only)
+    head     "H" version u16, zxid u64, sessions u32, nodes u64, secret u8+bytes, level u8
     session  "S" session_id i64, timeout_ms i32
     node     "N" czxid mzxid pzxid u64, ctime mtime i64, version creates aversion i32,
                  ephemeral_owner i64, ttl_ms i64, data length i32 (-1: null), path length u16,
                  acl (as in a Txn), path bytes, data bytes; a long path has its length as in a Txn
     end      "E" nodes u64
 
+`secret` is the secret of the session passwords. `level` is the ensemble's feature level, and exists
+only in version 2 of the format. `creates` counts the children that were ever created below a node.
+A Txn is a transaction in the log; the module `duolog_protocol.zk.txns` defines its encoding.
+
 Parents come before their children, and sessions before the nodes they own. Chunk boundaries have no
-meaning: an item may extend over several chunks. `snapshot_loading` reads this format.
+meaning: an item may extend over several chunks. The module `snapshot_loading` reads this format.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Builds the replicated state from the bytes of a snapshot.
 
-Strict: a snapshot loads completely or not at all. Every item must be present, in the order that
+A snapshot loads completely or not at all. Every item must be present, in the order that the module
 `snapshot` defines, and consistent with the others. Nodes are decoded inline, without a reader
 object, because they take most of the start-up time of a large tree.
 """

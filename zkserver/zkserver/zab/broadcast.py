@@ -1,4 +1,4 @@
-"""Tracks a leader's proposals: which servers have synced them, and which are committed.
+"""Tracks a leader's proposals: which servers have them on disk, and which are committed.
 
 Commits follow the order of the zxids. Acknowledgements are counted only for proposals of the
 leader's own epoch. The records of older epochs are committed together, when a quorum adopts the

@@ -1,5 +1,8 @@
 """The role of a server that follows a leader, as a follower or an observer.
 
+The table lists the phases of this role in their order, with what the server does in each.
+LEADERINFO, TRUNC, SNAP, NEWLEADER and UPTODATE are ZooKeeper's names for messages from the leader.
+
     DIALLING         connect to the leader
     DISCOVERY        accept the epoch of LEADERINFO, if it is not older than the accepted epoch
     SYNCHRONIZATION  process TRUNC or SNAP, log the missing history; after NEWLEADER make
@@ -9,9 +12,9 @@
                      apply what is committed
 
 The order of these steps prevents the loss of committed records (ZOOKEEPER-3911, ZOOKEEPER-4643,
-ZOOKEEPER-4646). An unexpected message or a silent leader ends the term. An observer differs from a
-follower only in that its acknowledgements are not counted. Source: ZooKeeper `Learner`, `Follower`,
-`Observer`.
+ZOOKEEPER-4646). After an unexpected message, or if the leader stays silent, the server gives up
+this role and looks for a leader again. An observer differs from a follower only in that its
+acknowledgements are not counted. Source: ZooKeeper `Learner`, `Follower`, `Observer`.
 """
 
 from __future__ import annotations

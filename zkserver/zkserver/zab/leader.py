@@ -1,4 +1,8 @@
-"""The role of a leader.
+"""The role of the server that leads an ensemble, in the ZAB protocol.
+
+The table lists the phases of this role in their order, with what the leader does in each and what
+must be true before the next phase. A learner is a follower or an observer. LEADERINFO and NEWLEADER
+are ZooKeeper's names for messages to the learners.
 
     DISCOVERY        choose an epoch above the accepted epochs of a quorum, make it durable, then
                      send it as LEADERINFO; a quorum promises it, and no server of that quorum has
@@ -9,9 +13,10 @@
     BROADCAST        the history is committed; propose, count acknowledgements, commit
 
 A leader never commits records of older epochs by counting acknowledgements, never serves clients
-before a quorum has adopted its epoch, and never continues without a quorum. An invalid message of a
-learner closes its link. `RoleFailed` ends the leader's term. Source: Zab (DSN 2011); ZooKeeper
-`Leader`, `LearnerHandler`.
+before a quorum has adopted its epoch, and never continues without a quorum. If a learner sends an
+invalid message, the leader closes the connection to it. If the leader cannot continue, it raises
+the exception `RoleFailed`, and the server looks for a leader again. Source: Zab (DSN 2011);
+ZooKeeper `Leader`, `LearnerHandler`.
 """
 
 from __future__ import annotations

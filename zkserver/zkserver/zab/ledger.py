@@ -1,18 +1,18 @@
 """Tracks how far one server's log is durable, committed and applied, and its two epochs.
 
-The leader and follower roles request their disk writes through this ledger. It keeps the writes in
-order and checks these invariants:
+The code for the roles of leader and follower requests its disk writes through this module. The
+module keeps the writes in order and checks these invariants:
 
 - `accepted_epoch` >= `current_epoch`, and neither decreases.
 - `current_epoch` >= the epoch of every record in the log. The only exception is a learner that was
   interrupted before it could adopt its leader's epoch. It votes with the lower epoch, so it cannot
   win an election because of these records.
-- applied <= durable <= logged, and committed <= logged. While clients are served, applied <=
-  committed.
+- For the last zxid that has reached each stage: applied <= durable <= logged, and committed <=
+  logged. While clients are served, applied <= committed.
 - Committed records are never truncated.
 
 Disk work may outlast the role that requested it. A server must not vote before all of it is done
-(`is_idle`), because a vote describes what is on disk (ZOOKEEPER-4712, ZOOKEEPER-4541).
+(`is_idle` reports this), because a vote describes what is on disk (ZOOKEEPER-4712, ZOOKEEPER-4541).
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
 """Decides when a changed list of servers in the settings changes the members of the ensemble.
 
 The members are stored in the replicated log, and only that list decides who votes. A different list
-in the settings files is a request for a change. The leader carries it out with joint consensus,
-once a quorum of the old voters and a quorum of the new voters have that same list in their
-settings.
+in the settings files is a request for a change. The leader carries it out with Raft's joint
+consensus, once a quorum of the old voters and a quorum of the new voters have that same list in
+their settings.
 
-Such a change leaves the configuration's version at 0. A `reconfig` of a client sets another
-version, and from then on the lists in the settings are ignored.
+Such a change leaves the version of the ensemble's configuration at 0. A client's `reconfig` request
+sets a version other than 0, and from then on the lists in the settings are ignored.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """The role of a server that looks for a leader: fast leader election.
 
 The server votes for the best candidate it knows, and sends its vote to the other servers. This
-module does not read the log and does not change the role; `Peer` acts on the decision. A wrong
-decision costs an election, but never a record: the discovery phase ensures that an epoch has only
-one leader.
+module does not read the log and does not change the role. The state machine `Peer`, which runs the
+roles, acts on the decision. A wrong decision costs an election, but never a record: the discovery
+phase ensures that an epoch has only one leader.
 
 An election ends with a decision when one of these is true:
 
@@ -22,21 +22,21 @@ only changes to a better one, so the exchange of votes ends.
 Votes are counted only from the voters that this server's log names. But a server may vote for an
 *outsider*, a server that its log does not name as a voter: the log may lack the change that made
 the outsider a voter, and without this vote the ensemble might not get a leader (Raft, section 6). A
-server that may not lead, such as an observer, starts with `NO_VOTE` and adopts the best vote it
-receives. A server does not vote for:
+server that may not lead, such as an observer, starts without a candidate (`NO_VOTE`) and adopts the
+best vote it receives. A server does not vote for:
 
 - a server with less history than its own, because that server would fail as leader
-- an outsider, unless `accepts_outsiders` is set, because the outsider may need a quorum of other
-  servers
+- an outsider, unless the caller has set `accepts_outsiders` for this election, because the outsider
+  may need a quorum of other servers
 - an outsider without more history than its own, unless a voter votes for it too: it is not needed,
   and may be a server that was removed
-- an outsider if neither log names the members: the settings of the two servers may differ, and then
-  two disjoint quorums could exist
+- an outsider if neither its own log nor the outsider's log names the members: the settings of the
+  two servers may differ, and then two disjoint quorums could exist
 
 Servers with empty logs do not elect one of themselves once they have received a vote from a server
 whose log names the members. They are new members of an existing ensemble, and such an election
-would found a second ensemble. With `join_only`, such a server does not vote at all, and follows the
-leader that the others have elected.
+would found a second ensemble. With the setting `join_only`, a server with an empty log does not
+vote at all, and follows the leader that the others have elected.
 
 Source: ZooKeeper `FastLeaderElection`, which accepts only known voters.
 """

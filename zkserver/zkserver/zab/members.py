@@ -1,10 +1,13 @@
 """Parses and formats the members of an ensemble, for the settings and `/zookeeper/config`.
 
+Each member is written in this form, in which brackets enclose optional parts:
+
     ID=HOST:PEER_PORT[:ELECTION_PORT][:participant|:observer][;[CLIENT_HOST:]CLIENT_PORT]
 
 This is ZooKeeper's `server.ID=...`. Servers connect only to `PEER_PORT`. Existing programs parse
-`/zookeeper/config` and refuse a line whose two ports are missing or equal, so its lines always have
-an election port. An IPv6 address must be in brackets. Source: ZooKeeper `QuorumPeer.QuorumServer`.
+`/zookeeper/config` and refuse a line whose two ports are missing or equal, so the lines that this
+module writes there always have an election port. An IPv6 address must be in brackets. Source:
+ZooKeeper `QuorumPeer.QuorumServer`.
 """
 
 from __future__ import annotations

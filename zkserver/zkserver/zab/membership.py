@@ -1,6 +1,7 @@
 """The members of the ensemble and its feature level, as the records of the log define them.
 
-A change of the members takes two MEMBERS records:
+A change of the members takes two log records of the kind MEMBERS, a joint one and a final one. The
+table shows whose votes count after each:
 
     MEMBERS joint   once it is appended, a quorum of the old voters and a quorum of the new
                     voters must both agree
@@ -15,8 +16,8 @@ A server that the final record removes may still have to lead, as long as that r
 to be committed. It may be the only server that has the record (Ongaro, Raft dissertation, section
 4.2.2).
 
-A LEVEL record means that all members support the kinds of transactions of a newer release (a
-feature level). Only after that record may the leader log such transactions.
+A log record of the kind LEVEL means that all members support the kinds of transactions of a newer
+release (a feature level). Only after that record may the leader log such transactions.
 """
 
 from __future__ import annotations

@@ -1,22 +1,25 @@
 """One member of an ensemble: the state machine that changes its role.
 
-    Draining   disk work of the last role is outstanding --------> Looking, once it is done
+Each row of the table has a role, the condition that ends it, and the next role. In the role
+Draining, the server waits for the disk writes that its previous role has requested.
+
+    Draining   the disk writes of the previous role are done -----> Looking
     Looking    the election is decided ---------------------------> Leader or Follower
     Leader     it has no quorum, or a voter has more history -----> Draining
-    Follower   the link has ended, or the leader failed ----------> Draining
+    Follower   its connection has ended, or the leader failed ----> Draining
 
-The state machine also keeps the connections of learners that arrive before this server has finished
-its own election. A server does not vote while its log is still being written. Source: ZooKeeper
-`QuorumPeer.run`.
+The state machine also keeps the connections of followers and observers that connect before this
+server has finished its own election. A server does not vote while its log is still being written.
+Source: ZooKeeper `QuorumPeer.run`.
 
 The best candidate may be unable to win, so that the same election fails again and again. For
 example, its log names members that are gone, it cannot reach its voters, or it is an outsider: a
-server that the logs of the others do not name as a voter (see `looking`). Therefore an election
-without a result is restarted after a random time, like the election timeout of Raft. In every
-second election, votes for outsiders are accepted. A server that was elected, but not by the members
-that its own log names, is not a candidate in the next election. A server that has not received
-votes from a quorum of those members is not a candidate until it receives them. None of this happens
-if all logs name the same members and they can reach each other.
+server that the logs of the others do not name as a voter (see the module `looking`). Therefore an
+election without a result is restarted after a random time, like the election timeout of Raft. In
+every second election, votes for outsiders are accepted. A server that was elected, but not by the
+members that its own log names, is not a candidate in the next election. A server that has not
+received votes from a quorum of those members is not a candidate until it receives them. None of
+this happens if all logs name the same members and they can reach each other.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decides whether a set of servers is a quorum, and up to which zxid a quorum has acknowledged.
+"""Decides whether a set of servers is a quorum, and finds the last zxid a quorum acknowledged.
 
 Source: ZooKeeper `QuorumMaj`, and `SyncedLearnerTracker` for the two configurations of a
 reconfiguration.

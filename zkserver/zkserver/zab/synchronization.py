@@ -1,12 +1,16 @@
 """Decides how a leader brings a learner's log to the same state as its own (ZAB phase 2).
 
+A learner is a follower or an observer. Each row of the table has a case (left) and what the leader
+does in that case (right).
+
     the leader's log contains the learner's last zxid    send the records after it
     it does not, but there is a common zxid              truncate the learner's log to the last
                                                          common zxid, send the records after it
     the learner's log ends before the leader's begins    send a snapshot and the records after it
 
-ZooKeeper calls these cases DIFF, TRUNC and SNAP. `Leader` sends the messages. The last zxid of the
-learner is enough to decide, because equal zxids mean equal histories (see `epoch_ends`).
+ZooKeeper calls these cases DIFF, TRUNC and SNAP. This module only decides; the class `Leader` sends
+the messages. The last zxid of the learner is enough to decide, because equal zxids mean equal
+histories (see the module `epoch_ends`).
 """
 
 from __future__ import annotations
