@@ -6,7 +6,8 @@ general encoder `BatchBuilder` produces. The build compiles this module.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import lru_cache
 from typing import Final
 
 from duolog_protocol.batches.records import (
@@ -22,9 +23,8 @@ MAX_START_BYTES: Final = 12
 
 _NO_ATTRIBUTES_OR_DELAY: Final = b"\0\0"
 _VARINTS: Final[list[bytes]] = [encode_varint(each) for each in range(256)]
-_MAX_STARTS: Final = 1024
-_record_starts: Final[dict[int, bytes]] = {}
-"""The bytes before each of `record_ends`, which repeat with each commit."""
+_KEPT_RECORDS: Final = 64
+"""Maximum number of records of a batch whose `_record_starts` are cached."""
 
 
 def _varint(number: int) -> bytes:
@@ -45,24 +45,25 @@ def record_ends(records: Iterable[tuple[bytes, bytes | None]]) -> list[bytes]:
     ]
 
 
-def _record_start(offset_delta: int, end_bytes: int) -> bytes:
-    key = end_bytes << 32 | offset_delta
-    found = _record_starts.get(key)
-    if found is None:
-        if len(_record_starts) >= _MAX_STARTS:
-            _record_starts.clear()
+def _record_starts(sizes: tuple[int, ...]) -> list[bytes]:
+    """Return the bytes before each of the `record_ends` with these sizes."""
+    starts: list[bytes] = []
+    for offset_delta, end_bytes in enumerate(sizes):
         fields = _NO_ATTRIBUTES_OR_DELAY + _varint(offset_delta)
-        found = _record_starts[key] = _varint(len(fields) + end_bytes) + fields
-    return found
+        starts.append(_varint(len(fields) + end_bytes) + fields)
+    return starts
+
+
+_kept_starts: Final[Callable[[tuple[int, ...]], list[bytes]]] = lru_cache(128)(_record_starts)
 
 
 def encode_batch(ends: list[bytes], timestamp_ms: int, producer: tuple[int, int] | None) -> bytes:
     """Encode a batch from `record_ends`; with a producer id and its epoch, of a transaction."""
     producer_id, producer_epoch = producer or (NO_PRODUCER_ID, -1)
-    pieces: list[bytes] = []
-    for offset_delta, end in enumerate(ends):
-        pieces.append(_record_start(offset_delta, len(end)))
-        pieces.append(end)
+    sizes = tuple([len(each) for each in ends])
+    pieces = ends + ends
+    pieces[::2] = _kept_starts(sizes) if len(ends) <= _KEPT_RECORDS else _record_starts(sizes)
+    pieces[1::2] = ends
     return encode_batch_header(
         b"".join(pieces),
         attributes=TRANSACTIONAL_BIT if producer else 0,

@@ -148,6 +148,8 @@ class CoordinatorHost(ABC, Generic[C]):
         self._timers = Timers(clock, self._arm_timer)
         self._timer: asyncio.TimerHandle | None = None
         self._is_catching_up = False
+        self._last_decided: LedPartition[C] | None = None
+        self._has_appended_early = False
         self._led: dict[int, LedPartition[C]] = {}
         self._jobs: asyncio.Queue[Callable[[], Coroutine[None, None, None]]] = asyncio.Queue()
         self._turn = asyncio.Lock()
@@ -246,7 +248,23 @@ class CoordinatorHost(ABC, Generic[C]):
 
     def _append_soon(self, led: LedPartition[C]) -> None:
         """Append in the next turn of the event loop, together with later decisions of this turn."""
-        self._loop.call_soon(self._append, led, True)
+        self._last_decided = led
+        self._loop.call_soon(self._on_next_turn, led)
+
+    def _on_next_turn(self, led: LedPartition[C]) -> None:
+        self._last_decided, self._has_appended_early = None, False
+        if led.coordinator.writer.has_decisions:
+            self._append(led, may_report=True)
+
+    def append_early(self) -> None:
+        """Append the records that a handler has just decided, at most once in a turn of the loop.
+
+        A single client thus waits for no further turn, and many clients still share a batch. The
+        handler must have finished its work, because the records may change the state at once.
+        """
+        if self._last_decided is not None and not self._has_appended_early:
+            self._has_appended_early = True
+            self._append(self._last_decided, may_report=True)
 
     def append_now(self, partition: int) -> None:
         """Append the decided records of a partition that this broker leads."""
