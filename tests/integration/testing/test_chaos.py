@@ -1,5 +1,6 @@
 """Each kind of chaos has its effect on a real client, and the findings name what is certain."""
 
+import asyncio
 import sys
 from contextlib import closing, suppress
 from types import SimpleNamespace
@@ -12,6 +13,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from duolog_cluster.testing import BlockingCluster, Cluster
 from duolog_cluster.testing.observation.remedies import idempotence
+from kbroker.server.coordinators.transaction_markers import MarkerWriter
 from tests.harness.waits import poll
 
 FAST = {"log_level": 0, "reconnect.backoff.ms": 10, "retry.backoff.ms": 10}
@@ -142,6 +144,19 @@ def test_data_appears_around_the_records_of_a_test(cluster, options, expected):
     send(cluster, "a")
     cluster.produce("t", "b")
     assert stored(cluster) == expected
+
+
+def test_a_batch_waits_for_the_marker_of_its_aborted_copy(cluster, monkeypatch):
+    deliver = MarkerWriter.deliver
+
+    async def deliver_late(*arguments):
+        await asyncio.sleep(0.2)
+        await deliver(*arguments)
+
+    monkeypatch.setattr(MarkerWriter, "deliver", deliver_late)
+    cluster.set_chaos(1, kinds="aborted-input")
+    send(cluster, "a")
+    assert stored(cluster) == [(2, b"a")]
 
 
 def test_a_transaction_gets_an_aborted_copy_and_times_out(cluster):

@@ -229,6 +229,9 @@ class ProducerChaos:
                 await producer.begin_transaction()
                 await send(producer, records)
                 await producer.abort_transaction()
+            # An abort is answered before its marker is stored, but the next start waits for it.
+            async with Producer(**settings, transactional_id=CHAOS_CLIENT_ID):
+                pass
 
     # ---- transactions --------------------------------------------------------------------------
 
