@@ -1,6 +1,5 @@
 """Each kind of chaos has its effect on a real client, and the findings name what is certain."""
 
-import asyncio
 import sys
 from contextlib import closing, suppress
 from types import SimpleNamespace
@@ -13,6 +12,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from duolog_cluster.testing import BlockingCluster, Cluster
 from duolog_cluster.testing.observation.remedies import idempotence
+from duolog_protocol.broker.transaction_messages import PartitionResult
+from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.server.coordinators.transaction_markers import MarkerWriter
 from tests.harness.waits import poll
 
@@ -147,13 +148,12 @@ def test_data_appears_around_the_records_of_a_test(cluster, options, expected):
 
 
 def test_a_batch_waits_for_the_marker_of_its_aborted_copy(cluster, monkeypatch):
-    deliver = MarkerWriter.deliver
+    write, refusals = MarkerWriter._send, [KafkaErrorCode.LEADER_NOT_AVAILABLE] * 4
 
-    async def deliver_late(*arguments):
-        await asyncio.sleep(0.2)
-        await deliver(*arguments)
+    async def refuse_at_first(*arguments):
+        return [PartitionResult("t", 0, refusals.pop())] if refusals else await write(*arguments)
 
-    monkeypatch.setattr(MarkerWriter, "deliver", deliver_late)
+    monkeypatch.setattr(MarkerWriter, "_send", refuse_at_first)
     cluster.set_chaos(1, kinds="aborted-input")
     send(cluster, "a")
     assert stored(cluster) == [(2, b"a")]
