@@ -12,7 +12,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from duolog_cluster.testing import BlockingCluster, Cluster
 from duolog_cluster.testing.observation.remedies import idempotence
-from duolog_protocol.broker.transaction_messages import PartitionResult
+from duolog_protocol.broker.group_messages import PartitionResult
 from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.server.coordinators.transaction_markers import MarkerWriter
 from tests.harness.waits import poll
