@@ -241,7 +241,6 @@ class GroupApis:
             reply(OffsetCommitResponse(tuple(refused)))
         else:
             coordinator.commit_offsets(request, reply)
-            self._coordinator.append_if_alone()
 
     def on_offset_fetch(self, context: RequestContext, request: OffsetFetchRequest) -> None:
         """Read the committed offsets of groups."""

@@ -36,8 +36,6 @@ APPLIED_AT_ONCE: Final = 100
 VISITED_AT_ONCE: Final = 200
 """Groups, members, offsets or transactional ids that a sweep visits in one turn of the loop."""
 READ_RETRY_SECONDS: Final = 1.0
-LONE_TURNS_COUNT: Final = 8
-"""Number of turns of the loop with a single request after which no other request is expected."""
 STALL_MS: Final = 500
 """Delay of a timer from which on the process counts as having been suspended."""
 CATCH_UP_MS: Final = 200
@@ -150,11 +148,6 @@ class CoordinatorHost(ABC, Generic[C]):
         self._timers = Timers(clock, self._arm_timer)
         self._timer: asyncio.TimerHandle | None = None
         self._is_catching_up = False
-        self._last_decided: LedPartition[C] | None = None
-        self._requests_count = 0
-        """Number of calls of `append_if_alone` in this turn of the event loop."""
-        self._lone_turns_count = 0
-        """Number of consecutive turns that had only one such call."""
         self._led: dict[int, LedPartition[C]] = {}
         self._jobs: asyncio.Queue[Callable[[], Coroutine[None, None, None]]] = asyncio.Queue()
         self._turn = asyncio.Lock()
@@ -253,26 +246,7 @@ class CoordinatorHost(ABC, Generic[C]):
 
     def _append_soon(self, led: LedPartition[C]) -> None:
         """Append in the next turn of the event loop, together with later decisions of this turn."""
-        self._last_decided = led
-        self._loop.call_soon(self._on_next_turn, led)
-
-    def _on_next_turn(self, led: LedPartition[C]) -> None:
-        if self._requests_count:
-            self._lone_turns_count = self._lone_turns_count + 1 if self._requests_count == 1 else 0
-        self._last_decided, self._requests_count = None, 0
-        if led.coordinator.writer.has_decisions:
-            self._append(led, may_report=True)
-
-    def append_if_alone(self) -> None:
-        """Append the records of a request at once, if recent requests had no others beside them.
-
-        A single client thus waits for no further turn of the loop, and many still share a batch.
-        The handler must have finished its work, because the records may change the state at once.
-        """
-        if self._last_decided is not None:
-            self._requests_count += 1
-            if self._requests_count == 1 and self._lone_turns_count >= LONE_TURNS_COUNT:
-                self._append(self._last_decided, may_report=True)
+        self._loop.call_soon(self._append, led, True)
 
     def append_now(self, partition: int) -> None:
         """Append the decided records of a partition that this broker leads."""

@@ -68,27 +68,6 @@ async def test_commits_of_one_turn_of_the_loop_are_appended_together() -> None:
         assert server.topic.appends_count == 1
 
 
-async def test_a_single_client_commits_at_once_until_others_join_it() -> None:
-    async with serving(MemoryTopic(1)) as server:
-
-        async def appends_of(commits_count: int) -> tuple[int, int]:
-            """Return the number of appends in the turn of the requests, and in all."""
-            before = server.topic.appends_count
-            sent = [server.send(gm.OFFSET_COMMIT, commit("g", x)) for x in range(commits_count)]
-            at_once = server.topic.appends_count - before
-            for each in sent:
-                assert (await each.answered()).partitions[0].error_code == 0
-            await asyncio.sleep(0)
-            assert await offset_of(server, "g") == commits_count - 1
-            return at_once, server.topic.appends_count - before
-
-        for _ in range(coordinator_host.LONE_TURNS_COUNT):
-            assert await appends_of(1) == (0, 1)
-        assert await appends_of(1) == (1, 1)
-        assert await appends_of(10) == (1, 2)
-        assert await appends_of(10) == (0, 1)
-
-
 async def test_commits_do_not_wait_for_each_other() -> None:
     async with serving() as server:
         server.topic.held = []
