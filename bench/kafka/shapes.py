@@ -95,11 +95,14 @@ IN_JAVA: Final = {
     "commits": partial(loads.in_java, load="commits", partitions=12),
     "fanout": partial(loads.in_java, load="round_trips", partitions=12, clients=20),
 }
-"""The shapes that the options for other settings and clients measure, with their loads in Java."""
+"""The shapes of `--java-clients` and `--secured`, with their loads in Java."""
 
 
-def _is_varied(arguments: argparse.Namespace) -> bool:
-    return bool(arguments.secured or arguments.java_clients or arguments.equal_durability)
+def _names(arguments: argparse.Namespace) -> list[str]:
+    """Return the shapes that can be measured with the options."""
+    if arguments.equal_durability:
+        return ["producers", "keyed", "single", "commits"]
+    return list(IN_JAVA if arguments.secured or arguments.java_clients else SHAPES)
 
 
 def shape_of(name: str, arguments: argparse.Namespace) -> Shape:
@@ -240,8 +243,7 @@ def add_rows(
 def run(session: Session, arguments: argparse.Namespace) -> None:
     """Measure and fill the table."""
     os.environ["PYTHONPATH"] = str(HERE.parent)  # for the module `limit`
-    is_varied = _is_varied(arguments)
-    names, peak_mb = arguments.shapes or list(IN_JAVA if is_varied else SHAPES), 0.0
+    names, peak_mb = arguments.shapes or _names(arguments), 0.0
     if arguments.secured:
         SecurityFiles(session.directory / "security").create()
     if session.missing and "java" in names:
@@ -280,7 +282,7 @@ def main(arguments_given: list[str] | None = None) -> int:
     other.add_argument("--alone", action="store_true", help="measure only kbroker")
     other.add_argument("--checkout", metavar="DIR", help="compare with the kbroker in DIR/.venv")
     arguments = options.parse_args(arguments_given)
-    known = IN_JAVA if _is_varied(arguments) else SHAPES
+    known = _names(arguments)
     if unknown := set(arguments.shapes) - set(known):
         options.error(f"unknown shape {min(unknown)!r}; choose from {', '.join(known)}")
     return claim("Many partitions and many clients", arguments, ["kafka_libs"], run)

@@ -17,10 +17,6 @@ USER: Final = "admin"
 PASSWORD: Final = "admin-secret"
 SUPER: Final = "super:secret"
 START_S: Final = 240
-_LOGBACK: Final = """<configuration>
-<appender name="out" class="ch.qos.logback.core.ConsoleAppender">
-<encoder><pattern>%d %level %msg%n</pattern></encoder></appender>
-<root level="WARN"><appender-ref ref="out"/></root></configuration>"""
 
 
 class Nodes:
@@ -166,14 +162,11 @@ class ZooKeeperEnsemble(Nodes):
         jaas = directory / "jaas.conf"
         module = "org.apache.zookeeper.server.auth.DigestLoginModule"
         jaas.write_text(f'Server {{ {module} required user_{USER}="{PASSWORD}"; }};')
-        logging = directory / "logback.xml"
-        logging.write_text(_LOGBACK)
         digest = make_digest_acl(*SUPER.split(":"), all=True)[2]
         flags = [
             *QUICK_JAVA,
             "-Dzookeeper.extendedTypesEnabled=true",
             f"-Dzookeeper.DigestAuthenticationProvider.superDigest={digest}",
-            f"-Dlogback.configurationFile={logging}",
             "-Dznode.container.checkIntervalMs=500",
             f"-Djava.security.auth.login.config={jaas}",
         ]

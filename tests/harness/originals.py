@@ -33,6 +33,11 @@ CLIENT_CLASS_PATH: Final = ":".join(
     ]
 )
 _MAIN_CLASS: Final = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+_LOGBACK: Final = """<configuration>
+<appender name="out" class="ch.qos.logback.core.ConsoleAppender">
+<encoder><pattern>%d %level %msg%n</pattern></encoder></appender>
+<root level="WARN"><appender-ref ref="out"/></root></configuration>"""
+"""Without a configuration, the jars from Maven log every request, which slows the server."""
 
 
 class Original(NamedTuple):
@@ -124,6 +129,9 @@ def zookeeper_command(
         "tickTime=2000\nmaxClientCnxns=0\nadmin.enableServer=false\n4lw.commands.whitelist=*\n"
         f"{settings}\n"
     )
+    logging = directory / "logback.xml"
+    logging.write_text(_LOGBACK)
+    flags = [*flags, f"-Dlogback.configurationFile={logging}"]
     return [java, *flags, "-cp", classpath, _MAIN_CLASS, str(config)]
 
 
