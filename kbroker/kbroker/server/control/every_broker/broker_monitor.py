@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Iterable
+from contextlib import ExitStack
 from typing import Any, Final
 
 from duolog_protocol.apis import API_VERSIONS
@@ -100,11 +101,10 @@ class BrokerMonitor:
         was_reached = False
         silent_parts, refusal = 0, ""
         while True:
-            link: ClientLink | None = None
-            closed = asyncio.Event()
+            closed, cleanup = asyncio.Event(), ExitStack()
             has_answered = False
             try:
-                link = await self._within_timeout(self._connect(broker, closed))
+                link = await self._within_timeout(self._connect(broker, closed, cleanup))
                 while True:
                     was_reached = has_answered = True
                     silent_parts, refusal = 0, ""
@@ -124,8 +124,7 @@ class BrokerMonitor:
                     refusal = str(error)
                     self._report(broker, error)
             finally:
-                if link is not None:
-                    link.abort()
+                cleanup.close()
             if was_reached and silent_parts >= _SLICES:
                 self._unreported.add((broker.broker_id, broker.epoch))
                 self._dead.add((broker.broker_id, broker.epoch))
@@ -142,8 +141,16 @@ class BrokerMonitor:
         else:
             self._log.warning("broker_not_watched", **values)
 
-    async def _connect(self, broker: BrokerInfo, closed: asyncio.Event) -> ClientLink:
-        return await self._dialer.open(broker, lambda _reason: closed.set())
+    async def _connect(
+        self, broker: BrokerInfo, closed: asyncio.Event, cleanup: ExitStack
+    ) -> ClientLink:
+        """Open a connection that `cleanup` aborts.
+
+        This runs as a task of its own, and a cancelled caller never gets its result.
+        """
+        link = await self._dialer.open(broker, lambda _reason: closed.set())
+        cleanup.callback(link.abort)
+        return link
 
     async def _pause(self, until: asyncio.Event) -> None:
         """Wait for one part of the timeout, or until the event."""

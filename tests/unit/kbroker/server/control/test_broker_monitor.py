@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 
 import pytest
 
@@ -14,6 +16,7 @@ from duolog_runtime.logs import RecordingLogger
 from kbroker.controller import znodes
 from kbroker.controller.metadata_image import BrokerInfo
 from kbroker.server.control.every_broker.broker_monitor import BrokerMonitor
+from kbroker.server.network.dialer import PLAIN_DIALER
 from tests.harness.waits import until
 
 LONG_SESSION = {"zookeeper_session_timeout_ms": 40_000}
@@ -82,6 +85,25 @@ async def test_a_broker_that_was_never_reached_is_not_judged(cluster: Cluster) -
     assert not monitor.is_dead(1003, 5)
     assert log.records == []
     monitor.stop()
+
+
+@pytest.mark.parametrize("turns_count", range(4))
+async def test_a_stop_closes_a_connection_that_has_just_been_opened(turns_count: int) -> None:
+    opened = asyncio.get_running_loop().create_future()
+
+    async def open_and_tell(*arguments):
+        opened.set_result(await PLAIN_DIALER.open(*arguments))
+        return opened.result()
+
+    dialer = SimpleNamespace(open=open_and_tell)
+    monitor = BrokerMonitor(60_000, lambda: None, random.Random(1), RecordingLogger(), dialer)
+    async with Cluster() as cluster:
+        monitor.follow([BrokerInfo(1001, "127.0.0.1", cluster.brokers[0].port, None, 5)])
+        link = await opened
+        for _ in range(turns_count):
+            await asyncio.sleep(0)
+        monitor.stop()
+        await until(lambda: link.closed)
 
 
 async def test_a_stopping_broker_hands_over_its_leaderships_first(cluster: Cluster) -> None:
