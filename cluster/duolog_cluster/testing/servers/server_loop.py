@@ -56,6 +56,12 @@ class ServerLoop(_Loop):
             return False
         return any(port in x.ports and (self.is_isolated or x.is_isolated) for x in self.peers)
 
+    def abort_connections(self) -> None:
+        """Abort the connections that the server has made, as the end of its process would."""
+        for transport in self.outgoing:
+            if not transport.is_closing():
+                transport.abort()
+
     def break_cut_connections(self) -> None:
         """Abort the connections from or to an isolated server."""
         for transport, port in self.outgoing.items():

@@ -31,6 +31,8 @@ class ServerThread:
         try:
             self.loop.run_forever()
         finally:
+            # If warnings are errors, uvloop's `close` waits until the peer ends an open connection.
+            self.loop.abort_connections()
             self.loop.run_until_complete(self.loop.shutdown_asyncgens())
             self.loop.close()
 
