@@ -17,6 +17,7 @@ from duolog_cluster.launch.processes import ProcessCluster
 from duolog_cluster.testing.blocking import BlockingCluster
 from tests.harness import ROOT
 from tests.harness.documents import commands, programs_of
+from tests.harness.waits import poll
 
 GUIDE = "docs/operate/security.md"
 
@@ -109,7 +110,7 @@ def test_up_starts_after_a_new_password_of_admin_and_shows_failed_logins(tmp_pat
 
 
 def test_zkserver_needs_a_certificate(duolog):
-    assert "brokers" in duolog("zk ls /")
+    poll(lambda: "brokers" in duolog("zk ls /"))  # the broker may still be registering
     assert "authenticated" in duolog("zk ls / --command-config ''", 1)
 
 
