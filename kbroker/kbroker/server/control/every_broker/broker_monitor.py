@@ -146,7 +146,7 @@ class BrokerMonitor:
     ) -> ClientLink:
         """Open a connection that `cleanup` aborts.
 
-        This runs as a task of its own, and a cancelled caller never gets its result.
+        If `_watch` is cancelled, it may never receive the connection, so it cannot abort it itself.
         """
         link = await self._dialer.open(broker, lambda _reason: closed.set())
         cleanup.callback(link.abort)
