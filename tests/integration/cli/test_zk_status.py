@@ -102,6 +102,21 @@ async def test_all_members_are_found_from_any_of_them(shell: Shell) -> None:
         assert (first["reach"], first["epoch"], first["zxid"]) == ("serving", 1, zxid)
 
 
+async def test_the_members_are_found_if_a_server_begins_to_serve_during_the_query(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    earlier = [{"reach": Reach.NOT_SERVING, "role": ""}]
+
+    async def not_serving_at_first(*arguments):
+        changes = earlier.pop() if earlier else {}
+        return (await state_of(*arguments))._replace(**changes)
+
+    monkeypatch.setattr("duolog_cluster.cli.zk.status.state_of", not_serving_at_first)
+    async with asyncio.timeout(SECONDS), ensemble() as cluster:
+        *_, verdict = await shell("--server", cluster.zk.address, "--all", "--wait", "30")
+    assert " ".join(verdict) == "a quorum serves: 3 of 3 voters"
+
+
 def has_level(server: Any) -> bool:
     core = server.server.node._engine.core
     return bool(core.state.level == LEVEL_LAST)

@@ -138,10 +138,17 @@ async def look(given: Sequence[Address], options: argparse.Namespace) -> Ensembl
 
     The second query makes their zxids comparable.
     """
-    found = None
+    found, given = None, list(dict.fromkeys(given))
     first = await asyncio.gather(*(state_of(*each, options.timeout) for each in given))
-    for address, state in zip(given, first, strict=True):
-        if found is None and state.role not in ("", "standalone"):
+    sources = [
+        address
+        for address, state in zip(given, first, strict=True)
+        if state.role not in ("", "standalone")
+    ]
+    if not sources:  # a second query could find a quorum whose members were never read
+        return Ensemble([Server(state, None) for state in first], None)
+    for address in sources:
+        if found is None:
             found = await _members(address, options)
     if found is not None and not any(each.client_address[1] for each in found.members):
         found = None  # usual for Apache ZooKeeper, whose `clientPort` is a setting of each server
