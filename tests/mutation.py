@@ -28,6 +28,7 @@ FEEDING = [f"{UNIT}/server/replication/test_unassigned_logs.py"]
 TESTS = {
     "kbroker.controller.deletion_orders": [f"{UNIT}/controller/test_deletion_orders.py"],
     "kbroker.storage.set_aside_rules": [f"{UNIT}/storage/test_set_aside_rules.py"],
+    "kbroker.storage.patching": [f"{UNIT}/storage/test_patching.py"],
     "kbroker.storage.identity": [f"{UNIT}/server/logs/test_directory_owner.py"],
     "kbroker.server.logs.directory_owner": [f"{UNIT}/server/logs/test_directory_owner.py"],
     "kbroker.server.replication.unassigned_logs": FEEDING,
@@ -35,6 +36,7 @@ TESTS = {
     "kbroker.server.replication.replica_roles": FEEDING,
 }
 FUNCTIONS = {
+    "kbroker.storage.patching": {"refusal_to_patch"},
     "kbroker.server.replication.replica_roles": {"_release", "_taken_away", "_close"},
     "kbroker.server.replication.set_aside_upkeep": {
         *("_reason_to_delete", "_retention_ms", "_replica_of", "_served"),

@@ -10,6 +10,7 @@ merely still damaged.
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import Enum
 from typing import Final
 
 from duolog_protocol.batches.records import (
@@ -18,6 +19,7 @@ from duolog_protocol.batches.records import (
     CorruptBatchError,
     check_batch,
 )
+from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import File
 
 from .scan import read_batches
@@ -28,6 +30,45 @@ MAX_PATCH_BYTES: Final = 64 * 1024 * 1024
 
 class MismatchError(Exception):
     """The batches of the other replica do not fit into the segment."""
+
+
+class PatchFacts(NamedTuple):
+    """The state of a complete patch and of its log, just before the write."""
+
+    has_differences: bool
+    changes_state: bool
+    """See `Patch.changes_state`."""
+    was_recovered: bool
+    """The recovery of the log has read the damaged batches."""
+    first_generation: int
+    """`Damage.generation` when the comparison began."""
+    generation: int
+    has_segment: bool
+    """The segment is still part of the log."""
+    is_busy: bool
+    is_being_compacted: bool
+
+
+class PatchRefusal(Enum):
+    """Why a complete patch must not be written. The value is the text for the broker's log."""
+
+    NO_DIFFERENCE = "the batches are equal, so the cause is elsewhere"
+    WRONG_STATE = "the recovery has read a damaged header"
+    LOG_CHANGED = "the log was truncated, repaired or compacted during the comparison"
+    LOG_IN_USE = "the log is being truncated, compacted or deleted"
+
+
+def refusal_to_patch(facts: PatchFacts) -> PatchRefusal | None:
+    """Return why a patch must not be written; None if it may. No I/O."""
+    if not facts.has_differences:
+        return PatchRefusal.NO_DIFFERENCE
+    if facts.changes_state and facts.was_recovered:
+        return PatchRefusal.WRONG_STATE  # producers and transactions would keep that state
+    if facts.generation != facts.first_generation or not facts.has_segment:
+        return PatchRefusal.LOG_CHANGED
+    if facts.is_busy or facts.is_being_compacted:
+        return PatchRefusal.LOG_IN_USE
+    return None
 
 
 class Patch:

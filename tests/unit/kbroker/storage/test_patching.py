@@ -5,7 +5,13 @@ import random
 import pytest
 
 from duolog_cluster.sim.disk import SimDisk
-from kbroker.storage.patching import MismatchError, Patch
+from kbroker.storage.patching import (
+    MismatchError,
+    Patch,
+    PatchFacts,
+    PatchRefusal,
+    refusal_to_patch,
+)
 from tests.unit.kbroker.storage_support import batch
 
 BATCHES = [batch(offset, size=10 + offset) for offset in range(5)]
@@ -66,3 +72,32 @@ def test_a_log_that_is_compacted_diverged_or_damaged_too_is_no_source(others, pr
     content[len(BATCHES[0] + BATCHES[1]) + 65] ^= 0x01
     with pytest.raises(MismatchError, match=problem):
         patched(content, 2, others)
+
+
+@pytest.mark.parametrize(
+    ("changes", "refusal"),
+    [
+        ({}, None),
+        ({"changes_state": True}, None),
+        ({"was_recovered": True}, None),
+        ({"has_differences": False}, PatchRefusal.NO_DIFFERENCE),
+        ({"changes_state": True, "was_recovered": True}, PatchRefusal.WRONG_STATE),
+        ({"generation": 4}, PatchRefusal.LOG_CHANGED),
+        ({"generation": 2}, PatchRefusal.LOG_CHANGED),
+        ({"has_segment": False}, PatchRefusal.LOG_CHANGED),
+        ({"is_busy": True}, PatchRefusal.LOG_IN_USE),
+        ({"is_being_compacted": True}, PatchRefusal.LOG_IN_USE),
+    ],
+)
+def test_the_decision_to_write_a_patch(changes, refusal):
+    usual = PatchFacts(
+        has_differences=True,
+        changes_state=False,
+        was_recovered=False,
+        first_generation=3,
+        generation=3,
+        has_segment=True,
+        is_busy=False,
+        is_being_compacted=False,
+    )
+    assert refusal_to_patch(usual._replace(**changes)) is refusal
