@@ -51,11 +51,10 @@ _MOVES: Final = {
     ("duolog_cluster.testing", "duolog_cluster.testing.faults"): (
         "request_faults interceptor group_faults server_faults full_disk time_travel topic_parts"
     ),
-    ("duolog_cluster.testing", "duolog_cluster.testing.isolation"): (
-        "backends channel child host shield"
-    ),
+    ("duolog_cluster.testing", "duolog_cluster.testing.isolation"): ("backends channel child host"),
+    ("duolog_cluster.testing.isolation", "duolog_cluster.testing.servers"): ("shield"),
     ("duolog_cluster.testing", "duolog_cluster.testing.servers"): (
-        "inprocess_zk registry_thread server_loop server_thread temporary_files"
+        "inprocess_zk registry_thread server_loop server_thread shield temporary_files"
     ),
     ("duolog_cluster.testing", "duolog_cluster.testing.observation"): (
         "questions partitions schemas findings report"

@@ -25,7 +25,7 @@ from ...security.tokens import TokenIssuer
 from ..cluster import Cluster
 from ..faults.request_faults import RequestFault
 from ..member import Member, find_member
-from . import shield
+from ..servers import shield
 from .channel import GET, Reference, pack, unpack
 
 

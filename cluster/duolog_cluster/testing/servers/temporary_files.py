@@ -16,7 +16,7 @@ from typing import TypeVar
 from duolog_runtime.disk import InlineDisk
 from duolog_runtime.files import Buffer
 
-from ..isolation.shield import ShieldedFile, ShieldedFiles
+from .shield import ShieldedFile, ShieldedFiles
 
 T = TypeVar("T")
 
