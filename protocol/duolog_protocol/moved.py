@@ -60,11 +60,17 @@ _MOVES: Final = {
         "questions partitions schemas findings report"
     ),
     ("duolog_cluster.testing", "duolog_cluster.testing.chaos"): ("chaos_report:report"),
-    ("duolog_cluster", "duolog_cluster.launch"): ("processes node image_settings zk_members"),
+    ("duolog_cluster", "duolog_cluster.launch"): ("processes node zk_members"),
+    ("duolog_cluster", "duolog_cluster.image"): ("image_settings:settings"),
+    ("duolog_cluster.launch", "duolog_cluster.image"): (
+        "image_settings:settings image_registry:registry"
+    ),
+    ("duolog_cluster.cli", "duolog_cluster.image"): ("kafka_tools"),
+    ("duolog_cluster.cli.servers", "duolog_cluster.image"): ("kafka_tools"),
     ("duolog_cluster", "duolog_cluster.operations"): ("zk_words"),
     ("duolog_cluster.cli", "duolog_cluster.operations"): ("cluster_state balancer throttles"),
     ("duolog_cluster.cli", "duolog_cluster.cli.servers"): (
-        "up run fault server secure start_options console registry web_servers kafka_tools"
+        "up run fault server secure start_options console registry web_servers"
     ),
     ("duolog_cluster.cli", "duolog_cluster.cli.records"): ("produce consume schema_options"),
     ("duolog_cluster.cli", "duolog_cluster.cli.admin"): (

@@ -51,7 +51,7 @@ class GivenCluster:
         thread.call(self._replace_all(topics))
         servers = contextlib.AsyncExitStack()
         stack.callback(lambda: thread.call(servers.aclose()))
-        options = registry._parser().parse_args(["-b", self.bootstrap_servers, "--port=0"])
+        options = registry.options_of(["-b", self.bootstrap_servers, "--port=0"])
         server = registry.server_of(options)
         self.schema_registry_url = thread.call(servers.enter_async_context(server))
 

@@ -68,7 +68,7 @@ def console_of(cluster, *flags):
     words = ["-b", cluster.bootstrap_servers, "--port=0"]
     words += ["-z", cluster.zookeeper] if cluster.zookeeper else []
     words += [*flags, "--command-config", cluster.environment.get("DUOLOG_COMMAND_CONFIG", "")]
-    server, stack = console.server_of(console._parser().parse_args(words)), AsyncExitStack()
+    server, stack = console.server_of(console.options_of(words)), AsyncExitStack()
     with closing(ServerThread("console")) as thread:
         try:
             yield thread.call(stack.enter_async_context(server))

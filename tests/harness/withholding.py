@@ -147,7 +147,7 @@ async def wrong_commands(flags: Sequence[str], commands: Sequence[str] = COMMAND
 async def wrong_schema_commands(flags: Sequence[str], login: str = "") -> list[str]:
     """Like `wrong_commands`, with a registry for those brokers. `login` is `USER:PASSWORD`."""
     wrong = []
-    async with registry.server_of(registry._parser().parse_args([*flags, "--port=0"])) as url:
+    async with registry.server_of(registry.options_of([*flags, "--port=0"])) as url:
         address = url.replace("://", f"://{login}@") if login else url
         with tempfile.NamedTemporaryFile("w", buffering=1) as file:
             print(_SCHEMA, file=file)
@@ -162,7 +162,7 @@ async def wrong_schema_commands(flags: Sequence[str], login: str = "") -> list[s
 async def wrong_pages(flags: Sequence[str], login: dict[str, str] | None = None) -> list[str]:
     """Like `wrong_commands`, for the calls of the console's pages."""
     wrong = []
-    async with console.server_of(console._parser().parse_args([*flags, "--port=0"])) as url:
+    async with console.server_of(console.options_of([*flags, "--port=0"])) as url:
         http = Http(url)
         if login:
             token = (await asyncio.to_thread(http.post, "/api/login", login))["token"]

@@ -22,7 +22,7 @@ from kbroker.config import BrokerConfig
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
 
-from ..__main__ import VERBS
+from .main import VERBS
 from .common import Parser, add_bootstrap, parser, run_async
 from .common.credentials import client_arguments
 
@@ -86,7 +86,7 @@ async def _names(kind: str, line: str) -> list[str]:
     words = [os.path.expanduser(each) for each in line.split()]
     others = known.parse_known_args(words)[1]
     options = known.parse_args([each for each in words if each not in others])
-    async with asyncio.timeout(_SECONDS), Admin(**client_arguments(options)) as admin:
+    async with asyncio.timeout(_SECONDS), Admin(**options.connection.client_arguments) as admin:
         if kind == "topic":
             found = await admin.list_topics()
         else:

@@ -68,7 +68,7 @@ def without_password(url: str) -> str:
 
 def without_logins(message: str) -> str:
     """Hide the login of each URL in a message, which can repeat a misplaced argument."""
-    return re.sub(r"://\S*@", "://***@", message)
+    return re.sub(r"://(?!USER:PASSWORD@)\S*@", "://***@", message)
 
 
 class _Escaping(io.BufferedIOBase):

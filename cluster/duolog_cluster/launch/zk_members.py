@@ -19,10 +19,10 @@ from typing import Final
 from duolog_protocol.errors import Error
 from duolog_runtime.files import replace_durably
 
+from ..ports import free_ports
+
 MEMBERS_FILE: Final = "zkserver-members"
 """One member per line, in the format of zkserver's setting `servers`."""
-PORTS: Final = (10_000, 32_768)
-"""Range of the ports that `free_ports` chooses from; the end is exclusive."""
 
 
 def new_members(count: int, observers: int = 0, port: int = 0) -> list[str]:
@@ -62,28 +62,3 @@ def members_in(data: str) -> list[str]:
 def keep_members(data: str, members: Sequence[str]) -> None:
     """Store the members durably. Raises OSError."""
     replace_durably(os.path.join(data, MEMBERS_FILE), "".join(f"{each}\n" for each in members))
-
-
-def free_ports(count: int, reserved: Collection[int] = ()) -> list[int]:
-    """Return different loopback ports that are free now and not `reserved`. Raises Error.
-
-    The ports are below the ephemeral range of the system. While a server is down, its peers keep
-    connecting to its port, and an outgoing connection with that same local port would occupy it, or
-    even connect to itself.
-    """
-    found: list[int] = []
-    rng = random.SystemRandom()
-    with ExitStack() as stack:
-        for _ in range(100 * count):
-            if len(found) == count:
-                return found
-            port = rng.randrange(*PORTS)
-            if port in reserved:
-                continue
-            probe = stack.enter_context(socket.socket())
-            with contextlib.suppress(OSError):
-                probe.bind(("127.0.0.1", port))
-                found.append(port)
-    raise Error(
-        f"found only {len(found)} of {count} free ports between {PORTS[0]} and {PORTS[1] - 1}"
-    )

@@ -14,7 +14,7 @@ from duolog.client_config import arguments_of
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.sasl_client import MECHANISMS
 
-from ..launch.zk_members import free_ports
+from ..ports import free_ports
 from .files import ADMIN, BROKER, SecurityFiles
 from .tokens import TokenIssuer, UserTokens
 

@@ -82,6 +82,8 @@ class SecurityFiles:
             _write(self._users_file, _properties(users))
         if not bootstrap_servers and os.path.exists(self.java_config):
             bootstrap_servers = read_properties(self.java_config).get("bootstrap.servers", "")
+        for each in self.directory.glob("credentials/*.keystore.pem"):
+            self.certificate(each.name.removesuffix(".keystore.pem"))
         self._write_client_files(bootstrap_servers or "127.0.0.1:9092")
 
     def certificate(self, user: str) -> str:

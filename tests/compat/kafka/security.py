@@ -10,7 +10,7 @@ from typing import Final
 
 from duolog import AclBinding, Admin
 from duolog_cluster.launch.processes import ProcessCluster
-from duolog_cluster.launch.zk_members import free_ports
+from duolog_cluster.ports import free_ports
 from duolog_cluster.security.tokens import TokenIssuer
 
 from .runs import Outcome

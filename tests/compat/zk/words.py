@@ -28,7 +28,7 @@ from typing import Any
 
 from duolog import ZkClient
 from duolog_cluster.launch.processes import zkserver
-from duolog_cluster.launch.zk_members import free_ports
+from duolog_cluster.ports import free_ports
 from tests.harness.originals import (
     ApacheZooKeeper,
     installed_zookeeper,

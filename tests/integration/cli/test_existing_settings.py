@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from duolog_cluster.launch import image_settings
+from duolog_cluster.image import settings as image_settings
 from duolog_protocol.errors import ConfigError
 from kbroker import __main__ as kbroker_command
 from kbroker.config import BrokerConfig, field_of, listener_security

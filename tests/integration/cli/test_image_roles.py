@@ -11,9 +11,9 @@ import pytest
 
 from duolog import Admin, ConfigError
 from duolog_cluster.__main__ import main
-from duolog_cluster.cli.servers import kafka_tools
-from duolog_cluster.launch import image_settings
-from duolog_cluster.launch.image_registry import is_registry, registry_settings
+from duolog_cluster.image import kafka_tools
+from duolog_cluster.image import settings as image_settings
+from duolog_cluster.image.registry import is_registry, registry_settings
 from duolog_cluster.launch.node import Node
 from duolog_cluster.launch.voters import client_addresses, controller_settings
 from duolog_cluster.testing.cluster import Cluster

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from duolog_cluster.cli.servers import kafka_tools
+from duolog_cluster.image import kafka_tools
 from duolog_cluster.testing.blocking import BlockingCluster
 from tests.harness import ROOT
 from tests.harness.kafka_scripts import recorded, replayed

@@ -82,6 +82,6 @@ async def test_a_forbidden_znode_does_not_look_empty():
             _, text = await asyncio.to_thread(output_of, words)
             assert "auth" in text.lower() or "ACL" in text, (command, text)
         flags = ["-b", cluster.bootstrap_servers, "-z", cluster.zookeeper, "--port=0"]
-        async with console.server_of(console._parser().parse_args(flags)) as url:
+        async with console.server_of(console.options_of(flags)) as url:
             page = await asyncio.to_thread(Http(url).post, "/api/znode", {"path": "/a/closed"})
         assert "does not let you read" in page["problem"]

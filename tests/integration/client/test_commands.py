@@ -145,7 +145,7 @@ async def test_users_and_acls(duolog, name):
 
 async def test_schemas(duolog, kafka, topic):
     subject, file = f"{topic}-value", duolog.scratch / "order.avsc"
-    server = registry.server_of(registry._parser().parse_args(["--port=0"]))
+    server = registry.server_of(registry.options_of(["--port=0"]))
     async with server as url:
         login = f"://{USER}:{PASSWORD}@" if "sasl_plain_username" in kafka else "://"
         await duolog("profile", "set", "tested", "-r", url.replace("://", login))

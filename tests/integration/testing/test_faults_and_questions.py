@@ -21,7 +21,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource
 
 from duolog import Admin, ShareConsumer
 from duolog import Producer as NativeProducer
-from duolog_cluster.launch.zk_members import free_ports
+from duolog_cluster.ports import free_ports
 from duolog_cluster.testing.blocking import BlockingCluster
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import ConfigError, Error

@@ -123,7 +123,7 @@ def _bindings(options: argparse.Namespace) -> list[AclBinding]:
 async def _list(options: argparse.Namespace) -> list[AclBinding]:
     filters = [AclFilter(options.user, None, *each, "MATCH") for each in _resources(options)]
     found: set[AclBinding] = set()
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         for each in filters or [AclFilter(options.user)]:
             found.update(await admin.describe_acls(each))
     return sorted(found)
@@ -131,7 +131,7 @@ async def _list(options: argparse.Namespace) -> list[AclBinding]:
 
 async def _add(options: argparse.Namespace) -> list[AclBinding]:
     wanted = _bindings(options)
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         with in_parts(len(wanted), "duolog acl list"):
             await admin.create_acls(wanted)
     return wanted
@@ -142,7 +142,7 @@ async def _remove(options: argparse.Namespace) -> list[AclBinding]:
     if options.all and (_resources(options) or any(flags) or options.host != "*"):
         options.usage_error("--all takes only a user")
     wanted = AclFilter(options.user) if options.all else _bindings(options)
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         removed = await admin.delete_acls(wanted)
     if not removed:
         raise Error(f"{options.user} has no such ACL: see `duolog acl list`")

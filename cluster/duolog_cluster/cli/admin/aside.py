@@ -82,7 +82,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 async def _list(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         state = await read_state(admin, _TIMEOUT_SECONDS)
         ids = sorted({each.node_id for each in state.cluster.brokers} - state.errors.keys())
         rows = [
@@ -122,7 +122,7 @@ async def _find(admin: Admin, options: argparse.Namespace) -> SetAsideCopy:
 
 
 async def _read(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         copy = await _find(admin, options)
         with suppress(Error):  # the topic may not exist
             configs = (await admin.describe_configs([copy.topic]))[copy.topic]
@@ -137,8 +137,8 @@ async def _read(options: argparse.Namespace) -> None:
 
 
 async def _restore(options: argparse.Namespace) -> None:
-    arguments = client_arguments(options)
-    async with admin_of(options) as admin:
+    arguments = options.connection.client_arguments
+    async with admin_of(options.connection) as admin:
         copy = await _find(admin, options)
         restore = Restore(
             admin,
@@ -166,7 +166,7 @@ async def _restore(options: argparse.Namespace) -> None:
 
 
 async def _delete(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         copy = await _find(admin, options)
         await delete_copy(admin, options.broker, copy.name, _TIMEOUT_SECONDS)
     print(f"deleted {copy.name}")

@@ -66,7 +66,7 @@ async def _balance(options: argparse.Namespace) -> int:
             raise ConfigError(f"--{name}", getattr(options, name), "must be from 1 to 2^63 - 1")
     servers, drained = options.bootstrap_servers, set(options.drain)
     admin = Admin(
-        **client_arguments(options), request_timeout_ms=max(int(options.timeout * 1e3), 1)
+        **options.connection.client_arguments, request_timeout_ms=max(int(options.timeout * 1e3), 1)
     )
     async with connected(admin, servers):
 

@@ -27,8 +27,8 @@ def add_settings(to: argparse.ArgumentParser) -> None:
 
 
 async def _settings(options: argparse.Namespace) -> int:
-    changes = changes_of(options)
-    async with admin_of(options) as admin:
+    changes = changes_of(options.config, options.default)
+    async with admin_of(options.connection) as admin:
         if changes:
             await admin.alter_broker_configs({options.broker: changes}, timeout=options.timeout)
             text = "all brokers" if options.broker is None else f"broker {options.broker}"

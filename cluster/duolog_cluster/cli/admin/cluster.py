@@ -117,7 +117,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 async def _describe(options: argparse.Namespace) -> int:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         state = await read_state(admin, options.timeout)
     cluster, brokers, problems = state.cluster, _brokers(state), list(state.problems())
     if options.json:
@@ -205,7 +205,7 @@ async def _check(options: argparse.Namespace) -> _Verdict:
     problems = [text for each in servers for text in each.problems]
     warnings = [text for each in servers for text in each.warnings]
     unknown = [text for each in servers for text in each.unknown]
-    admin = Admin(**client_arguments(options))
+    admin = Admin(**options.connection.client_arguments)
     try:
         await admin.start(options.timeout)
         state = await read_state(admin, options.timeout)
@@ -223,7 +223,7 @@ async def _check(options: argparse.Namespace) -> _Verdict:
 
 
 async def _elect_leaders(options: argparse.Namespace) -> int:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         partitions = [
             TopicPartition(topic.name, each.partition)
             for topic in await admin.describe_topics(options.names, timeout=options.timeout)

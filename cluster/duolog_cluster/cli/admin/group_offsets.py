@@ -16,10 +16,11 @@ from duolog.admin import any_group
 from duolog.values import OffsetSpec
 from duolog_protocol.errors import ConfigError, Error, UnknownTopicOrPartitionError
 
+from ...units import duration_ms
 from ..common import table
 from ..common.notices import say
 from ..common.partial_results import in_parts
-from ..common.times import DOUBTFUL_MS, TIME_HELP, ago_ms, duration_ms, time_ms, time_text
+from ..common.times import DOUBTFUL_MS, TIME_HELP, ago_ms, time_ms, time_text
 from ..common.waiting import admin_of
 from .offset_files import read_offsets_file
 
@@ -31,6 +32,20 @@ class Change(NamedTuple):
     partition: int
     committed: int | None
     new: int
+
+
+class ResetTarget(NamedTuple):
+    """The options that choose the new offsets. Without any, these are the ends of the logs."""
+
+    to_earliest: bool = False
+    to_offset: int | None = None
+    shift_by: int | None = None
+    to_datetime: str | None = None
+    by_duration: str | None = None
+    from_group: str | None = None
+    from_file: str | None = None
+    topics: Sequence[str] = ()
+    execute: bool = False
 
 
 def add_reset(to: argparse.ArgumentParser) -> None:
@@ -67,16 +82,18 @@ def add_reset(to: argparse.ArgumentParser) -> None:
         "--from-file", metavar="FILE", help="the offsets that `export-offsets` printed; - is stdin"
     )
     to.add_argument("--execute", action="store_true", help="set the offsets")
+    to.set_defaults(action=reset_offsets)
 
 
 async def reset_offsets(options: argparse.Namespace) -> None:
     """Show the new offsets of a group, and set them with `--execute`."""
-    timestamp_ms = timestamp_of(options)
+    target = ResetTarget._make(getattr(options, each) for each in ResetTarget._fields)
+    timestamp_ms = timestamp_of(target)
     if timestamp_ms is not None:
         text = f"the group continues with the records from {time_text(timestamp_ms)}"
         say(text, as_json=options.json)
-    async with admin_of(options) as admin:
-        changes = await reset(admin, options.group, options, timestamp_ms)
+    async with admin_of(options.connection) as admin:
+        changes = await reset(admin, options.group, target, timestamp_ms)
     if options.json:
         print(json.dumps([each._asdict() for each in changes]))
         return
@@ -86,7 +103,7 @@ async def reset_offsets(options: argparse.Namespace) -> None:
 
 
 async def reset(
-    admin: Admin, group: str, options: argparse.Namespace, timestamp_ms: int | None
+    admin: Admin, group: str, options: ResetTarget, timestamp_ms: int | None
 ) -> list[Change]:
     """Choose the offsets that the options of `add_reset` name, and set them with `execute`."""
     committed = await any_group.positions(admin, group)
@@ -132,7 +149,7 @@ async def partitions_of(admin: Admin, topics: Sequence[str]) -> list[TopicPartit
 
 async def _changes(
     admin: Admin,
-    options: argparse.Namespace,
+    options: ResetTarget,
     wanted: Sequence[TopicPartition],
     committed: dict[TopicPartition, int],
     timestamp_ms: int | None,
@@ -181,7 +198,7 @@ def _check_digits(text: str | None, timestamp_ms: int, found_ms: Sequence[int]) 
         raise ConfigError("--to-datetime", text, rule)
 
 
-def timestamp_of(options: argparse.Namespace) -> int | None:
+def timestamp_of(options: ResetTarget) -> int | None:
     """Return the time that the options name, in ms since 1970. Raises ConfigError."""
     if options.to_datetime is not None:
         return time_ms("--to-datetime", options.to_datetime)

@@ -71,7 +71,7 @@ def _entity(options: argparse.Namespace) -> QuotaEntity:
 
 
 async def _list(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         found = await admin.describe_client_quotas()
     if options.json:
         print(json.dumps([{**each._asdict(), "quotas": quotas} for each, quotas in found.items()]))
@@ -86,13 +86,13 @@ async def _list(options: argparse.Namespace) -> None:
 
 async def _set(options: argparse.Namespace) -> None:
     quotas = dict(options.quotas)
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         await admin.alter_client_quotas(_entity(options), quotas)
     print(f"set {', '.join(quotas)}")
 
 
 async def _remove(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         present = (await admin.describe_client_quotas()).get(_entity(options), {})
         names = options.quotas or list(present)
         if not names or set(names) - present.keys():

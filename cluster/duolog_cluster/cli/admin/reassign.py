@@ -83,7 +83,7 @@ def broker_ids(text: str) -> list[int]:
 
 
 async def _generate(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         current = await _replicas(admin, options.topics or await admin.list_topics())
         racks = {each.node_id: each.rack for each in (await admin.describe_cluster()).brokers}
     for each in options.brokers or ():
@@ -117,7 +117,7 @@ async def _execute(options: argparse.Namespace) -> None:
     plan, log_dirs = await read_plan_and_log_dirs(options.file)
     if options.throttle is not None and options.throttle < 1:
         raise Error(f"--throttle is {options.throttle}: give at least 1 byte per second")
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         before = await _replicas_of(admin, plan)
         running = {each.node_id for each in (await admin.describe_cluster()).brokers}
         for key, replicas in plan.items():
@@ -155,7 +155,7 @@ async def _check_log_dir(admin: Admin, broker_id: int, path: str) -> None:
 async def _verify(options: argparse.Namespace, plan: Plan | None = None) -> None:
     plan = plan or await read_plan(options.file)
     servers = options.bootstrap_servers
-    async with connected(Admin(**client_arguments(options)), servers) as admin:
+    async with connected(Admin(**options.connection.client_arguments), servers) as admin:
         with notice("waiting until the new replicas are in sync; Ctrl-C does not cancel the move"):
             while moving := await admin.list_partition_reassignments(list(plan)):
                 if not options.wait:
@@ -178,7 +178,7 @@ async def _verify(options: argparse.Namespace, plan: Plan | None = None) -> None
 
 
 async def _list(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         moving = await admin.list_partition_reassignments()
     rows = [
         [*key, *[",".join(map(str, ids)) or "-" for ids in moving[key][2:]]]
@@ -189,7 +189,7 @@ async def _list(options: argparse.Namespace) -> None:
 
 async def _cancel(options: argparse.Namespace) -> None:
     plan = await read_plan(options.file)
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         moving = await admin.list_partition_reassignments(list(plan))
         await admin.alter_partition_reassignments(dict.fromkeys(moving))
         await remove_throttle(admin, {key.topic for key in plan})

@@ -30,7 +30,7 @@ def run(words: Sequence[str]) -> int:
     from duolog_registry.remote import remote_of
 
     async def act() -> None:
-        async with remote_of(registry_url(options)) as registry:
+        async with remote_of(registry_url(options.registry, options.stored_registry)) as registry:
             found, text = await options.action(registry, options)
         print(json.dumps(found) if options.json else text)
 

@@ -84,7 +84,7 @@ def _state(text: str) -> str:
 
 
 async def _list(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         found = await admin.list_transactions(
             states=options.state, min_duration_ms=options.min_duration_ms
         )
@@ -101,7 +101,7 @@ async def _describe(options: argparse.Namespace) -> None:
     if options.id is None:
         await _describe_topic(options)
         return
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         (found,) = await admin.describe_transactions(options.id)
     if options.json:
         partitions = [each._asdict() for each in found.partitions]
@@ -119,7 +119,7 @@ async def _describe(options: argparse.Namespace) -> None:
 
 
 async def _describe_topic(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         (topic,) = await admin.describe_topics(options.topic)
         producers = await admin.describe_producers(
             [TopicPartition(topic.name, each.partition) for each in topic.partitions]
@@ -140,7 +140,7 @@ async def _describe_topic(options: argparse.Namespace) -> None:
 
 
 async def _abort(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         if options.id is None:
             topic, partition, offset = options.topic, options.partition, options.start_offset
             await admin.abort_transaction(TopicPartition(topic, partition), offset)

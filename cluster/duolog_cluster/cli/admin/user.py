@@ -62,19 +62,19 @@ def _new_password(options: argparse.Namespace) -> str:
 
 
 async def _list(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         found = await admin.describe_users()
     rows = [(user, ",".join(sorted(mechanisms))) for user, mechanisms in found.items()]
     print(json.dumps(found) if options.json else table(["user", "mechanisms"], rows))
 
 
 async def _set(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         await admin.set_password(options.name, options.password)
     print_line(f"set the password of {options.name}")
 
 
 async def _delete(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         await admin.delete_user(options.name)
     print_line(f"deleted {options.name}")

@@ -1,14 +1,22 @@
-"""The options with which the commands log in. Passwords come from files or the environment."""
+"""The options with which the commands connect and log in, and their typed form `Connection`.
+
+A login comes from one source: the flags, else the variables or the profile. Only a missing password
+can come from another source. Passwords are never arguments, which all users of a machine can read.
+"""
 
 from __future__ import annotations
 
 import argparse
 import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, Final
 
-from .profiles import default_of
+from ...security import logins
+from .profiles import Inherited, default_of
 
-PASSWORD_VARIABLE: Final = "DUOLOG_PASSWORD"
+PASSWORD_VARIABLE: Final = logins.PASSWORD_VARIABLE
 _FLAGS: Final = {
     "security_protocol": (
         *("security.protocol", "NAME"),
@@ -25,6 +33,7 @@ _FLAGS: Final = {
     "ssl_keyfile": ("ssl.key.location", "FILE", "key of this client, if it is in a separate file"),
 }
 """Option -> librdkafka's name of the setting, placeholder, help text."""
+_SETTINGS: Final = {name: setting for name, (setting, *_) in _FLAGS.items()} | logins.FILES
 
 
 def add_credentials(to: argparse.ArgumentParser, *, for_zkserver: bool = False) -> None:
@@ -53,82 +62,57 @@ def add_login(group: argparse._ActionsContainer, *, for_zkserver: bool = False) 
         group.add_argument("--sasl-token-file", metavar="FILE", help="file with an OAuth token")
 
 
-def file_settings(options: argparse.Namespace) -> dict[str, str]:
-    """Return the settings of --command-config. Reads the file once, because it can be a pipe."""
-    from duolog.client_config import read_properties
+@dataclass
+class Connection:
+    """The address of the brokers, and the sources of a login. The methods raise ConfigError."""
 
-    if "file_settings" not in options:
-        path = options.command_config
-        options.file_settings = read_properties(path) if path else {}
-    return dict(options.file_settings)
+    bootstrap_servers: str = ""
+    command_config: str = ""
+    wire_protocol: str = "auto"
+    settings: Mapping[str, str] = field(default_factory=dict)
+    """The options of `add_login` under librdkafka's names. Those of a profile are `Inherited`."""
+    properties: Mapping[str, str] = field(default_factory=dict)
+    """Settings that a script of Kafka adds to those of `command_config`."""
+    auth: Sequence[tuple[str, str]] = ()
 
+    @cached_property
+    def file(self) -> dict[str, str]:
+        """The settings of `command_config`, which is read once, because it can be a pipe."""
+        from duolog.client_config import read_properties
 
-def client_arguments(options: argparse.Namespace) -> dict[str, Any]:
-    """Return addresses and credentials for a client of the brokers. Raises ConfigError."""
-    from duolog.client_config import arguments_of
+        return read_properties(self.command_config) if self.command_config else {}
 
-    if "client_arguments" not in options:
-        options.client_arguments = arguments_of(_broker_settings(options))
-    return {**options.client_arguments, **_address(options)}
+    @cached_property
+    def client_arguments(self) -> dict[str, Any]:
+        """The address and the credentials for a client of the brokers."""
+        return logins.client_arguments(*self._sources()) | self._address()
 
+    def server_arguments(self) -> dict[str, Any]:
+        """Like `client_arguments`, for a server whose users bring their own credentials."""
+        return logins.server_arguments(*self._sources()) | self._address()
 
-def _address(options: argparse.Namespace) -> dict[str, Any]:
-    wire_protocol = getattr(options, "wire_protocol", "auto")
-    forced = {} if wire_protocol == "auto" else {"wire_protocol": wire_protocol}
-    return {"bootstrap_servers": options.bootstrap_servers, **forced}
+    def zk_arguments(self) -> dict[str, Any]:
+        """Return the credentials for `ZkClient`."""
+        return logins.zk_arguments(*self._sources(), self.auth)
 
+    def _sources(self) -> tuple[logins.Source, logins.Source]:
+        stored = {k: v for k, v in self.settings.items() if isinstance(v, Inherited)}
+        given = {**self.properties} | {k: v for k, v in self.settings.items() if k not in stored}
+        if isinstance(self.command_config, Inherited):
+            return logins.Source({}, given), logins.Source(self.file, stored)
+        return logins.Source(self.file, given), logins.Source({}, stored)
 
-def login_arguments(options: argparse.Namespace) -> dict[str, Any]:
-    """Like `client_arguments`, for a server whose users bring their own credentials."""
-    from duolog.client_config import arguments_of
-
-    settings = _broker_settings(options)
-    mechanism = settings.pop("sasl.mechanism").upper()  # OAUTHBEARER then needs no file
-    return arguments_of(settings) | {"sasl_mechanism": mechanism} | _address(options)
-
-
-def _broker_settings(options: argparse.Namespace) -> dict[str, str]:
-    from duolog.client_config import TOKEN_URL
-    from duolog_protocol.errors import ConfigError
-    from duolog_runtime.text_files import read_secret
-
-    settings = file_settings(options)
-    if options.sasl_plain_username not in (None, settings.get("sasl.username")):
-        settings.pop("sasl.password", None)  # it belongs to another user
-    settings |= _flag_settings(options)
-    if options.sasl_password_file:
-        settings["sasl.password"] = read_secret("sasl_password_file", options.sasl_password_file)
-    elif PASSWORD_VARIABLE in os.environ:
-        settings.setdefault("sasl.password", os.environ[PASSWORD_VARIABLE])
-    if options.sasl_token_file:
-        settings |= {"sasl.mechanism": "OAUTHBEARER", TOKEN_URL: f"file:{options.sasl_token_file}"}
-    elif "sasl.username" in settings and not settings.get("sasl.password"):
-        rule = f"needs a password: use --sasl-password-file or ${PASSWORD_VARIABLE}"
-        raise ConfigError("sasl_plain_username", settings["sasl.username"], rule)
-    if settings.keys() & {"sasl.username", "sasl.mechanism"}:
-        settings.setdefault("security.protocol", "SASL_SSL")
-    elif any(name.startswith("ssl.") for name in settings):
-        settings.setdefault("security.protocol", "SSL")
-    return {"sasl.mechanism": "SCRAM-SHA-512", **settings}
+    def _address(self) -> dict[str, Any]:
+        forced = {} if self.wire_protocol == "auto" else {"wire_protocol": self.wire_protocol}
+        return {"bootstrap_servers": self.bootstrap_servers, **forced}
 
 
-def zk_arguments(options: argparse.Namespace) -> dict[str, Any]:
-    """Return the credentials for `ZkClient`. Raises ConfigError."""
-    from duolog.client_config import tls_context_of
-    from duolog_runtime.text_files import read_secret
-
-    file, tls, auth = file_settings(options), _flag_settings(options), list(options.auth)
-    if options.digest_file:
-        auth.append(("digest", read_secret("digest_file", options.digest_file)))
-    if not tls and file.get("zookeeper.ssl.client.enable", "").lower() != "true":
-        return {"auth_data": auth}
-    for store, name in (("truststore", "ca"), ("keystore", "certificate")):
-        if path := file.get(f"zookeeper.ssl.{store}.location"):
-            tls.setdefault(f"ssl.{name}.location", path)
-        tls[f"ssl.{store}.password"] = file.get(f"zookeeper.ssl.{store}.password", "")
-    return {"auth_data": auth, "ssl_context": tls_context_of(tls)}
-
-
-def _flag_settings(options: argparse.Namespace) -> dict[str, str]:
-    given = vars(options)
-    return {setting: given[name] for name, (setting, *_) in _FLAGS.items() if given.get(name)}
+def connection_of(given: Mapping[str, Any]) -> Connection:
+    """Collect the options that `add_bootstrap` or `add_credentials` has added to a parser."""
+    return Connection(
+        bootstrap_servers=given.get("bootstrap_servers") or "",
+        command_config=given.get("command_config") or "",
+        wire_protocol=given.get("wire_protocol") or "auto",
+        settings={setting: given[name] for name, setting in _SETTINGS.items() if given.get(name)},
+        auth=given.get("auth", ()),
+    )

@@ -12,7 +12,7 @@ import argparse
 import json
 import os
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from duolog_protocol.errors import ConfigError
 
@@ -35,7 +35,7 @@ class Fallback(str):
 
 
 class Inherited(str):
-    """The value of an environment variable, which `--profile` can replace."""
+    """The value of a profile, or of an environment variable, which `--profile` can replace."""
 
 
 def default_of(variable: str, fallback: str | None = None) -> str | None:
@@ -120,13 +120,12 @@ def add_profile(to: argparse._ActionsContainer) -> None:
     )
 
 
-def apply_profile(options: argparse.Namespace) -> None:
+def apply_profile(given: dict[str, Any]) -> None:
     """Fill the options from their profile, if they have one. Raises ConfigError."""
-    given = vars(options)
     if "profile" not in given:
         return
     address = next(each for each in _ADDRESSES if each in given)
-    name = options.profile
+    name = given["profile"]
     if not name:
         if given.get("command_config") or not isinstance(given[address], Fallback | None):
             return
@@ -138,10 +137,10 @@ def apply_profile(options: argparse.Namespace) -> None:
     profile = read_profiles().get(name)
     for key in _OF_ZKSERVER if address == "zookeeper" else KEYS:
         if key == "registry":  # the flag also means "decode"
-            options.stored_registry = profile.get(key, "")
+            given["stored_registry"] = profile.get(key, "")
         elif key in given and isinstance(given[key], Fallback | Inherited | None):
             unset = Fallback(given[key]) if isinstance(given[key], Fallback) else None
-            given[key] = profile.get(key, unset)
+            given[key] = Inherited(profile[key]) if key in profile else unset
     if address != "registry" and isinstance(given[address], Fallback | None):
         if address == "zookeeper" or not given["command_config"]:
             flag = "-z" if address == "zookeeper" else "-b"

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.config import BYTE_UNITS, whole_number
 
-from .times import duration_ms
+from ...units import without_unit
 
 
 def add_changes(to: argparse.ArgumentParser, owner: str) -> None:
@@ -32,9 +32,9 @@ def add_changes(to: argparse.ArgumentParser, owner: str) -> None:
     )
 
 
-def changes_of(options: argparse.Namespace) -> dict[str, str | None]:
+def changes_of(config: Sequence[str], default: Sequence[str]) -> dict[str, str | None]:
     """Return the new values; None restores a default. Raises ConfigError."""
-    return {**dict.fromkeys(options.default), **settings_of(options.config)}
+    return {**dict.fromkeys(default), **settings_of(config)}
 
 
 def settings_of(given: Sequence[str]) -> dict[str, str]:
@@ -44,19 +44,8 @@ def settings_of(given: Sequence[str]) -> dict[str, str]:
         name, equals, value = setting.partition("=")
         if not equals:
             raise ConfigError("--config", setting, "must be NAME=VALUE")
-        configs[name] = _without_unit(name, value)
+        configs[name] = without_unit(name, value)
     return configs
-
-
-def _without_unit(name: str, value: str) -> str:
-    """Convert a value such as 7d or 5MB. The brokers check all others."""
-    if not re.fullmatch(r"[0-9.]+ ?[a-zA-Z]+[0-9a-zA-Z]*", value):
-        return value
-    if name.endswith(".ms"):
-        return str(duration_ms(name, value))
-    if name.endswith(".bytes") and (number := whole_number(value, BYTE_UNITS)) is not None:
-        return str(number)
-    return value
 
 
 def size_bytes(text: str) -> int:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import argparse
+import math
 import re
+from contextlib import suppress
 import time
 from datetime import UTC, datetime
 from typing import Final
 
 from duolog_protocol.errors import ConfigError
 
+from ...units import duration_ms_or_none
 from .notices import say
 
 TIME_HELP: Final = (
@@ -18,43 +21,28 @@ TIME_HELP: Final = (
 )
 DOUBTFUL_MS: Final = 10**11
 """March 1973. A smaller number is probably a date in another form."""
-_NUMBER: Final = r"(\d{1,12}(?:\.\d+)?)"
-_DURATIONS: Final = (
-    rf"(?i)P(?:{_NUMBER}D)?(?:T(?:{_NUMBER}H)?(?:{_NUMBER}M)?(?:{_NUMBER}S)?)?",
-    # 1M is refused: as a minute instead of a month, it would delete nearly all records.
-    rf"(?:{_NUMBER}[dD])?(?:{_NUMBER}[hH])?(?:{_NUMBER}m)?(?:{_NUMBER}[sS])?(?:{_NUMBER}ms)?",
-)
 _MONTH_TO_HOUR: Final = r"(0[1-9]|1[0-2])(0[1-9]|[12][0-9]|3[01])([01][0-9]|2[0-3])"
 _DATE_AND_HOUR: Final = rf"20[0-9]{{2}}{_MONTH_TO_HOUR}"
 _SHORT_YEAR: Final = rf"(2[4-9]|3[0-9]){_MONTH_TO_HOUR}([0-5][0-9]){{1,2}}"
 """As seconds, these digits are after 2045; as ms, they are before 1983."""
 _LAST_SECOND: Final = 253_402_300_799
 """The end of the year 9999, after which Python has no dates."""
-_UNITS_MS: Final = (86_400_000, 3_600_000, 60_000, 1000, 1)
-
-
-def duration_ms(option: str, text: str) -> int:
-    """Parse a duration. Raises ConfigError."""
-    found = _duration_ms(text)
-    if found is None:
-        raise ConfigError(option, text, "must be a duration such as 1d2h3m4s, 30m or PT30M")
-    return found
 
 
 def seconds(text: str) -> float:
     """Parse a number of seconds or a duration, as the `type` of an argument."""
-    found = _duration_ms(text)
-    try:
-        return float(text) if found is None else found / 1000
-    except ValueError:
-        rule = "must be a number of seconds, or a duration such as 500ms, 30m or 1d2h"
-        raise argparse.ArgumentTypeError(f"{text!r} {rule}") from None
+    found = duration_ms_or_none(text)
+    with suppress(ValueError):
+        if not math.isnan(number := float(text) if found is None else found / 1000):
+            return number
+    rule = "must be a number of seconds, or a duration such as 500ms, 30m or 1d2h"
+    raise argparse.ArgumentTypeError(f"{text!r} {rule}")
 
 
 def time_ms(option: str, text: str) -> int:
     """Parse a time, as TIME_HELP describes it, to ms since 1970. Raises ConfigError."""
     text = text.strip().removeprefix("@")
-    age_ms = 0 if text.lower() == "now" else _duration_ms(text.removeprefix("-"))
+    age_ms = 0 if text.lower() == "now" else duration_ms_or_none(text.removeprefix("-"))
     if age_ms is not None:
         return ago_ms(age_ms)
     try:
@@ -105,11 +93,3 @@ def time_text(at_ms: int) -> str:
 def ago_ms(age_ms: int) -> int:
     """Return the time that has this age, but none before 1970."""
     return max(time.time_ns() // 1_000_000 - age_ms, 0)
-
-
-def _duration_ms(text: str) -> int | None:
-    for pattern in _DURATIONS:
-        if (found := re.fullmatch(pattern, text)) and any(found.groups()):
-            parts = zip(found.groups(), _UNITS_MS, strict=False)
-            return round(sum(float(count or 0) * unit_ms for count, unit_ms in parts))
-    return None

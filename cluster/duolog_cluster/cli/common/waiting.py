@@ -17,7 +17,7 @@ from duolog.brokers.connection import parse_servers
 from duolog.core.zk_session import parse_hosts
 from duolog_runtime.connection import describe_os_error
 
-from .credentials import client_arguments
+from .credentials import Connection
 from .notices import NOTICE_S, notice, say
 
 GIVE_UP_S: Final = 4.0
@@ -29,10 +29,10 @@ Client = TypeVar("Client", Admin, Consumer, Producer)
 
 
 @asynccontextmanager
-async def admin_of(options: argparse.Namespace) -> AsyncIterator[Admin]:
+async def admin_of(connection: Connection) -> AsyncIterator[Admin]:
     """Return an `Admin`, whose calls in the block are reported if they take over a second."""
-    servers = options.bootstrap_servers
-    async with connected(Admin(**client_arguments(options)), servers) as admin:
+    servers = connection.bootstrap_servers
+    async with connected(Admin(**connection.client_arguments), servers) as admin:
         with notice(f"waiting for the answer of the brokers at {servers}"):
             yield admin
 

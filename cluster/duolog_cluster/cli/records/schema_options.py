@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 def add_registry(to: argparse.ArgumentParser) -> None:
     """Add --registry."""
+    to.set_defaults(stored_registry=os.environ.get("SCHEMA_REGISTRY_URL", "127.0.0.1:8081"))
     to.add_argument(
         "-r",
         "--registry",
@@ -28,25 +29,21 @@ def add_registry(to: argparse.ArgumentParser) -> None:
     )
 
 
-def serde_for(
-    options: argparse.Namespace, is_wanted: bool
-) -> AbstractAsyncContextManager[Serde | None]:
-    """Use the registry during a block, if it is wanted. Raises Error."""
-    if not is_wanted:
+def serde_for(url: str | None) -> AbstractAsyncContextManager[Serde | None]:
+    """Use the registry during a block, if there is a URL. Raises Error."""
+    if url is None:
         return nullcontext()
     require("registry")
     from duolog_registry.remote import serde_of
 
-    return serde_of(registry_url(options))
+    return serde_of(url)
 
 
-def registry_url(options: argparse.Namespace) -> str:
-    """Return the address of the registry. Raises ConfigError."""
-    inherited = os.environ.get("SCHEMA_REGISTRY_URL", "127.0.0.1:8081")
-    url: str = options.registry or getattr(options, "stored_registry", inherited)
-    if not url:  # the schemas of another cluster have other ids
-        raise ConfigError("--registry", url, "is needed, because the profile has no registry")
-    return url
+def registry_url(flag: str | None, stored: str) -> str:
+    """Return --registry, or else the address of the profile or the variable. Raises ConfigError."""
+    if not (flag or stored):  # the schemas of another cluster have other ids
+        raise ConfigError("--registry", "", "is needed, because the profile has no registry")
+    return flag or stored
 
 
 async def decoded(serde: Serde, records: Sequence[ConsumerRecord]) -> list[ConsumerRecord]:

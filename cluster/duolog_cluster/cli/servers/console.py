@@ -8,26 +8,42 @@ from __future__ import annotations
 import argparse
 from collections.abc import Sequence
 from importlib import import_module
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from duolog.core.zk_session import parse_hosts
 
 from ...extras import require
 from ...operations.zk_words import Reach
 from ..common import DEFAULT_ZOOKEEPER, add_zookeeper, parser
-from ..common.credentials import file_settings, zk_arguments
+from ..common.credentials import Connection
+from ...security.logins import Source, zk_arguments
 from ..common.profiles import Fallback
 from ..zk.status import look
 from . import registry
-from .web_servers import Server, add_server_options, serve, settings_of, started
+from .web_servers import Server, WebOptions, add_server_options, serve, settings_of, started
 
 PORT: Final = 8080
 
 
+class ConsoleOptions(NamedTuple):
+    """The options of the command."""
+
+    web: WebOptions
+    zookeeper: str | None
+    is_read_only: bool = False
+
+
 def run(words: Sequence[str]) -> int:
     """Serve until Ctrl-C or SIGTERM."""
-    options = _parser().parse_args(words)
-    return serve("console", server_of(options), options)
+    options = options_of(words)
+    return serve("console", server_of(options), options.web)
+
+
+def options_of(words: Sequence[str]) -> ConsoleOptions:
+    """Parse the arguments."""
+    given = _parser().parse_args(words)
+    web = WebOptions._make(getattr(given, each) for each in WebOptions._fields)
+    return ConsoleOptions(web, given.zookeeper, given.read_only)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -43,18 +59,16 @@ def _parser() -> argparse.ArgumentParser:
     return found
 
 
-def server_of(options: argparse.Namespace) -> Server:
+def server_of(options: ConsoleOptions) -> Server:
     """Return the server. Raises Error."""
     require("console")
-    is_guess = isinstance(options.zookeeper, Fallback | None)
-    options.zookeeper = options.zookeeper or DEFAULT_ZOOKEEPER
-    addresses = parse_hosts(options.zookeeper).addresses
+    hosts = options.zookeeper or DEFAULT_ZOOKEEPER
+    addresses = parse_hosts(hosts).addresses
     # The flags for TLS describe the brokers; only the file has settings for the zkservers.
-    zk_options = argparse.Namespace(
-        file_settings=file_settings(options), auth=[], digest_file="", timeout=1, session_timeout=4
-    )
+    login = zk_arguments(Source(options.web.connection.file, {}), Source({}, {}))
 
     async def read_zkservers() -> list[dict[str, Any]]:
+        ensemble = await look(addresses, 1, login | {"session_timeout": 4})
         return [
             {
                 "name": f"zkserver {member.server_id if member else number}",
@@ -66,23 +80,23 @@ def server_of(options: argparse.Namespace) -> Server:
                 "warnings": state.warnings,
                 "problem": state.problem if state.reach is Reach.SERVING else "",
             }
-            for number, (state, member) in enumerate((await look(addresses, zk_options)).servers, 1)
+            for number, (state, member) in enumerate(ensemble.servers, 1)
         ]
 
-    zk = {"hosts": options.zookeeper, "ssl_context": zk_arguments(zk_options).get("ssl_context")}
+    zk = {"hosts": hosts, "ssl_context": login.get("ssl_context")}
     server: Server = import_module("duolog_console.server").serving(
-        *settings_of(options),
+        *settings_of(options.web),
         zk,
         read_zkservers,
-        is_read_only=options.read_only,
-        is_zk_guess=is_guess,
+        is_read_only=options.is_read_only,
+        is_zk_guess=isinstance(options.zookeeper, Fallback | None),
     )
     return server
 
 
 def beside(brokers: str, zookeeper: str, command_config: str, name: str, port: int) -> Server:
     """Return the console or the registry for running servers. Raises Error."""
-    words = ["-b", brokers, "-z", zookeeper, f"--port={port}"]
-    words += ["--command-config", command_config]
-    create = server_of if name == "console" else registry.server_of
-    return started(name, create(_parser().parse_args(words)), f"--{name}-port")
+    web = WebOptions(Connection(brokers, command_config), port)
+    if name == "console":
+        return started(name, server_of(ConsoleOptions(web, zookeeper)), "--console-port")
+    return started(name, registry.server_of(registry.RegistryOptions(web)), "--registry-port")

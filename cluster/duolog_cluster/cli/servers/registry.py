@@ -4,25 +4,35 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from duolog_protocol.errors import ConfigError
 
 from ...extras import require
 from ..common import parser
-from .web_servers import Server, add_server_options, serve, settings_of
+from .web_servers import Server, WebOptions, add_server_options, serve, settings_of
 
 PORT: Final = 8081
 
 
+class RegistryOptions(NamedTuple):
+    """The options of the command."""
+
+    web: WebOptions
+    compatibility: str = "BACKWARD"
+
+
 def run(words: Sequence[str]) -> int:
     """Serve until Ctrl-C or SIGTERM."""
-    return serve_with(_parser().parse_args(words))
+    options = options_of(words)
+    return serve("registry", server_of(options), options.web)
 
 
-def serve_with(options: argparse.Namespace) -> int:
-    """Like `run`, for parsed options."""
-    return serve("registry", server_of(options), options)
+def options_of(words: Sequence[str]) -> RegistryOptions:
+    """Parse the arguments."""
+    given = _parser().parse_args(words)
+    web = WebOptions._make(getattr(given, each) for each in WebOptions._fields)
+    return RegistryOptions(web, given.compatibility)
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -43,7 +53,7 @@ def _parser() -> argparse.ArgumentParser:
     return found
 
 
-def server_of(options: argparse.Namespace) -> Server:
+def server_of(options: RegistryOptions) -> Server:
     """Return the server. Raises Error."""
     require("registry")
     from duolog_registry.changes import LEVELS
@@ -53,4 +63,4 @@ def server_of(options: argparse.Namespace) -> Server:
         raise ConfigError(
             "--compatibility", options.compatibility, f"must be one of {', '.join(LEVELS)}"
         )
-    return serving(*settings_of(options), compatibility=options.compatibility)
+    return serving(*settings_of(options.web), compatibility=options.compatibility)

@@ -18,6 +18,7 @@ from duolog import ZkClient
 from duolog_protocol.errors import ConfigError, Error, NodeExistsError, NoNodeError, NotEmptyError
 from duolog_protocol.zk.paths import parent_of
 
+from ..common import sentence
 from .verbs import show
 
 ROOT: Final = "/zookeeper/quota"
@@ -128,7 +129,7 @@ def _show(
     known = {field: number for field, number in limits.items() if number >= 0}
     lines = [f"limit  {field} {number}" for field, number in known.items()]
     lines += [f"usage  {field} {number}" for field, number in (usage or {}).items()]
-    show(options, value, "\n".join(lines) or "no limits")
+    show(options.json, value, "\n".join(lines) or "no limits")
 
 
 async def delete_quota(zk: ZkClient, options: argparse.Namespace) -> None:
@@ -156,4 +157,27 @@ async def delete_quota(zk: ZkClient, options: argparse.Namespace) -> None:
             break
         quota_path = parent_of(quota_path)
     if options.json:
-        show(options, {"path": options.path, "limits": None}, "")
+        show(options.json, {"path": options.path, "limits": None}, "")
+
+
+def add_quota(verbs: argparse._SubParsersAction[Any], common: argparse.ArgumentParser) -> None:
+    """Add the subcommand `quota`."""
+    text = "limit the number of znodes or the size of a subtree"
+    quota = verbs.add_parser("quota", help=text, description=sentence(text))
+    kinds = quota.add_subparsers(required=True, metavar="set|list|del")
+    for name, text, action in (
+        ("set", "set limits for a subtree", set_quota),
+        ("list", "print the limits and the usage of a subtree", list_quota),
+        ("del", "remove the given limits of a subtree, or else all of them", delete_quota),
+    ):
+        each = kinds.add_parser(name, help=text, description=sentence(text), parents=[common])
+        each.add_argument("path", metavar="PATH", help="root of the subtree")
+        each.set_defaults(action=action, verb="quota")
+        if name != "list":
+            for short, field, help_text in OPTIONS:
+                if name == "set":
+                    each.add_argument(short, dest=field, type=int, metavar="N", help=help_text)
+                else:
+                    each.add_argument(short, dest=field, action="store_true", help=help_text)
+
+

@@ -28,7 +28,12 @@ from zkserver.zab.members import Member, parse_config
 from ...operations.zk_words import Reach, ServerState, address_of, ask, state_of
 from ..common import table
 from ..common.credentials import zk_arguments
-from .verbs import show
+from .verbs import not_negative, show
+from ..common import sentence
+from ..common.times import seconds
+from ...operations.zk_words import WORD_SECONDS
+from collections.abc import Callable
+from typing import Any
 
 CONFIG_PATH: Final = "/zookeeper/config"
 _PAUSE_SECONDS: Final = 0.2
@@ -110,8 +115,9 @@ async def status(options: argparse.Namespace) -> int:
         raise ConfigError("zookeeper", options.zookeeper, "must not have a chroot")
     loop = asyncio.get_running_loop()
     end = loop.time() + options.wait
+    client = options.connection.zk_arguments() | {"session_timeout": options.session_timeout}
     while True:
-        ensemble = await look(hosts.addresses, options)
+        ensemble = await look(hosts.addresses, options.timeout, client)
         good = ensemble.all_serve if options.all else ensemble.serves
         if good or loop.time() >= end:
             break
@@ -130,16 +136,16 @@ async def reconfig(zk: ZkClient, options: argparse.Namespace) -> None:
         options.members,
         -1 if options.version is None else options.version,
     )
-    show(options, data.decode().splitlines(), data.decode())
+    show(options.json, data.decode().splitlines(), data.decode())
 
 
-async def look(given: Sequence[Address], options: argparse.Namespace) -> Ensemble:
+async def look(given: Sequence[Address], timeout: float, client: dict[str, Any]) -> Ensemble:
     """Query the given servers, find the other members, then query all of them concurrently.
 
-    The second query makes their zxids comparable.
+    The second query makes their zxids comparable. `client` has arguments of `ZkClient`.
     """
     found, given = None, list(dict.fromkeys(given))
-    first = await asyncio.gather(*(state_of(*each, options.timeout) for each in given))
+    first = await asyncio.gather(*(state_of(*each, timeout) for each in given))
     sources = [
         address
         for address, state in zip(given, first, strict=True)
@@ -149,7 +155,7 @@ async def look(given: Sequence[Address], options: argparse.Namespace) -> Ensembl
         return Ensemble([Server(state, None) for state in first], None)
     for address in sources:
         if found is None:
-            found = await _members(address, options)
+            found = await _members(address, timeout, client)
     if found is not None and not any(each.client_address[1] for each in found.members):
         found = None  # usual for Apache ZooKeeper, whose `clientPort` is a setting of each server
     unmatched = {each: await _resolved(each) for each in given}
@@ -162,7 +168,7 @@ async def look(given: Sequence[Address], options: argparse.Namespace) -> Ensembl
             del unmatched[each]
         wanted.append((known[0] if known else address, member))
     wanted += [(each, None) for each in unmatched]
-    states = await asyncio.gather(*(state_of(*each, options.timeout) for each, _ in wanted))
+    states = await asyncio.gather(*(state_of(*each, timeout) for each, _ in wanted))
     servers = [Server(state, member) for state, (_, member) in zip(states, wanted, strict=True)]
     return Ensemble(servers, found)
 
@@ -177,19 +183,18 @@ async def _resolved(address: Address) -> set[tuple[Any, ...]]:
     return {address}
 
 
-async def _members(address: Address, options: argparse.Namespace) -> EnsembleMembers | None:
+async def _members(address: Address, timeout: float, client: dict[str, Any]) -> EnsembleMembers | None:
     """Read the members from a server; None if it does not report them."""
     host, port = address
     with contextlib.suppress(OSError):
-        text = (await ask(host, port, "conf", options.timeout)).partition("membership: \n")[2]
+        text = (await ask(host, port, "conf", timeout)).partition("membership: \n")[2]
         if text:
             return _parsed(text.strip().encode())
     with contextlib.suppress(Error):
         async with ZkClient(
             address_of(host, port),
-            session_timeout=options.session_timeout,
             client_name=COMMAND_CLIENT_NAME,
-            **zk_arguments(options),
+            **client
         ) as zk:
             return _parsed((await zk.get(CONFIG_PATH))[0] or b"")
     return None
@@ -249,3 +254,76 @@ def _json(ensemble: Ensemble) -> dict[str, Any]:
             for each in ensemble.servers
         ],
     }
+
+
+def add_reconfig(verb: Callable[..., argparse.ArgumentParser]) -> None:
+    """Add the subcommand `reconfig`."""
+    members = "ID=HOST:PEER_PORT[:ELECTION_PORT][:participant|:observer][;[HOST:]CLIENT_PORT]"
+    changing = verb(
+        "reconfig", "change the members of the ensemble", reconfig, path=False
+    )
+    changing.add_argument(
+        "--add",
+        action="append",
+        metavar="MEMBER",
+        help=f"member to add, as {members}; replaces the member with the same id",
+    )
+    changing.add_argument(
+        "--remove", action="append", metavar="ID", help="id of a member to remove"
+    )
+    changing.add_argument(
+        "--members",
+        metavar="MEMBER[,...]",
+        help="complete new list of members, instead of --add and --remove",
+    )
+    changing.add_argument(
+        "-v",
+        "--version",
+        type=_version,
+        metavar="HEX",
+        help="fail unless the configuration has this version",
+    )
+
+
+def _version(text: str) -> int:
+    """Parse a configuration version: hexadecimal, with or without 0x, as in zkCli."""
+    return not_negative(
+        text, 16, "must be a version of the ensemble's configuration, in hexadecimal"
+    )
+
+
+def add_status(
+    verbs: argparse._SubParsersAction[Any], common: argparse.ArgumentParser
+) -> None:
+    """Add the subcommand `status`. It gets no client, because it must work without a quorum."""
+    text = "print the role, epoch, lag and number of clients of every server of the ensemble"
+    ends = "The exit status is 0 if a quorum serves clients, otherwise 1."
+    description = f"{sentence(text)} {ends}"
+    each = verbs.add_parser("status", help=text, description=description, parents=[common])
+    each.add_argument(
+        "--server",
+        dest="zookeeper",
+        default=argparse.SUPPRESS,
+        metavar="HOST:PORT[,...]",
+        help="address of one or more servers, which name the other members; same as --zookeeper",
+    )
+    each.add_argument(
+        "--timeout",
+        type=seconds,
+        default=WORD_SECONDS,
+        metavar="SECONDS",
+        help="maximum time to wait for the answer of a server (default %(default)g)",
+    )
+    each.add_argument(
+        "--all",
+        action="store_true",
+        help="exit with status 0 only if every member serves clients",
+    )
+    each.add_argument(
+        "--wait",
+        type=seconds,
+        default=0.0,
+        metavar="SECONDS",
+        help="repeat the query until the exit status is 0, for at most this long",
+    )
+    each.set_defaults(action=status, verb="status")

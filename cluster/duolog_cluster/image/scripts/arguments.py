@@ -16,10 +16,10 @@ from duolog.client_config import read_properties
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.version import VERSION
 
-from ..common.credentials import add_credentials, file_settings
-from ..common.notices import say
-from ..common.usage import unexpected
-from ..output import printable, without_logins
+from ...cli.common.credentials import Connection, add_credentials, connection_of
+from ...cli.common.notices import say
+from ...cli.common.usage import unexpected
+from ...cli.output import printable, without_logins
 
 _OF_SECURITY: Final = ("ssl.", "sasl.", "security.", "bootstrap.servers")
 _JAVA_CODE: Final = ("interceptor.classes", "partitioner.class")
@@ -66,6 +66,7 @@ class ScriptParser(argparse.ArgumentParser):
             self.error("--bootstrap-server is required")
         if "actions" in options and options.action is None:
             self.error(f"give one of {', '.join(options.actions)}")
+        options.connection = connection_of(vars(options))
         return options
 
     def error(self, message: str) -> NoReturn:
@@ -81,18 +82,16 @@ def pairs_of(flag: str, given: Sequence[str]) -> dict[str, str]:
     return dict(each.partition("=")[::2] for each in given)
 
 
-def properties_of(options: argparse.Namespace, given: Sequence[str]) -> dict[str, str]:
+def properties_of(connection: Connection, given: Sequence[str]) -> dict[str, str]:
     """Add settings from flags to those of --command-config, and return all. Raises ConfigError."""
-    found = file_settings(options)
     if pairs := pairs_of("--command-property", given):
         # One reader knows the names of Java and of librdkafka, and it reads files.
         with tempfile.NamedTemporaryFile("w", encoding="utf-8") as file:
             for name, value in pairs.items():
                 print(name, value.replace("\\", "\\\\").replace("\n", " "), sep="=", file=file)
             file.flush()
-            found |= read_properties(file.name)
-    options.file_settings = found
-    return dict(found)
+            connection.properties = read_properties(file.name)
+    return {**connection.file, **connection.properties}
 
 
 def arguments_for(client: Callable[..., Any], properties: Mapping[str, str]) -> dict[str, Any]:
@@ -134,10 +133,10 @@ def double_text(number: float) -> str:
     return f"{digits if '.' in digits else f'{digits}.0'}E{int(exponent)}"
 
 
-def deprecated(start: str, options: argparse.Namespace, successors: Mapping[str, str]) -> None:
+def deprecated(start: str, given: Mapping[str, object], successors: Mapping[str, str]) -> None:
     """Print the lines of Kafka 4.4 about old flags, which go to stdout there too."""
     for old, new in successors.items():
-        if getattr(options, old[2:].replace("-", "_")):
+        if given[old[2:].replace("-", "_")]:
             print(
                 f"{start} {old} is deprecated and will be removed in a future version. "
                 f"Use {new} instead.",

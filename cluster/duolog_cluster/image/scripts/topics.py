@@ -18,9 +18,9 @@ from duolog_protocol.errors import (
 )
 
 from ...operations.samples import read_resources
-from ..common import run_async
-from ..common.waiting import admin_of
-from ..output import error_text, print_line, printable
+from ...cli.common import run_async
+from ...cli.common.waiting import admin_of
+from ...cli.output import error_text, print_line, printable
 from .arguments import ScriptParser, pairs_of
 
 _FILTERS: Final = (
@@ -72,7 +72,7 @@ def _assignment(text: str) -> list[list[int]]:
 
 
 async def _run(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         if options.action == "create":
             await _create(admin, options)
             return

@@ -18,11 +18,11 @@ from typing import Any, Final
 
 from duolog import ConfigError, Consumer, ConsumerRecord, Error, TopicPartition
 
-from ..common import run_async
-from ..common.credentials import client_arguments
-from ..common.waiting import connected
-from ..output import printable_bytes
-from ..records.consume import print_next
+from ...cli.common import run_async
+from ...cli.common.credentials import client_arguments
+from ...cli.common.waiting import connected
+from ...cli.output import printable_bytes
+from ...cli.records.consume import print_next
 from .arguments import (
     ScriptParser,
     arguments_for,
@@ -75,7 +75,7 @@ def run(words: Sequence[str]) -> int:
         found.error("--offset must be earliest, latest or a number")
     if not (options.formatter or ".DefaultMessageFormatter").endswith(".DefaultMessageFormatter"):
         found.error(f"the formatter {options.formatter} is not supported: {_DECODE}")
-    deprecated("Option", options, _SUCCESSORS)
+    deprecated("Option", vars(options), _SUCCESSORS)
     properties = pairs_of("--formatter-property", options.property + options.formatter_property)
     for part in ("key", "value"):
         if name := getattr(options, f"{part}_deserializer"):
@@ -85,8 +85,8 @@ def run(words: Sequence[str]) -> int:
 
 
 def _consumer(options: argparse.Namespace) -> Consumer:
-    options.command_config = vars(options)["consumer.config"] or options.command_config
-    properties = properties_of(options, options.consumer_property + options.command_property)
+    options.connection.command_config = vars(options)["consumer.config"] or options.command_config
+    properties = properties_of(options.connection, options.consumer_property + options.command_property)
     arguments: dict[str, Any] = {
         "client_id": "console-consumer",
         "allow_auto_create_topics": True,
@@ -103,7 +103,7 @@ def _consumer(options: argparse.Namespace) -> Consumer:
     options.commits = bool(group) and not is_assigned and arguments.get("enable_auto_commit", True)
     group = None if is_assigned else group or f"console-consumer-{random.randrange(100_000)}"
     arguments |= {"group_id": group, "enable_auto_commit": False}
-    consumer = Consumer(**arguments | client_arguments(options))
+    consumer = Consumer(**arguments | options.connection.client_arguments)
     if options.include is not None:
         try:
             pattern = re.compile(f"(?:{options.include})$").pattern

@@ -18,10 +18,10 @@ from duolog.values import GroupDescription, GroupListing, GroupMember
 from duolog_protocol.errors import NonEmptyGroupError
 from kbroker.groups.hashing import partition_of
 
-from ..admin.group_offsets import partitions_of, reset, timestamp_of
-from ..common import run_async
-from ..common.waiting import admin_of
-from ..output import print_line, printable
+from ...cli.admin.group_offsets import ResetTarget, partitions_of, reset, timestamp_of
+from ...cli.common import run_async
+from ...cli.common.waiting import admin_of
+from ...cli.output import print_line, printable
 from .arguments import ScriptParser, print_table
 
 _ERRORS: Final = "org.apache.kafka.common.errors"
@@ -73,7 +73,7 @@ def run(words: Sequence[str]) -> int:
 
 
 async def _run(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         if options.action == "list":
             _list(options, await _listed(admin))
             return
@@ -185,7 +185,8 @@ async def _reset(admin: Admin, options: argparse.Namespace, names: list[str]) ->
                 continue
         if not (options.topics or options.from_file or await positions(admin, name)):
             continue  # --all-topics selects nothing, and the other groups must follow
-        changes = await reset(admin, name, options, timestamp_of(options))
+        target = ResetTarget._make(getattr(options, each) for each in ResetTarget._fields)
+        changes = await reset(admin, name, target, timestamp_of(target))
         rows += [(name, each.topic, each.partition, each.new) for each in changes]
     if options.export:
         for row in rows:

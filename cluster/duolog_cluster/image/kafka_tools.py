@@ -18,13 +18,13 @@ from typing import Final
 from duolog import Admin, read_client_config
 from duolog_protocol.errors import Error
 
-from ...__main__ import main as duolog
-from ...__main__ import run_guarded
-from ...extras import require
-from ..common import run_async
-from ..common.waiting import admin_of
-from ..output import error_text, guarded_terminal
-from ..scripts.arguments import ScriptParser
+from ..cli.main import main as duolog
+from ..cli.main import run_guarded
+from ..extras import require
+from ..cli.common import run_async
+from ..cli.common.waiting import admin_of
+from ..cli.output import error_text, guarded_terminal
+from .scripts.arguments import ScriptParser
 
 SCRIPTS: Final = (
     *("kafka-topics", "kafka-console-producer", "kafka-console-consumer"),
@@ -64,7 +64,7 @@ def _run(tool: str, words: Sequence[str]) -> int:
                 run_async(_print_brokers(ScriptParser(tool, "cluster describe").parse(words)))
                 return 0
             name = tool.removeprefix("kafka-").replace("-", "_")
-            status: int = import_module(f"duolog_cluster.cli.scripts.{name}").run(words)
+            status: int = import_module(f"duolog_cluster.image.scripts.{name}").run(words)
             return status
     except BrokenPipeError:
         raise
@@ -80,7 +80,7 @@ def _wait(tool: str, words: Sequence[str]) -> int:
     if tool == "zkServer":
         from zkserver.zoo_config import ZooSettings
 
-        from ...launch.image_settings import zookeeper_settings
+        from .settings import zookeeper_settings
 
         zoo = ZooSettings(zookeeper_settings(os.environ))
         host = zoo.fields["host"].replace("0.0.0.0", "127.0.0.1")
@@ -144,7 +144,7 @@ async def _wait_for_brokers(options: argparse.Namespace) -> None:
 
 
 async def _print_brokers(options: argparse.Namespace) -> None:
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         for each in (await admin.describe_cluster()).brokers:
             print(f"{each.host}:{each.port} (id: {each.node_id} rack: {each.rack or 'null'})")
 

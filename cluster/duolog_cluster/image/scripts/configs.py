@@ -16,9 +16,9 @@ from duolog_protocol.errors import UnknownTopicOrPartitionError, broker_error_ab
 from duolog_runtime.properties import read_java_properties
 
 from ...operations.samples import read_resources
-from ..common import run_async
-from ..common.waiting import admin_of
-from ..output import print_line
+from ...cli.common import run_async
+from ...cli.common.waiting import admin_of
+from ...cli.output import print_line
 from .arguments import ScriptParser, double_text
 
 _DEFAULT: Final = "<default>"
@@ -90,7 +90,7 @@ def _changes(options: argparse.Namespace) -> Changes:
 
 async def _run(options: argparse.Namespace, entity: Entity, changes: Changes) -> None:
     kind, name = next(iter(entity.items()))
-    async with admin_of(options) as admin:
+    async with admin_of(options.connection) as admin:
         if options.action == "describe":
             if kind in _QUOTAS:
                 await _describe_quotas(admin, entity)

@@ -1,0 +1,144 @@
+"""Decides as whom a command logs in, if flags and stored settings both describe a login.
+
+An *identity* is a user, a token, a digest or a client certificate. If the flags name an identity,
+the stored identities do not count. So a command never has rights that its flags did not ask for.
+Settings have librdkafka's names. All functions raise ConfigError.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from duolog_protocol.errors import ConfigError
+
+PASSWORD_VARIABLE: Final = "DUOLOG_PASSWORD"
+_USER: Final = "sasl.username"
+_PASSWORD: Final = "sasl.password"
+_MECHANISM: Final = "sasl.mechanism"
+_PROTOCOL: Final = "security.protocol"
+_PASSWORD_FILE: Final = "sasl.password.file"
+_TOKEN_FILE: Final = "sasl.token.file"
+_DIGEST_FILE: Final = "digest.file"
+FILES: Final = {x.replace(".", "_"): x for x in (_PASSWORD_FILE, _TOKEN_FILE, _DIGEST_FILE)}
+"""The options that name a file with a secret, and their names as settings."""
+_OF_CERTIFICATE: Final = ("ssl.certificate.", "ssl.key.location", "ssl.key.pem")
+
+
+class Source(NamedTuple):
+    """The flags of a command, or the settings that its variables or its profile store."""
+
+    file: Mapping[str, str]
+    options: Mapping[str, str]
+    """These override the file."""
+
+
+def client_arguments(flags: Source, stored: Source) -> dict[str, Any]:
+    """Return the credentials for a client of the brokers."""
+    from duolog.client_config import arguments_of
+
+    return arguments_of(broker_settings(flags, stored))
+
+
+def server_arguments(flags: Source, stored: Source) -> dict[str, Any]:
+    """Like `client_arguments`, for a server whose users bring their own credentials."""
+    from duolog.client_config import arguments_of
+
+    settings = broker_settings(flags, stored)
+    mechanism = settings.pop(_MECHANISM).upper()  # OAUTHBEARER then needs no file
+    return arguments_of(settings) | {"sasl_mechanism": mechanism}
+
+
+def broker_settings(flags: Source, stored: Source) -> dict[str, str]:
+    """Return the settings of the connections to the brokers, with the password."""
+    from duolog.client_config import TOKEN_URL
+    from duolog_runtime.text_files import read_secret
+
+    given, found = _overridden(*flags), _overridden(*stored)
+    if _has_certificate(given) and not _has_sasl_login(given):
+        found = _without(found, "sasl.")
+    found = _overridden(found, given)
+    if path := found.pop(_PASSWORD_FILE, ""):
+        found[_PASSWORD] = read_secret("sasl_password_file", path)
+    elif PASSWORD_VARIABLE in os.environ:
+        found.setdefault(_PASSWORD, os.environ[PASSWORD_VARIABLE])
+    if path := found.pop(_TOKEN_FILE, ""):
+        found |= {_MECHANISM: "OAUTHBEARER", TOKEN_URL: f"file:{path}"}
+    elif _USER in found and not found.get(_PASSWORD):
+        rule = f"needs a password: use --sasl-password-file or ${PASSWORD_VARIABLE}"
+        raise ConfigError("sasl_plain_username", found[_USER], rule)
+    if found.keys() & {_USER, _MECHANISM}:
+        found.setdefault(_PROTOCOL, "SASL_SSL")
+    elif any(name.startswith("ssl.") for name in found):
+        found.setdefault(_PROTOCOL, "SSL")
+    return {_MECHANISM: "SCRAM-SHA-512", **found}
+
+
+def _overridden(lower: Mapping[str, str], upper: Mapping[str, str]) -> dict[str, str]:
+    """Merge two sets of settings, without the parts of a login that `upper` replaces."""
+    if _TOKEN_FILE in upper and _USER in upper:
+        rule = "cannot be combined with --sasl-token-file: give the user or the token"
+        raise ConfigError("--sasl-plain-username", upper[_USER], rule)
+    protocol = "SASL" if _PROTOCOL in upper else lower.get(_PROTOCOL, "SASL")
+    if _has_sasl_login(upper) and not protocol.upper().startswith("SASL"):
+        rule = "would ignore the given user or token: add --security-protocol SASL_SSL"
+        raise ConfigError(_PROTOCOL, protocol, rule)
+    has_password = bool(upper.keys() & {_PASSWORD, _PASSWORD_FILE})
+    if _has_token(upper):
+        lower = _without(lower, _USER, _PASSWORD, _MECHANISM)
+        if any(name.startswith("sasl.oauthbearer.token") for name in upper):
+            lower = _without(lower, _TOKEN_FILE)
+    elif _has_token(lower) and (has_password or upper.keys() & {_USER, _MECHANISM}):
+        lower = _without(lower, "sasl.") | {_MECHANISM: "SCRAM-SHA-512"}
+    elif has_password or upper.get(_USER) not in (None, lower.get(_USER)):
+        lower = _without(lower, _PASSWORD)
+    if _has_certificate(upper):
+        lower = _without(lower, *_OF_CERTIFICATE)
+    return {**lower, **upper}
+
+
+def _has_token(settings: Mapping[str, str]) -> bool:
+    return _TOKEN_FILE in settings or settings.get(_MECHANISM, "").upper() == "OAUTHBEARER"
+
+
+def _has_sasl_login(settings: Mapping[str, str]) -> bool:
+    return _USER in settings or _has_token(settings)
+
+
+def _has_certificate(settings: Mapping[str, str]) -> bool:
+    return any(name.startswith("ssl.certificate.") for name in settings)
+
+
+def _without(settings: Mapping[str, str], *prefixes: str) -> dict[str, str]:
+    return {name: value for name, value in settings.items() if not name.startswith(prefixes)}
+
+
+def zk_arguments(
+    flags: Source, stored: Source, auth: Sequence[tuple[str, str]] = ()
+) -> dict[str, Any]:
+    """Return the credentials for `ZkClient`. `auth` has further identities of the flags."""
+    from duolog.client_config import tls_context_of
+    from duolog_runtime.text_files import read_secret
+
+    given, found = _zk_settings(flags), _zk_settings(stored)
+    if auth or _DIGEST_FILE in given or _has_certificate(given):
+        found = _without(found, _DIGEST_FILE, *_OF_CERTIFICATE)
+    found |= given
+    if path := found.get(_DIGEST_FILE):
+        auth = [*auth, ("digest", read_secret("digest_file", path))]
+    enabled = {**stored.file, **flags.file}.get("zookeeper.ssl.client.enable", "")
+    if enabled.lower() == "true" or any(name.startswith("ssl.") for name in flags.options):
+        return {"auth_data": list(auth), "ssl_context": tls_context_of(found)}
+    return {"auth_data": list(auth)}
+
+
+def _zk_settings(source: Source) -> dict[str, str]:
+    names = {
+        "ssl.ca.location": "zookeeper.ssl.truststore.location",
+        "ssl.certificate.location": "zookeeper.ssl.keystore.location",
+        "ssl.truststore.password": "zookeeper.ssl.truststore.password",
+        "ssl.keystore.password": "zookeeper.ssl.keystore.password",
+    }
+    found = {ours: source.file[name] for ours, name in names.items() if source.file.get(name)}
+    return {**found, **source.options}

@@ -1,0 +1,47 @@
+"""Parses the durations and sizes that users write, such as 7d and 5MB."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from duolog_protocol.errors import ConfigError
+from duolog_runtime.config import BYTE_UNITS, whole_number
+
+_NUMBER: Final = r"(\d{1,12}(?:\.\d+)?)"
+_DURATIONS: Final = (
+    rf"(?i)P(?:{_NUMBER}D)?(?:T(?:{_NUMBER}H)?(?:{_NUMBER}M)?(?:{_NUMBER}S)?)?",
+    # 1M is refused: as a minute instead of a month, it would delete nearly all records.
+    rf"(?:{_NUMBER}[dD])?(?:{_NUMBER}[hH])?(?:{_NUMBER}m)?(?:{_NUMBER}[sS])?(?:{_NUMBER}ms)?",
+)
+_UNITS_MS: Final = (86_400_000, 3_600_000, 60_000, 1000, 1)
+
+
+def duration_ms(option: str, text: str) -> int:
+    """Parse a duration. Raises ConfigError."""
+    found = duration_ms_or_none(text)
+    if found is None:
+        raise ConfigError(option, text, "must be a duration such as 1d2h3m4s, 30m or PT30M")
+    return found
+
+
+def without_unit(name: str, value: str) -> str:
+    """Convert a value such as 7d or 5MB. The brokers check all others."""
+    if not re.fullmatch(r"[0-9.]+ ?[a-zA-Z]+[0-9a-zA-Z]*", value):
+        return value
+    if name.endswith(".ms"):
+        return str(duration_ms(name, value))
+    if name.endswith(".bytes") and (number := whole_number(value, BYTE_UNITS)) is not None:
+        return str(number)
+    return value
+
+
+
+
+def duration_ms_or_none(text: str) -> int | None:
+    """Parse a duration; None if the text is no duration."""
+    for pattern in _DURATIONS:
+        if (found := re.fullmatch(pattern, text)) and any(found.groups()):
+            parts = zip(found.groups(), _UNITS_MS, strict=False)
+            return round(sum(float(count or 0) * unit_ms for count, unit_ms in parts))
+    return None
