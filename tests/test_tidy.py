@@ -94,6 +94,10 @@ FOLDER_ORDER = {
         ),
         *("later_apis", "loading", "replica_parts", "running_broker", "broker"),
     ),
+    "duolog_cluster": (
+        *("security", "operations", "launch", "sim", "testing", "cli", "image"),
+        *("demo", "__main__", "__init__"),
+    ),
     "duolog_protocol": ("zk", "quorum", "batches", "broker", "kafka"),
 }
 """A folder imports only those before it. Modules that are not listed come first."""
@@ -176,6 +180,28 @@ def test_packages_import_only_lower_layers(package: str) -> None:
 def test_the_console_does_not_import_the_commands() -> None:
     for path in sources("duolog_console"):
         assert not any(name.startswith("duolog_cluster.cli") for name in imports(path)), path
+
+
+def test_untyped_options_stay_in_the_module_of_their_command() -> None:
+    """mypy accepts any attribute of a Namespace, so it cannot check another module's use."""
+    paths = sources("duolog_cluster")
+    untyped = {
+        f"{module_name(path)}.{node.name}"
+        for path in paths
+        for node in parsed(path).body
+        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)
+        and "argparse.Namespace" in ast.unparse(node)
+        and not node.name.endswith("Parser")
+    }
+    assert "duolog_cluster.cli.zk.verbs.ls" in untyped
+    for path in paths:
+        by_alias = {name.rpartition(".")[2]: name for name in imports(path)}
+        used = {
+            f"{by_alias.get(node.value.id)}.{node.attr}"
+            for node in ast.walk(parsed(path))
+            if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name)
+        }
+        assert not untyped & (imports(path) | used), path.relative_to(ROOT)
 
 
 def test_kbroker_uses_only_the_zookeeper_client() -> None:

@@ -36,8 +36,6 @@ def without_unit(name: str, value: str) -> str:
     return value
 
 
-
-
 def duration_ms_or_none(text: str) -> int | None:
     """Parse a duration; None if the text is no duration."""
     for pattern in _DURATIONS:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from importlib import import_module
 from importlib.machinery import ModuleSpec
-from types import ModuleType
+from types import CodeType, ModuleType
 from typing import Any, Final, cast
 
 _MOVES: Final = {
@@ -43,7 +43,7 @@ _MOVES: Final = {
     ("duolog", "duolog.zk"): (
         "zk_events:events zk_keeper:keeper zk_operations:client zk_transaction:transaction"
     ),
-    ("duolog_cluster", "duolog_cluster.testing"): ("arguments blocking cluster pytest_plugin"),
+    ("duolog_cluster", "duolog_cluster.testing"): ("blocking cluster pytest_plugin"),
     ("duolog_cluster", "duolog_cluster.testing.faults"): ("request_faults"),
     ("duolog_cluster", "duolog_cluster.testing.servers"): (
         "inprocess_zk registry_thread server_thread temporary_files"
@@ -60,7 +60,8 @@ _MOVES: Final = {
         "questions partitions schemas findings report"
     ),
     ("duolog_cluster.testing", "duolog_cluster.testing.chaos"): ("chaos_report:report"),
-    ("duolog_cluster", "duolog_cluster.launch"): ("processes node zk_members"),
+    ("duolog_cluster", "duolog_cluster.launch"): ("arguments processes node zk_members"),
+    ("duolog_cluster.testing", "duolog_cluster.launch"): ("arguments"),
     ("duolog_cluster", "duolog_cluster.image"): ("image_settings:settings"),
     ("duolog_cluster.launch", "duolog_cluster.image"): (
         "image_settings:settings image_registry:registry"
@@ -119,6 +120,11 @@ class MovedModules:
 
     def create_module(self, _spec: ModuleSpec) -> None:
         """Let Python create a placeholder."""
+
+    def get_code(self, name: str) -> CodeType:
+        """Return the code for `python -m` with a released name."""
+        text = f"import runpy; runpy.run_module({MOVED[name]!r}, None, '__main__', True)"
+        return compile(text, name, "exec")
 
     def exec_module(self, placeholder: ModuleType) -> None:
         """Replace the placeholder; an import returns the entry of `sys.modules`."""

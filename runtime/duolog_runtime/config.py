@@ -133,12 +133,8 @@ def load_config(
     flags = _from_flags(settings, argv)
     if "help" in flags:
         raise HelpRequested(help_text(classes, prefix))
-    variables = _from_environment(settings, environ, prefix)
-    from_variable = variables.pop("config", None)
-    config = flags.pop("config", from_variable)
-    file = {} if config is None else _from_file(settings, str(config[0]), read_file or _read_text)
     base = {name: (str(text), "the properties") for name, text in (inherited or {}).items()}
-    given = {**base, **file, **variables, **flags}
+    given = base | _from_sources(settings, flags, environ, prefix, read_file or _read_text)
     values, invalid = dict(internal or {}), problems or Problems()
     for name, raw in given.items():
         with invalid:
@@ -152,6 +148,31 @@ def load_config(
         each(**{name: values[name] for name in _field_names(each) if name in values})
         for each in classes
     )
+
+
+def given_values(
+    classes: tuple[type[Any], ...], argv: Sequence[str], environ: Mapping[str, str], prefix: str
+) -> dict[str, Any]:
+    """Like `load_config`, but return only the given fields, and do not check their combination."""
+    settings = _settings(classes)
+    given = _from_sources(settings, _from_flags(settings, argv), environ, prefix, _read_text)
+    return {settings[name].field: settings[name].convert(*raw) for name, raw in given.items()}
+
+
+def take_flag(classes: tuple[type[Any], ...], words: Sequence[str]) -> tuple[str, int]:
+    """Return the flag at the start of `words` as one word, and the number of words that it has.
+
+    The number is 0 if the first word is no flag of the settings. A boolean can have its value as
+    the next word.
+    """
+    settings, flag = _settings(classes), words[0]
+    name = flag.partition("=")[0][2:].replace("-", "_")
+    if not flag.startswith("--") or not settings.keys() & {name, name.removeprefix("no_")}:
+        return "", 0
+    if "=" in flag or name not in settings or len(words) < 2 or words[1].startswith("--"):
+        return flag, 1
+    has_value = settings[name].kind is not bool or _bool(words[1]) is not None
+    return (f"{flag}={words[1]}", 2) if has_value else (flag, 1)
 
 
 def converted(
@@ -455,6 +476,18 @@ def _setting(name: str, field: str, hint: Any, default: Any) -> Setting:
         hint = str
     assert hint in (int, float, bool, str), (field, hint)
     return Setting(name, field, hint, choices, many, optional, default)
+
+
+def _from_sources(
+    settings: Mapping[str, Setting],
+    flags: _Given,
+    environ: Mapping[str, str],
+    prefix: str,
+    read_file: Callable[[str], str],
+) -> _Given:
+    given = _from_environment(settings, environ, prefix) | flags
+    config = given.pop("config", None)
+    return given if config is None else _from_file(settings, str(config[0]), read_file) | given
 
 
 def _from_flags(settings: Mapping[str, Setting], argv: Sequence[str]) -> _Given:

@@ -199,6 +199,8 @@ class RecordingLogger:
         self._values = values or {}
         self.records: list[tuple[str, str, dict[str, Any]]] = []
         """(level, event, values), shared with all loggers created by `bind`."""
+        self.echo: Logger | None = None
+        """A logger that also gets each event."""
 
     @property
     def events(self) -> list[str]:
@@ -206,18 +208,23 @@ class RecordingLogger:
         return [event for _, event, _ in self.records]
 
     def debug(self, event: str, /, **values: Any) -> None:
-        self.records.append(("debug", event, {**self._values, **values}))
+        self._record("debug", event, self._values | values)
 
     def info(self, event: str, /, **values: Any) -> None:
-        self.records.append(("info", event, {**self._values, **values}))
+        self._record("info", event, self._values | values)
 
     def warning(self, event: str, /, **values: Any) -> None:
-        self.records.append(("warning", event, {**self._values, **values}))
+        self._record("warning", event, self._values | values)
 
     def error(self, event: str, /, **values: Any) -> None:
-        self.records.append(("error", event, {**self._values, **values}))
+        self._record("error", event, self._values | values)
 
     def bind(self, **values: Any) -> Logger:
         bound = RecordingLogger({**self._values, **values})
-        bound.records = self.records
+        bound.records, bound.echo = self.records, self.echo
         return bound
+
+    def _record(self, level: str, event: str, values: dict[str, Any]) -> None:
+        self.records.append((level, event, values))
+        if self.echo is not None:
+            getattr(self.echo, level)(event, **values)

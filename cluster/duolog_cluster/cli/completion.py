@@ -22,9 +22,8 @@ from kbroker.config import BrokerConfig
 from zkserver.config import ServerConfig
 from zkserver.core.config import CoreConfig
 
-from .main import VERBS
 from .common import Parser, add_bootstrap, parser, run_async
-from .common.credentials import client_arguments
+from .main import VERBS
 
 _PATHS: Final = {"DIR": shtab.DIRECTORY, "FILE": shtab.FILE, "FILE|DIR": shtab.FILE}
 _LISTED: Final = {

@@ -18,12 +18,12 @@ from typing import Final
 from duolog import Admin, read_client_config
 from duolog_protocol.errors import Error
 
-from ..cli.main import main as duolog
-from ..cli.main import run_guarded
-from ..extras import require
 from ..cli.common import run_async
 from ..cli.common.waiting import admin_of
+from ..cli.main import main as duolog
+from ..cli.main import run_guarded
 from ..cli.output import error_text, guarded_terminal
+from ..extras import require
 from .scripts.arguments import ScriptParser
 
 SCRIPTS: Final = (

@@ -106,6 +106,12 @@ class Node:
             (ServerConfig, CoreConfig), (), environ, "ZKSERVER_", inherited=inherited
         )
         zk = self.zk[0]
+        if broker.zookeeper_ssl_client_enable and not zk.tls_certificate_file:
+            rule = (
+                "needs TLS in the zkserver of this process: set ZKSERVER_CONFIG to the file "
+                "zkserver/settings.toml of `duolog secure`"
+            )
+            raise ConfigError("zookeeper_ssl_client_enable", True, rule)
         if not zk.servers and os.path.exists(os.path.join(broker.data, "meta.properties")):
             rule = "has logs of Kafka or of a broker with separate zkservers: use a new directory"
             require(os.path.isdir(zk.data_directory), "data", broker.data, rule)

@@ -6,17 +6,12 @@ must use the same ones, so this module stores them in a file beside the servers'
 
 from __future__ import annotations
 
-import contextlib
 import os
-import random
 import re
-import socket
-from collections.abc import Collection, Sequence
-from contextlib import ExitStack
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from duolog_protocol.errors import Error
 from duolog_runtime.files import replace_durably
 
 from ..ports import free_ports

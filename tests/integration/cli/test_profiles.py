@@ -33,7 +33,10 @@ def target(*words):
 
 def test_the_default_profile_gives_all_options():
     assert target() == ("prod:1", "ann")
-    assert registry_url(consume._parser().parse_args(["t"])) == "http://ann:secret@r"
+    assert (
+        registry_url(None, consume._parser().parse_args(["t"]).stored_registry)
+        == "http://ann:secret@r"
+    )
     assert zk._parser().parse_args(["ls"]).zookeeper == "zk:2"
     assert cluster._parser().parse_args(["health"]).zookeeper == "zk:2"
 
@@ -53,7 +56,7 @@ def test_a_named_profile_replaces_the_environment_but_no_flag(monkeypatch):
     with pytest.raises(ConfigError, match="has no zookeeper"):
         zk._parser().parse_args(["ls", "--profile=test"])
     with pytest.raises(ConfigError, match="the profile has no registry"):
-        registry_url(consume._parser().parse_args(["t", "--profile=test"]))
+        registry_url(None, consume._parser().parse_args(["t", "--profile=test"]).stored_registry)
     with pytest.raises(ConfigError, match="does not exist: use prod, test"):
         target("--profile", "Prod")
 

@@ -15,8 +15,8 @@ import pytest
 from duolog import Admin, Producer, ZkClient
 from duolog_cluster.__main__ import main
 from duolog_cluster.cli.servers import fault, up
-from duolog_cluster.image import kafka_tools
 from duolog_cluster.cli.servers import run as run_command
+from duolog_cluster.image import kafka_tools
 from duolog_cluster.testing.blocking import BlockingCluster
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import NoAuthError

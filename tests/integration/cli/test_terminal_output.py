@@ -12,8 +12,8 @@ import pytest
 
 from duolog import Admin, Consumer, Producer, TopicPartition, ZkClient
 from duolog_cluster.__main__ import main
-from duolog_cluster.image import kafka_tools
 from duolog_cluster.cli.servers.fault_service import serving_faults
+from duolog_cluster.image import kafka_tools
 from duolog_cluster.testing.cluster import Cluster
 
 pytestmark = pytest.mark.one_loop

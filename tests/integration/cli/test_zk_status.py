@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import json
 from collections.abc import AsyncIterator
@@ -219,7 +218,6 @@ async def test_members_are_read_from_the_znode_if_conf_is_not_allowed(shell: She
 
 
 async def test_servers_that_hang_or_refuse_the_word_are_listed() -> None:
-    options = argparse.Namespace(timeout=2.0, session_timeout=2.0, auth=[])
     members = (
         "membership: \nserver.1=127.0.0.1:1:2:participant;127.0.0.1:{}\n"
         "server.2=127.0.0.1:3:4:participant\nserver.3=127.0.0.1:5:6:observer\nversion=1f\n"
@@ -238,7 +236,7 @@ async def test_servers_that_hang_or_refuse_the_word_are_listed() -> None:
     ):
         answers["conf"] = "clientPort=1\n" + members.format(first.split(":")[1])
         given = [address(each) for each in (hangs, silent, empty, first, other)]
-        found = await look(given, options)
+        found = await look(given, 2.0, {"session_timeout": 2.0})
     states = [each.state for each in found.servers]
     assert [each.member.server_id for each in found.servers if each.member] == [1, 2, 3]
     assert [each.reach for each in states[3:]] == [

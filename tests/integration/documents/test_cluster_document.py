@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from duolog_cluster.testing.cluster import Cluster, Member
+from duolog_cluster.testing.cluster import Cluster
 from duolog_runtime.config import load_config
 from kbroker.config import BrokerConfig
 from tests.harness import ROOT
@@ -27,15 +27,6 @@ TEXT = "".join((ROOT / "docs/operate" / each).read_text() for each in PAGES)
 
 class Containers(Cluster):
     """Brokers with the ids and the settings of docker-compose.yml."""
-
-    async def start_broker(self, broker: Member) -> None:
-        broker_id = self.brokers.index(broker) + 1
-        self._broker_settings = {
-            "broker_id": broker_id,
-            "default_replication_factor": 3,
-            "min_insync_replicas": 2,
-        }
-        await super().start_broker(broker)
 
     async def docker(self, command: str) -> None:
         broker = self.brokers[int(command[-1]) - 1]
@@ -58,7 +49,8 @@ async def test_the_commands_print_what_the_document_shows(
     examples = commands(TEXT)
     assert len(examples) >= 15
     monkeypatch.chdir(tmp_path)
-    async with Containers(brokers=3) as cluster:
+    settings = {"default_replication_factor": 3, "min_insync_replicas": 2}
+    async with Containers(brokers=3, broker_id=1, broker_settings=settings) as cluster:
         monkeypatch.setenv("DUOLOG_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
         shell = Shell(cluster, capsys, monkeypatch, tmp_path)
         for line, expected in examples:

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from duolog import ConfigError
-from duolog_cluster.testing.arguments import broker_fields, checked_settings, checked_topics
+from duolog_cluster.launch.arguments import broker_fields, checked_settings, checked_topics
 from duolog_runtime import config
 from kbroker.config import BrokerConfig
 from zkserver.config import ServerConfig

@@ -25,7 +25,6 @@ from ...operations.restore import Restore
 from ...operations.restore_plan import RecordStatus
 from ...operations.set_aside import delete_copy, list_copies, read_copy
 from ..common import add_bootstrap, parser, run_async, sentence, table
-from ..common.credentials import client_arguments
 from ..common.notices import say
 from ..common.waiting import admin_of
 

@@ -20,7 +20,6 @@ from duolog_protocol.errors import ConfigError, Error
 from ...operations.cluster_state import counted
 from ...operations.throttles import throttled_brokers
 from ..common import table
-from ..common.credentials import client_arguments
 from ..common.notices import notice, say
 from ..common.waiting import connected
 from .balance_moves import Mover, copies

@@ -25,7 +25,6 @@ from ...operations.problems import unknown_lines
 from ...operations.zk_health import check_zkserver
 from ...operations.zk_words import address_of
 from ..common import add_bootstrap, parser, run_async, sentence, table
-from ..common.credentials import client_arguments
 from ..common.notices import notice
 from ..common.partial_results import in_parts
 from ..common.profiles import default_of

@@ -14,7 +14,6 @@ from duolog_protocol.errors import ConfigError, Error
 
 from ...operations.throttles import remove_throttle, set_throttle
 from ..common import add_bootstrap, parser, run_async, sentence, table
-from ..common.credentials import client_arguments
 from ..common.notices import notice
 from ..common.partial_results import in_parts
 from ..common.waiting import admin_of, connected

@@ -7,7 +7,6 @@ can come from another source. Passwords are never arguments, which all users of 
 from __future__ import annotations
 
 import argparse
-import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property

@@ -5,8 +5,8 @@ from __future__ import annotations
 import argparse
 import math
 import re
-from contextlib import suppress
 import time
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final
 

@@ -5,7 +5,6 @@ A command gives up after a few seconds if nothing listens at the address of its 
 
 from __future__ import annotations
 
-import argparse
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence

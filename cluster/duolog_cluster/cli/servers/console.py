@@ -14,9 +14,9 @@ from duolog.core.zk_session import parse_hosts
 
 from ...extras import require
 from ...operations.zk_words import Reach
+from ...security.logins import Source, zk_arguments
 from ..common import DEFAULT_ZOOKEEPER, add_zookeeper, parser
 from ..common.credentials import Connection
-from ...security.logins import Source, zk_arguments
 from ..common.profiles import Fallback
 from ..zk.status import look
 from . import registry
@@ -83,7 +83,7 @@ def server_of(options: ConsoleOptions) -> Server:
             for number, (state, member) in enumerate(ensemble.servers, 1)
         ]
 
-    zk = {"hosts": hosts, "ssl_context": login.get("ssl_context")}
+    zk = {"hosts": hosts, "ssl_context": login.get("ssl_context"), "client_name": "duolog-console"}
     server: Server = import_module("duolog_console.server").serving(
         *settings_of(options.web),
         zk,

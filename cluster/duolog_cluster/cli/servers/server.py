@@ -8,19 +8,20 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from importlib import import_module
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from duolog_protocol.errors import Error
-from duolog_runtime.config import exit_on_config_error, is_loopback, load_config, require
+from duolog_runtime.config import exit_on_config_error, is_loopback, require
 from duolog_runtime.given import GivenSettings
 from duolog_runtime.heap import set_survivors_aside, without_collections
 from duolog_runtime.logs import DaemonLogs
 from duolog_runtime.problems import Problems
 from duolog_runtime.tasks import announce, refuse_optimized_python, run_daemon
 
-from ...launch import image_settings
-from ...launch.image_registry import is_registry, registry_settings
+from ...launch.arguments import kafka_name, topic_of
+from ...launch.description import ClusterDescription, DataLayout
 
 if TYPE_CHECKING:
     import argparse
@@ -28,16 +29,27 @@ if TYPE_CHECKING:
     from kbroker.config import BrokerConfig
 
 T = TypeVar("T")
-_BOTH: Final = (
-    "no variable tells the role of this container, so it serves Kafka's and ZooKeeper's clients; "
-    "a KAFKA_ or ZOO_ variable selects one"
-)
 _BROKERS_WAIT_S: Final = 600
 """Maximum time that a topic of the start waits for the brokers of its replicas."""
 _STARTED: Final = (
     "[KafkaServer id={}] started. Kafka Server started. Transitioning from RECOVERY to RUNNING."
 )
 """The lines of Kafka's log for which Testcontainers and other tools wait."""
+
+
+class NodeOptions(NamedTuple):
+    """The arguments of the command. The image adds those of its variables."""
+
+    given: GivenSettings
+    flags: Sequence[str]
+    environ: Mapping[str, str]
+    topics: Sequence[str]
+    is_image: bool = False
+    guesses: Sequence[str] = ()
+    serve_beside: Callable[[str, DaemonLogs, asyncio.Event], Coroutine[Any, Any, None]] | None = (
+        None
+    )
+    """A further server on the host of an unsecured broker."""
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -74,37 +86,13 @@ def run(words: Sequence[str]) -> int:
         _parser().parse_args(["--help"])
     refuse_optimized_python()
     set_survivors_aside()
-    if "--image" not in words:
-        return _run_node(words, os.environ, is_image=False)
-    words = [each for each in words if each != "--image"]
-    environ = {
-        key: text for key, text in os.environ.items() if image_settings.DATA.get(key) != text
-    }
-    if is_registry(environ):
-        return _run_registry(words, environ)
-    if not image_settings.is_zookeeper(environ):
-        return _run_node(words, environ, is_image=True)
-    from zkserver.__main__ import run_server
-    from zkserver.zoo_config import ZooSettings
-
-    given = image_settings.zookeeper_settings(environ)
-    return run_server(words, environ, ZooSettings(given, "0.0.0.0", environ))
-
-
-def _run_registry(words: Sequence[str], environ: Mapping[str, str]) -> int:
-    from ..scripts.arguments import properties_of
-    from . import registry
-
-    settings = registry_settings(environ)
-    options = registry._parser().parse_args([*settings.flags, *words])
-    properties_of(options, settings.properties)
-    log = DaemonLogs("info").logger(service="duolog")
-    if settings.without_effect:
-        log.info("settings_without_effect", names=settings.without_effect)
-    if any(each.startswith("sasl.") for each in settings.properties):
-        advice = "each request must carry a user of the brokers, with HTTP Basic"
-        log.warning("registry_login_unused", advice=advice)
-    return registry.serve_with(options)
+    if "--image" in words:  # the package of the image depends on this one
+        start = import_module("duolog_cluster.image.start")
+        return int(start.run([each for each in words if each != "--image"]))
+    with without_collections():
+        from kbroker.settings.kafka_config import unread_variables
+    options = options_of(words, os.environ)
+    return run_node(options._replace(given=options.given | unread_variables(options.environ)))
 
 
 def _run_controller(given: GivenSettings, flags: Sequence[str], environ: Mapping[str, str]) -> int:
@@ -145,21 +133,10 @@ def _named_as_written(given: GivenSettings, load: Callable[[], T]) -> T:
     return exit_on_config_error("duolog", renaming)
 
 
-def _run_node(words: Sequence[str], environ: Mapping[str, str], *, is_image: bool) -> int:
+def options_of(words: Sequence[str], environ: Mapping[str, str]) -> NodeOptions:
+    """Parse the arguments. Raises ConfigError."""
     with without_collections():
-        from kbroker.__main__ import serve
-        from kbroker.config import listener_security
-        from kbroker.settings.kafka_config import (
-            KafkaSettings,
-            separate,
-            take_option,
-            unread_variables,
-        )
-
-        from ...launch.node import Node, local_host
-        from ...launch.voters import roles_of
-        from ...testing.arguments import kafka_name, topic_of
-        from .start_options import create_topic_at
+        from kbroker.settings.kafka_config import separate, take_option
 
     texts, words = take_option("--topic", words)
     zk_ports, words = take_option("--zk-port", words)
@@ -168,20 +145,29 @@ def _run_node(words: Sequence[str], environ: Mapping[str, str], *, is_image: boo
     overrides, words = take_option("--override", words)
     for name, equals, value in (each.partition("=") for each in overrides):
         words.append(f"--override={kafka_name(name)}{equals}{value}")
-    given, flags, environ = separate(words, environ)
-    may_be_zookeeper = is_image and not given and image_settings.has_no_settings(environ)
-    guesses = [_BOTH] if may_be_zookeeper else []
-    if is_image:
-        given = image_settings.kafka_settings(environ, given, guesses)
-        texts += image_settings.topics(environ)
-    else:
-        given |= unread_variables(environ)
+    return NodeOptions(*separate(words, environ), texts)
+
+
+def run_node(options: NodeOptions) -> int:
+    """Run the servers of the roles in the options, and return the exit status."""
+    with without_collections():
+        from kbroker.__main__ import serve
+        from kbroker.config import listener_security
+        from kbroker.settings.kafka_config import KafkaSettings
+
+        from ...launch.node import Node, local_host
+        from ...launch.start_topics import create_topic_at
+        from ...launch.voters import roles_of
+
+    given, flags, environ, texts, is_image, guesses, serve_beside = options
     if roles_of(given) == {"controller"}:
         return _run_controller(given, flags, environ)
     topics = [topic_of(each) for each in texts]
     settings = KafkaSettings(given)
     settings.fields.setdefault("ipv6_loopback", "true")
     node = _named_as_written(given, lambda: Node(settings, flags, environ, is_image=is_image))
+    cluster = ClusterDescription(data=node.broker.data, topics=topics)
+    cluster.check_directory(DataLayout.NODE)
     first = next(iter(listener_security(node.broker).values()))
     rule = "needs a first listener with PLAINTEXT: use `duolog topic create` with a login"
     require(not topics or first.protocol == "PLAINTEXT", "topic", texts, rule)
@@ -193,7 +179,7 @@ def _run_node(words: Sequence[str], environ: Mapping[str, str], *, is_image: boo
     async def main(tasks: asyncio.TaskGroup, stop: asyncio.Event) -> None:
         async def prepare(values: dict[str, Any]) -> None:
             wait_s = _BROKERS_WAIT_S if node.zk is None or node.zk[0].servers else 1
-            for each in topics:
+            for each in cluster.topics:
                 try:
                     await create_topic_at(local_host(values["host"]), values["port"], each, wait_s)
                 except Error as error:
@@ -211,42 +197,12 @@ def _run_node(words: Sequence[str], environ: Mapping[str, str], *, is_image: boo
         async def serve_broker(config: BrokerConfig) -> None:
             await serve(config, logs, stop, lambda **values: tasks.create_task(prepare(values)))
 
-        if may_be_zookeeper and not settings.is_secured(node.broker):
+        if serve_beside and not settings.is_secured(node.broker):
             host = next(iter(node.broker.opened_listeners().values())).host
-            spare = tasks.create_task(_serve_zookeeper(environ, host, logs, stop))
+            spare = tasks.create_task(serve_beside(host, logs, stop))
             await node.serve(tasks, logs, serve_broker)
             await spare
         else:
             await node.serve(tasks, logs, serve_broker)
 
     return run_daemon(main, logs=logs, loop=node.broker.loop)
-
-
-async def _serve_zookeeper(
-    environ: Mapping[str, str], host: str, logs: DaemonLogs, stop: asyncio.Event
-) -> None:
-    """Run a zkserver for other containers, apart from that of the broker.
-
-    The ZooKeeper service of many Compose files has no variables, and so has a minimal Kafka
-    service. The broker continues if this server fails.
-    """
-    from zkserver.__main__ import serve
-    from zkserver.config import ServerConfig
-    from zkserver.core.config import CoreConfig
-    from zkserver.zoo_config import ZooSettings
-
-    zoo = ZooSettings(image_settings.zookeeper_settings(environ), host, environ)
-    zoo.report(logs.logger())
-    settings = load_config(
-        (ServerConfig, CoreConfig),
-        (),
-        {},
-        "ZKSERVER_",
-        inherited=zoo.fields,
-        internal=zoo.secrets,
-    )
-    own_stop = asyncio.Event()  # a failed server sets it
-    stopping = asyncio.ensure_future(stop.wait())
-    stopping.add_done_callback(lambda _: own_stop.set())
-    await serve(*settings, logs, own_stop, lambda **_: None)
-    stopping.cancel()

@@ -20,17 +20,16 @@ from duolog import ZkClient
 from duolog_protocol.errors import ConfigError, Error, ZkError
 from duolog_protocol.zk.zk_messages import COMMAND_CLIENT_NAME
 
-from ...operations.zk_words import WORD_SECONDS
 from ..common import add_wire_protocol, add_zookeeper, parser, run_async, sentence
-from ..common.credentials import add_credentials, zk_arguments
+from ..common.credentials import add_credentials
 from ..common.notices import notice
 from ..common.profiles import add_profile
 from ..common.times import seconds
 from ..common.waiting import zk_connected
 from .quota import add_quota
 from .status import add_reconfig, add_status
+from .subtree_copy import add_copy
 from .verbs import add_reads, add_writes
-from .subtree_copy import add_copy, copy
 
 Action = Callable[[ZkClient, argparse.Namespace], Awaitable[None]]
 
@@ -138,5 +137,3 @@ def _parser() -> argparse.ArgumentParser:
     add_quota(verbs, common)
     add_status(verbs, common)
     return found
-
-

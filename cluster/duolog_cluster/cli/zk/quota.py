@@ -179,5 +179,3 @@ def add_quota(verbs: argparse._SubParsersAction[Any], common: argparse.ArgumentP
                     each.add_argument(short, dest=field, type=int, metavar="N", help=help_text)
                 else:
                     each.add_argument(short, dest=field, action="store_true", help=help_text)
-
-

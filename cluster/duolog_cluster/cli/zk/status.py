@@ -16,7 +16,7 @@ import asyncio
 import contextlib
 import json
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple
 
 from duolog import ZkClient
@@ -25,15 +25,10 @@ from duolog_protocol.errors import ConfigError, Error
 from duolog_protocol.zk.zk_messages import COMMAND_CLIENT_NAME
 from zkserver.zab.members import Member, parse_config
 
-from ...operations.zk_words import Reach, ServerState, address_of, ask, state_of
-from ..common import table
-from ..common.credentials import zk_arguments
-from .verbs import not_negative, show
-from ..common import sentence
+from ...operations.zk_words import WORD_SECONDS, Reach, ServerState, address_of, ask, state_of
+from ..common import sentence, table
 from ..common.times import seconds
-from ...operations.zk_words import WORD_SECONDS
-from collections.abc import Callable
-from typing import Any
+from .verbs import not_negative, show
 
 CONFIG_PATH: Final = "/zookeeper/config"
 _PAUSE_SECONDS: Final = 0.2
@@ -183,7 +178,9 @@ async def _resolved(address: Address) -> set[tuple[Any, ...]]:
     return {address}
 
 
-async def _members(address: Address, timeout: float, client: dict[str, Any]) -> EnsembleMembers | None:
+async def _members(
+    address: Address, timeout: float, client: dict[str, Any]
+) -> EnsembleMembers | None:
     """Read the members from a server; None if it does not report them."""
     host, port = address
     with contextlib.suppress(OSError):
@@ -191,11 +188,8 @@ async def _members(address: Address, timeout: float, client: dict[str, Any]) -> 
         if text:
             return _parsed(text.strip().encode())
     with contextlib.suppress(Error):
-        async with ZkClient(
-            address_of(host, port),
-            client_name=COMMAND_CLIENT_NAME,
-            **client
-        ) as zk:
+        client = {"client_name": COMMAND_CLIENT_NAME} | client
+        async with ZkClient(address_of(host, port), **client) as zk:
             return _parsed((await zk.get(CONFIG_PATH))[0] or b"")
     return None
 
@@ -259,9 +253,7 @@ def _json(ensemble: Ensemble) -> dict[str, Any]:
 def add_reconfig(verb: Callable[..., argparse.ArgumentParser]) -> None:
     """Add the subcommand `reconfig`."""
     members = "ID=HOST:PEER_PORT[:ELECTION_PORT][:participant|:observer][;[HOST:]CLIENT_PORT]"
-    changing = verb(
-        "reconfig", "change the members of the ensemble", reconfig, path=False
-    )
+    changing = verb("reconfig", "change the members of the ensemble", reconfig, path=False)
     changing.add_argument(
         "--add",
         action="append",
@@ -292,9 +284,7 @@ def _version(text: str) -> int:
     )
 
 
-def add_status(
-    verbs: argparse._SubParsersAction[Any], common: argparse.ArgumentParser
-) -> None:
+def add_status(verbs: argparse._SubParsersAction[Any], common: argparse.ArgumentParser) -> None:
     """Add the subcommand `status`. It gets no client, because it must work without a quorum."""
     text = "print the role, epoch, lag and number of clients of every server of the ensemble"
     ends = "The exit status is 0 if a quorum serves clients, otherwise 1."

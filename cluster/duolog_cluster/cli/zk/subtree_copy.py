@@ -6,12 +6,11 @@ import argparse
 from collections.abc import Callable
 from contextlib import AsyncExitStack
 
-from duolog import Acl, ZkClient
-from duolog_protocol.errors import ConfigError, Error, NodeExistsError, NoNodeError, ZkError
+from duolog import ZkClient
+from duolog_protocol.errors import ConfigError
 
 from ...operations.problems import counted
 from ...operations.znode_copy import copy_subtree
-from ..common.credentials import zk_arguments
 from ..common.waiting import zk_connected
 from .verbs import ACL_FORM, parse_acl, show
 

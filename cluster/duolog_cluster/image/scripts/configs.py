@@ -15,10 +15,10 @@ from duolog_protocol.broker.admin_messages import ConfigSource, DescribedConfig,
 from duolog_protocol.errors import UnknownTopicOrPartitionError, broker_error_about
 from duolog_runtime.properties import read_java_properties
 
-from ...operations.samples import read_resources
 from ...cli.common import run_async
 from ...cli.common.waiting import admin_of
 from ...cli.output import print_line
+from ...operations.samples import read_resources
 from .arguments import ScriptParser, double_text
 
 _DEFAULT: Final = "<default>"

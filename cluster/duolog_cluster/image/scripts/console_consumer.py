@@ -19,7 +19,6 @@ from typing import Any, Final
 from duolog import ConfigError, Consumer, ConsumerRecord, Error, TopicPartition
 
 from ...cli.common import run_async
-from ...cli.common.credentials import client_arguments
 from ...cli.common.waiting import connected
 from ...cli.output import printable_bytes
 from ...cli.records.consume import print_next
@@ -86,7 +85,9 @@ def run(words: Sequence[str]) -> int:
 
 def _consumer(options: argparse.Namespace) -> Consumer:
     options.connection.command_config = vars(options)["consumer.config"] or options.command_config
-    properties = properties_of(options.connection, options.consumer_property + options.command_property)
+    properties = properties_of(
+        options.connection, options.consumer_property + options.command_property
+    )
     arguments: dict[str, Any] = {
         "client_id": "console-consumer",
         "allow_auto_create_topics": True,

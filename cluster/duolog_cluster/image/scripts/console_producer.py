@@ -13,9 +13,9 @@ from typing import Final
 
 from duolog import Error, Producer
 
-from ...operations.record_lines import Entry
 from ...cli.common.text_input import Line
 from ...cli.records import produce
+from ...operations.record_lines import Entry
 from .arguments import ScriptParser, arguments_for, deprecated, is_true, pairs_of, properties_of
 
 _PROPERTIES: Final = {
@@ -58,7 +58,9 @@ def run(words: Sequence[str]) -> int:
     deprecated("Warning:", vars(options), _SUCCESSORS)
     given = vars(options)
     options.connection.command_config = given["producer.config"] or options.command_config
-    properties = properties_of(options.connection, options.producer_property + options.command_property)
+    properties = properties_of(
+        options.connection, options.producer_property + options.command_property
+    )
     properties |= {name: given[flag] for flag, name in _PROPERTIES.items() if given[flag]}
     if options.compression_codec:
         properties["compression.type"] = options.compression_codec
@@ -72,7 +74,10 @@ def run(words: Sequence[str]) -> int:
     reader = _Reader(pairs_of("--reader-property", options.property + options.reader_property))
     reader.prompt()
     return produce.send_entries(
-        options.connection, options.topic, reader.entry, arguments | arguments_for(Producer, properties)
+        options.connection,
+        options.topic,
+        reader.entry,
+        arguments | arguments_for(Producer, properties),
     )
 
 

@@ -17,10 +17,10 @@ from duolog_protocol.errors import (
     TopicAlreadyExistsError,
 )
 
-from ...operations.samples import read_resources
 from ...cli.common import run_async
 from ...cli.common.waiting import admin_of
 from ...cli.output import error_text, print_line, printable
+from ...operations.samples import read_resources
 from .arguments import ScriptParser, pairs_of
 
 _FILTERS: Final = (

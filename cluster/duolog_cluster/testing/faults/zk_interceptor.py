@@ -25,7 +25,7 @@ from .exchange import SeenRequest, scalar_fields
 from .request_faults import ZK_NAMES, RequestFault, RequestFaults, after_delays
 from .topic_parts import REASON
 
-_OWN_CLIENTS: Final = (OWN_CLIENT_ID, "kbroker")
+_OWN_CLIENTS: Final = (OWN_CLIENT_ID, "kbroker", "duolog-console")
 _SHOWN_PATHS: Final = 2
 _VARIANTS: Final = {zk.CREATE2_KEY: zk.CREATE.key, zk.GET_CHILDREN2_KEY: zk.GET_CHILDREN.key}
 

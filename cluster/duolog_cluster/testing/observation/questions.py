@@ -28,7 +28,7 @@ from duolog.admin import any_group
 from duolog.values import GroupDescription, GroupMember
 from duolog_protocol.errors import ConfigError, Error
 
-from ..arguments import text_of
+from ...launch.arguments import text_of
 from ..faults.exchange import SeenRequest
 from ..faults.request_faults import api_keys
 from ..member import SERVE_SECONDS

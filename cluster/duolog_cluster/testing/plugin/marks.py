@@ -42,7 +42,7 @@ def check_accepted(item: Any) -> None:
 
 def _combined(name: str, outer: Any, inner: Any) -> Any:
     if name == "topics" and isinstance(outer, Mapping) != isinstance(inner, Mapping):
-        from ..arguments import checked_topics
+        from ...launch.arguments import checked_topics
 
         return {
             each.name: {"partitions": each.num_partitions, "replicas": each.replication_factor}
@@ -50,7 +50,7 @@ def _combined(name: str, outer: Any, inner: Any) -> Any:
             for each in (*checked_topics(outer), *checked_topics(inner))
         }
     if name == "broker_settings":  # two marks can spell one setting differently
-        from ..arguments import broker_fields
+        from ...launch.arguments import broker_fields
 
         return broker_fields(outer or {})[0] | broker_fields(inner or {})[0]
     if name == "users":

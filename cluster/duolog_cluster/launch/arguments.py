@@ -1,4 +1,4 @@
-"""Parses and checks the broker settings and topics that a user gives to a test cluster.
+"""Parses and checks the broker settings and topics that a user gives to a cluster.
 
 The pytest fixtures and the commands `duolog run`, `duolog up` and `duolog server` all use it, so
 they accept the same spellings.
@@ -7,12 +7,14 @@ they accept the same spellings.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, Final
 
 from duolog_protocol.errors import ConfigError
-from duolog_runtime.config import converted, whole_number
+from duolog_runtime.config import converted, given_values, take_flag, whole_number
+
+from ..units import without_unit
 
 if TYPE_CHECKING:
     from duolog import NewTopic
@@ -21,6 +23,8 @@ TOPIC_FORM: Final = "NAME[:PARTITIONS[:REPLICAS]][:SETTING=VALUE,...]"
 _TOPIC: Final = r"([\w.-]+)(?::([1-9]\d{0,5})?(?::([1-9]\d{0,3})?)?)?(?::([a-z].*))?"
 _OF_CONTAINERS: Final = ("zookeeper.connect", "process.roles", "controller.quorum.voters")
 """Settings that connect a container to others. These clusters have their own zkservers."""
+_FIXED: Final = {"data": "use --data", "zookeeper": "use --zk-port", "host": "use `duolog server`"}
+_OF_EACH_SERVER: Final = ("data", "data_directory", "port", "zookeeper", "server_id", "servers")
 
 
 def check_names(given: Mapping[str, Any], known: Collection[str], advice: str) -> None:
@@ -89,8 +93,10 @@ def broker_fields(given: object) -> tuple[dict[str, Any], list[str]]:
     return found | converted((BrokerConfig,), kept, "broker_settings"), without_effect
 
 
-def converted_settings(texts: Mapping[str, str]) -> tuple[dict[str, Any], list[str]]:
-    """Like `broker_fields`, for Kafka's names and texts."""
+def converted_settings(
+    texts: Mapping[str, str], flags: Sequence[str] = ()
+) -> tuple[dict[str, Any], list[str]]:
+    """Like `broker_fields`, for Kafka's names and texts. `flags` of kbroker override them."""
     if not texts:
         return {}, []
     from kbroker.config import BrokerConfig
@@ -103,9 +109,60 @@ def converted_settings(texts: Mapping[str, str]) -> tuple[dict[str, Any], list[s
     if settings.has_jaas:
         rule = "needs `duolog server`; `up` has --secure, and a fixture has security= and users="
         raise ConfigError("sasl.jaas.config", "...", rule)
-    config = settings.load([] if "data" in settings.fields else ["--data", "unused"], {})
+    config = settings.load(flags if "data" in settings.fields else ["--data=unused", *flags], {})
     found = {field: getattr(config, field) for field in settings.fields}
     return found, [*settings.without_effect, *[each for each in texts if each in _OF_CONTAINERS]]
+
+
+def command_fields(
+    overrides: Sequence[str], flags: Sequence[str]
+) -> tuple[dict[str, Any], list[str]]:
+    """Convert --override and the flags of kbroker to fields of `BrokerConfig`. Raises ConfigError.
+
+    Also returns notes for the user.
+    """
+    if not (overrides or flags):
+        return {}, []
+    from kbroker.config import BrokerConfig
+    from kbroker.settings.kafka_config import PREFIX, name_and_value
+
+    texts = {kafka_name(x.partition("=")[0]): name_and_value("--override", x)[1] for x in overrides}
+    found, without_effect = converted_settings(texts, flags)
+    notes = [f"without effect: {', '.join(without_effect)}"] if without_effect else []
+    if found.get("insecure") and "insecure" not in texts and "--insecure" not in flags:
+        notes.append(f"WARNING: as in Kafka, {found['listeners']} is open to the network")
+    found |= given_values((BrokerConfig,), flags, {}, PREFIX)
+    for name in found.keys() & _FIXED.keys():
+        raise ConfigError("--override", name, f"is set by this command: {_FIXED[name]}")
+    return found, notes
+
+
+def take_broker_flag(words: Sequence[str]) -> tuple[str, int]:
+    """Return the result of `take_flag` for the settings of kbroker."""
+    from kbroker.config import BrokerConfig
+
+    return take_flag((BrokerConfig,), words)
+
+
+def variable_fields(environ: Mapping[str, str]) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the settings that the daemons read from KBROKER_* and ZKSERVER_*. Raises ConfigError.
+
+    The directories and addresses, which a cluster chooses for each server, are left out.
+    """
+    if not any(name.startswith(("KBROKER_", "ZKSERVER_")) for name in environ):
+        return {}, {}
+    from kbroker.config import BrokerConfig
+    from kbroker.settings.kafka_config import PREFIX, separate
+    from zkserver.config import ServerConfig
+    from zkserver.core.config import CoreConfig
+
+    texts, _, own = separate([], environ)
+    broker = converted_settings(texts)[0] | given_values((BrokerConfig,), (), own, PREFIX)
+    zk = given_values((ServerConfig, CoreConfig), (), environ, "ZKSERVER_")
+    for name in _OF_EACH_SERVER:
+        broker.pop(name, None)
+        zk.pop(name, None)
+    return broker, zk
 
 
 def topic_of(text: str) -> NewTopic:
@@ -119,14 +176,16 @@ def topic_of(text: str) -> NewTopic:
     if settings and "=" not in settings:
         settings = f"cleanup.policy={settings}"
     pairs = [each.partition("=") for each in re.split(r"[,:](?=[a-z][\w.]*=)", settings) if each]
-    configs = {name: value for name, _, value in pairs} or None
+    configs = {name: without_unit(name, value) for name, _, value in pairs} or None
     return NewTopic(parts[1], int(parts[2] or -1), int(parts[3] or -1), topic_configs=configs)
 
 
 def checked_topics(given: object) -> list[NewTopic]:
     """Return the topics of a dict or of a list of texts. Raises ConfigError."""
-    if isinstance(given, list | tuple | set) and all(isinstance(each, str) for each in given):
-        return [topic_of(each) for each in given]
+    from duolog import NewTopic
+
+    if isinstance(given, list | tuple | set) and all(isinstance(x, str | NewTopic) for x in given):
+        return [topic_of(each) if isinstance(each, str) else each for each in given]
     if isinstance(given, Mapping) and all(isinstance(x, int | Mapping) for x in given.values()):
         return [_topic(name, each) for name, each in given.items()]
     rule = (
@@ -143,7 +202,8 @@ def _topic(name: str, given: int | Mapping[str, Any]) -> NewTopic:
     sizes = [
         _count(f"{key} of {name}", settings.pop(key, -1)) for key in ("partitions", "replicas")
     ]
-    configs = {key.replace("_", "."): text_of(value) for key, value in settings.items()}
+    texts = {key.replace("_", "."): text_of(value) for key, value in settings.items()}
+    configs = {key: without_unit(key, text) for key, text in texts.items()}
     return NewTopic(name, sizes[0], sizes[1], topic_configs=configs or None)
 
 

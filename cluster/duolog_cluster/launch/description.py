@@ -1,0 +1,89 @@
+"""`ClusterDescription`: the servers, settings and topics of a cluster on this machine.
+
+`duolog up`, `duolog run`, `duolog server` and the fixtures all describe their cluster with it. A
+description does not tell whether the servers are processes or share one.
+"""
+
+from __future__ import annotations
+
+import glob
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import TYPE_CHECKING, Any, Final
+
+from duolog_protocol.errors import ConfigError
+
+if TYPE_CHECKING:
+    from duolog import NewTopic
+
+FIRST_GENERATED_ID: Final = 1001
+TEST_SETTINGS: Final = {"zookeeper_session_timeout_ms": 4_000, "log_reserve_bytes": 64 * 1024}
+"""Defaults of brokers for tests, which should not wait long for a failover."""
+
+
+class DataLayout(Enum):
+    """The ways to keep a cluster in a directory: who uses it, and where the brokers' logs are."""
+
+    PROCESSES = "`duolog up` or `duolog run`", "kbroker*/"
+    NODE = "`duolog server` or `kbroker`", ""
+    FIXTURE = "`Cluster(data=...)`", "broker-*/"
+
+    def is_in(self, data: str) -> bool:
+        """Return whether a directory has the data of a broker in this layout."""
+        return bool(glob.glob(f"{glob.escape(str(data))}/{self.value[1]}meta.properties"))
+
+
+@dataclass(frozen=True)
+class ClusterDescription:
+    """A cluster. Ports and ids are those of the first server; the others get the next numbers."""
+
+    brokers: int = 1
+    zk: int = 1
+    port: int = 0
+    """0 means any free ports, as in `zk_port`."""
+    zk_port: int = 0
+    broker_id: int = -1
+    """-1 means the stored ids, or else generated ones."""
+    data: str | None = None
+    """A directory to keep; None means a temporary one."""
+    topics: Sequence[NewTopic] = ()
+    broker_settings: Mapping[str, Any] = field(default_factory=dict)
+    """Fields of `BrokerConfig`."""
+    is_secure: bool = False
+
+    def __post_init__(self) -> None:
+        for name, count in (("port", self.brokers), ("zk_port", self.zk)):
+            first = getattr(self, name)
+            if not (isinstance(first, int) and 0 <= first <= 65536 - count):
+                raise ConfigError(name, first, "must be the number of a port, or 0 for any")
+        if self.brokers > 1 and "data" in self.broker_settings:
+            rule = "would be shared by all brokers: use the argument data"
+            raise ConfigError("log.dirs", self.broker_settings["data"], rule)
+        if self.is_secure and "listeners" in self.broker_settings:
+            raise ConfigError("--override", "listeners", "is set by --secure: use --port")
+
+    def settings_of(self, rank: int) -> dict[str, Any]:
+        """Return the settings of one broker. The first broker has the rank 0."""
+        found = dict(self.broker_settings)
+        if self.broker_id != -1:
+            found["broker_id"] = self.broker_id + rank
+        if found.get("metrics_port", 0) > 0:
+            found["metrics_port"] += rank
+        return found
+
+    def check_directory(self, layout: DataLayout) -> None:
+        """Raise ConfigError if a start would put an empty cluster beside the data of another."""
+        if self.data is not None and not layout.is_in(self.data):
+            for other in DataLayout:
+                if other.is_in(self.data):
+                    rule = f"has the data of {other.value[0]}: start that, or use a new directory"
+                    raise ConfigError("data", self.data, rule)
+
+
+def replicated_settings(brokers: int, *, needs_two_copies: bool) -> dict[str, Any]:
+    """Return the defaults with which topics get up to three replicas."""
+    if brokers == 1:
+        return {}
+    in_sync = {"min_insync_replicas": min(brokers - 1, 2)} if needs_two_copies else {}
+    return {"default_replication_factor": min(brokers, 3), **in_sync}
