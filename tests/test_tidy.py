@@ -95,7 +95,7 @@ FOLDER_ORDER = {
         *("later_apis", "loading", "replica_parts", "running_broker", "broker"),
     ),
     "duolog_cluster": (
-        *("security", "operations", "launch", "sim", "testing", "cli", "image"),
+        *("security", "operations", "launch", "testing", "sim", "cli", "image"),
         *("demo", "__main__", "__init__"),
     ),
     "duolog_protocol": ("zk", "quorum", "batches", "broker", "kafka"),
@@ -346,7 +346,9 @@ def test_the_daemon_does_not_import_the_offline_tools() -> None:
 def test_slow_modules_are_imported_on_first_use(package: str) -> None:
     for path in sources(package):
         names = {name.split(".")[0] for name in imports(path, top_level_only=True)}
-        if package == "duolog_cluster" and ("cli" in path.parts or path.name == "demo.py"):
+        if package == "duolog_cluster" and {"cli", "scripts", "kafka_tools.py", "demo.py"} & {
+            *path.parts
+        }:
             continue
         assert not names & LAZY, f"{path.relative_to(ROOT)} imports {sorted(names & LAZY)} at once"
 

@@ -1,4 +1,4 @@
-"""The options with which the commands connect and log in, and their typed form `Connection`.
+"""The options with which the commands connect and log in, and their typed form `ConnectionOptions`.
 
 A login comes from one source: the flags, else the variables or the profile. Only a missing password
 can come from another source. Passwords are never arguments, which all users of a machine can read.
@@ -62,7 +62,7 @@ def add_login(group: argparse._ActionsContainer, *, for_zkserver: bool = False) 
 
 
 @dataclass
-class Connection:
+class ConnectionOptions:
     """The address of the brokers, and the sources of a login. The methods raise ConfigError."""
 
     bootstrap_servers: str = ""
@@ -106,9 +106,9 @@ class Connection:
         return {"bootstrap_servers": self.bootstrap_servers, **forced}
 
 
-def connection_of(given: Mapping[str, Any]) -> Connection:
+def connection_of(given: Mapping[str, Any]) -> ConnectionOptions:
     """Collect the options that `add_bootstrap` or `add_credentials` has added to a parser."""
-    return Connection(
+    return ConnectionOptions(
         bootstrap_servers=given.get("bootstrap_servers") or "",
         command_config=given.get("command_config") or "",
         wire_protocol=given.get("wire_protocol") or "auto",

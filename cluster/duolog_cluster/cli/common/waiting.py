@@ -16,7 +16,7 @@ from duolog.brokers.connection import parse_servers
 from duolog.core.zk_session import parse_hosts
 from duolog_runtime.connection import describe_os_error
 
-from .credentials import Connection
+from .credentials import ConnectionOptions
 from .notices import NOTICE_S, notice, say
 
 GIVE_UP_S: Final = 4.0
@@ -28,7 +28,7 @@ Client = TypeVar("Client", Admin, Consumer, Producer)
 
 
 @asynccontextmanager
-async def admin_of(connection: Connection) -> AsyncIterator[Admin]:
+async def admin_of(connection: ConnectionOptions) -> AsyncIterator[Admin]:
     """Return an `Admin`, whose calls in the block are reported if they take over a second."""
     servers = connection.bootstrap_servers
     async with connected(Admin(**connection.client_arguments), servers) as admin:

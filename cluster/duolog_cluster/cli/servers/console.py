@@ -16,7 +16,7 @@ from ...extras import require
 from ...operations.zk_words import Reach
 from ...security.logins import Source, zk_arguments
 from ..common import DEFAULT_ZOOKEEPER, add_zookeeper, parser
-from ..common.credentials import Connection
+from ..common.credentials import ConnectionOptions
 from ..common.profiles import Fallback
 from ..zk.status import look
 from . import registry
@@ -96,7 +96,7 @@ def server_of(options: ConsoleOptions) -> Server:
 
 def beside(brokers: str, zookeeper: str, command_config: str, name: str, port: int) -> Server:
     """Return the console or the registry for running servers. Raises Error."""
-    web = WebOptions(Connection(brokers, command_config), port)
+    web = WebOptions(ConnectionOptions(brokers, command_config), port)
     if name == "console":
         return started(name, server_of(ConsoleOptions(web, zookeeper)), "--console-port")
     return started(name, registry.server_of(registry.RegistryOptions(web)), "--registry-port")

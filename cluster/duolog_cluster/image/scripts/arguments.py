@@ -16,7 +16,7 @@ from duolog.client_config import read_properties
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.version import VERSION
 
-from ...cli.common.credentials import Connection, add_credentials, connection_of
+from ...cli.common.credentials import ConnectionOptions, add_credentials, connection_of
 from ...cli.common.notices import say
 from ...cli.common.usage import unexpected
 from ...cli.output import printable, without_logins
@@ -82,7 +82,7 @@ def pairs_of(flag: str, given: Sequence[str]) -> dict[str, str]:
     return dict(each.partition("=")[::2] for each in given)
 
 
-def properties_of(connection: Connection, given: Sequence[str]) -> dict[str, str]:
+def properties_of(connection: ConnectionOptions, given: Sequence[str]) -> dict[str, str]:
     """Add settings from flags to those of --command-config, and return all. Raises ConfigError."""
     if pairs := pairs_of("--command-property", given):
         # One reader knows the names of Java and of librdkafka, and it reads files.
