@@ -68,6 +68,10 @@ if TYPE_CHECKING:
     from .recipes.semaphore import Semaphore as Semaphore
     from .recipes.watchers import watch_children as watch_children, watch_data as watch_data
     from .retry import Retry as Retry
+    from .serializers import (
+        SerializationContext as SerializationContext,
+        WithContext as WithContext,
+    )
     from .values import (
         ConsumerRebalanceListener as ConsumerRebalanceListener,
         ConsumerRecord as ConsumerRecord,
@@ -107,6 +111,7 @@ _NAMES = {
     "duolog.recipes.semaphore": "Semaphore",
     "duolog.recipes.watchers": "watch_children watch_data",
     "duolog.retry": "Retry",
+    "duolog.serializers": "SerializationContext WithContext",
     "duolog.values": "ConsumerRebalanceListener ConsumerRecord Health NewTopic "
     "OffsetAndMetadata OffsetAndTimestamp RecordMetadata",
     "duolog.zk": "MultiRead Transaction WatchStream ZkClient",
@@ -124,3 +129,7 @@ def __getattr__(name: str) -> Any:
     if home is None:
         raise AttributeError(f"module 'duolog' has no attribute {name!r}")
     return getattr(import_module(home), name)
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *_HOMES})

@@ -42,8 +42,11 @@ async def within(
     seconds: float | None, late: str, error: type[Error] = RequestTimeoutError
 ) -> AsyncIterator[None]:
     """Cancel the block after `seconds`, and raise `error` with the text `late`."""
+    limit = asyncio.timeout(seconds)
     try:
-        async with asyncio.timeout(seconds):
+        async with limit:
             yield
     except TimeoutError as cause:
+        if not limit.expired() and not isinstance(cause, Error):
+            raise  # it comes from a function of the program
         raise error(late) from cause

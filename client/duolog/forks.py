@@ -38,4 +38,5 @@ def _end_all() -> None:
         RUNNING.pop().on_fork(ConnectionClosedError(text))
 
 
-os.register_at_fork(after_in_child=_end_all)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_end_all)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import re
 import sys
 from collections.abc import Iterator
 from enum import Enum
@@ -71,6 +72,8 @@ def signature(name: str, function: Any, *, is_method: bool = False, is_async: bo
     has_result = node.returns is not None and node.name != "__init__"
     start = f"{'async ' * is_async}{name}("
     end = f") -> {ast.unparse(node.returns)}" if node.returns and has_result else ")"
+    if is_async:  # an ordinary function that returns a coroutine
+        end = re.sub(r"Coroutine\[Any, Any, (.*)\]$", r"\1", end)
     line = start + ", ".join(parameters) + end
     if len(line) <= _WIDTH:
         return line

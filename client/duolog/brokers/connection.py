@@ -63,6 +63,7 @@ REFUSALS: Final = (WrongServerError, TlsError, AuthenticationFailedError)
 _UNREACHABLE: Final = (ConnectionLostError, RequestTimeoutError)
 _EXPLAINED: Final = (Error, ssl.SSLError)
 """Reasons for the end of a connection other than that the server has closed it."""
+_PROTOCOLS: Final = frozenset({"PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL", "HTTP", "HTTPS"})
 
 
 class Purpose(StrEnum):
@@ -336,7 +337,7 @@ class Connections:
         self._on_change()
 
     def _begin(self, address: Address, purpose: Purpose, endpoint: _Endpoint) -> None:
-        if self._closed or endpoint.connecting is not None:
+        if self._closed or not (endpoint.connecting is None or endpoint.connecting.done()):
             return
         if self._clock.now_ms() < endpoint.not_before_ms:
             return
@@ -512,7 +513,8 @@ def parse_servers(servers: str | list[str], security_protocol: str = "PLAINTEXT"
     found: list[Address] = []
     for each in servers.split(",") if isinstance(servers, str) else servers:
         protocol, _, text = each.strip().rpartition("://")
-        if protocol and protocol.upper() != security_protocol.upper():
+        # Any name of a listener may stand there, but that of another protocol is a mistake.
+        if protocol.upper() in _PROTOCOLS - {security_protocol.upper()}:
             rule = f"must be host:port or {security_protocol}://host:port"
             raise ValueError(f"{each.strip()!r} {rule}, or needs another security_protocol")
         host, colon, port = text.rpartition(":")

@@ -79,7 +79,7 @@ class TimeLimit:
         self._task: Any = None
         self._cancel_count = 0
         """Number of cancellations that were requested before the block."""
-        self._has_expired = False
+        self.has_expired = False
 
     def __enter__(self) -> None:
         if self._limit_ms is not None:
@@ -89,11 +89,11 @@ class TimeLimit:
 
     def __call__(self) -> None:
         """Expire."""
-        self._has_expired = True
+        self.has_expired = True
         self._task.cancel()
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
-        if not self._has_expired:
+        if not self.has_expired:
             self._timers.cancel(self)
         elif self._task.uncancel() <= self._cancel_count and isinstance(
             error, asyncio.CancelledError

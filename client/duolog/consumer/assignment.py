@@ -25,6 +25,7 @@ class Assignment:
     def __init__(self, reset_timestamp: int | None, *, has_group: bool) -> None:
         self._reset_timestamp = reset_timestamp
         self._has_group = has_group
+        self.subscription = Subscription()
         self.states: dict[TopicPartition, PartitionPosition] = {}
         self._first_counts: dict[str, int] = {}
         """Number of partitions that each topic had when this consumer first saw it."""

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from duolog.consumer import group_member
-from duolog.consumer.group_member import LocalMember
+from duolog.consumer.commits import Commits
 from duolog.consumer.hand_over import HandOver
 from tests.sim.planted import Edit, by_name, mutant
 
@@ -13,7 +12,8 @@ _ALL: Final = (
     mutant(
         "commit_covers_records_in_progress",
         "An automatic commit covers the records that the program still handles.",
-        Edit(group_member, "_finished_offset", "return min(", "return max("),
+        Edit(Commits, "_changed_positions", "finished=True", "finished=False"),
+        Edit(Commits, "release", "state.go_back(", "int("),
     ),
     mutant(
         "exception_finishes_records",
@@ -23,12 +23,12 @@ _ALL: Final = (
     mutant(
         "failed_task_finishes_records",
         "`stop` commits the records of a task that was cancelled or has failed.",
-        Edit(HandOver, "finish_own", " and not self._has_failed(task)", ""),
+        Edit(HandOver, "finish_own", " and not each.has_failed()", ""),
     ),
     mutant(
         "start_is_not_committed",
         "A partition without a committed offset moves, and its next owner starts at the end.",
-        Edit(LocalMember, "_commit_starts", "if starts:", "if False:"),
+        Edit(Commits, "commit_starts", "if starts:", "if False:"),
     ),
 )
 MUTANTS: Final = by_name(_ALL, range(200))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from duolog.consumer.group_member import LocalMember
+from duolog.consumer.commits import Commits
 from duolog.core.partition_queue import PartitionQueue
 from duolog.producer.transactions import Transactions
 from kbroker.groups.committed_offsets import CommittedOffsets
@@ -219,12 +219,12 @@ _ALL: Final = (
     mutant(
         "consumer_not_rewound",
         "A consumer continues after the records of an aborted transaction.",
-        Edit(LocalMember, "rewind", "if start is not None and", "if False and"),
+        Edit(Commits, "rewind", "each.go_back(", "int("),
     ),
     mutant(
         "rebalance_unnoticed",
         "Records from before a rebalance are committed in the next generation.",
-        Edit(LocalMember, "transaction_offsets", "if gone:", "if False:"),
+        Edit(Commits, "transaction_offsets", "if gone:", "if False:"),
     ),
     GROUP_MUTANTS["ended_member_blocks_rebalance"]._replace(seeds=()),
     GROUP_MUTANTS["acknowledged_before_durable"]._replace(seeds=()),

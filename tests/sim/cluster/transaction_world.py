@@ -217,7 +217,9 @@ class TransactionWorld(RequestWorld):
         ends = {partition: offset + 1 for partition, offset in self._inputs}
         for consumer in self._consumers.values():
             for (_, partition), state in consumer._assigned.items():
-                if state.uncommitted_start is None and state.position == ends.get(partition, -1):
+                if state.progress.uncommitted_start is None and state.position == ends.get(
+                    partition, -1
+                ):
                     del ends[partition]
         return ends and f"no consumer has reached the input offsets {ends}"
 

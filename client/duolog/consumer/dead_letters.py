@@ -1,0 +1,56 @@
+"""Stores the records that `Consumer.run` cannot handle in a dead-letter topic."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from contextlib import suppress
+from typing import Any, Final
+
+from ..errors import ConfigError, RequestTimeoutError
+from ..producer.producer import Producer
+from ..values import ConsumerRecord
+
+MAX_ERROR_CHARS: Final = 1_000
+MAX_RECORD_BYTES: Final = 100 * 1024 * 1024
+"""The producer's limit, which is so high that the topic's `max.message.bytes` decides."""
+
+
+class DeadLetters:
+    """A dead-letter topic with its producer."""
+
+    def __init__(self, topic: str, group_id: str | None, **connection: Any) -> None:
+        """`connection` has the settings that the producer shares with the consumer."""
+        self.topic = topic
+        self._group_id = group_id
+        self.producer = Producer(
+            max_request_size=MAX_RECORD_BYTES,
+            buffer_memory=MAX_RECORD_BYTES,
+            delivery_timeout_ms=connection["request_timeout_ms"] + 90_000,
+            **connection,
+        )
+
+    async def start(self, source_topics: Container[str]) -> None:
+        """Connect, and find or create the topic, so that a wrong name fails before any record."""
+        self._check_not_among(source_topics)
+        await self.producer.start()
+        await self.producer.partitions_for(self.topic)
+
+    async def stop(self) -> None:
+        """Disconnect at once. An unacknowledged record is unfinished, and comes again."""
+        with suppress(RequestTimeoutError):
+            await self.producer.stop(0)
+
+    async def store(self, record: ConsumerRecord[bytes, bytes], error: Exception) -> None:
+        """Return when all in-sync replicas have the record, with its origin and its error."""
+        self._check_not_among([record.topic])  # a pattern may have matched it meanwhile
+        facts = {x: getattr(record, x) for x in ("topic", "partition", "offset", "timestamp")}
+        facts["group"] = self._group_id or ""
+        facts["error"] = f"{type(error).__name__}: {error}"[:MAX_ERROR_CHARS]
+        added = [(f"dead_letter.{x}", str(facts[x]).encode(errors="replace")) for x in facts]
+        headers = [*record.headers, *added]
+        await self.producer.send_and_wait(self.topic, record.value, record.key, headers=headers)
+
+    def _check_not_among(self, topics: Container[str]) -> None:
+        if self.topic in topics:
+            rule = "must be a topic that this consumer does not read"
+            raise ConfigError("dead_letter_topic", self.topic, rule)

@@ -1,0 +1,93 @@
+"""How far a program has got in one partition: returned, finished, committable, committed. No I/O.
+
+Records are returned in the order of their offsets, and finished in any order. A commit may reach up
+to the first record that is not finished. A `position` is the offset of the next record to return.
+"""
+
+from __future__ import annotations
+
+
+class Span:
+    """Records that were returned together, from the offset `start` to before `end`."""
+
+    def __init__(self, start: int, end: int) -> None:
+        self.start = start
+        self.end = end
+
+
+class Progress:
+    """The progress in one partition. Only these methods change it."""
+
+    def __init__(self) -> None:
+        self.committed: int | None = None
+        """The group's committed offset, as far as this consumer knows."""
+        self.uncommitted_start: int | None = None
+        """Lowest offset that was returned after the last commit."""
+        self._in_progress: set[Span] = set()
+        self._abandoned_start: int | None = None
+        """Lowest offset that the program can finish only if it gets the record again."""
+
+    def on_returned(self, start: int, end: int) -> Span:
+        """Record that the program has received records."""
+        span = Span(start, end)
+        self._in_progress.add(span)
+        self.uncommitted_start = _lower(start, self.uncommitted_start)
+        return span
+
+    def on_advanced(self, span: Span, offset: int) -> None:
+        """Finish the records of a span in progress, and use it for the next returned record."""
+        span.start, span.end = offset, offset + 1
+        if self.uncommitted_start is None:
+            self.uncommitted_start = offset
+
+    def on_finished(self, span: Span) -> None:
+        """Record that the program has handled these records."""
+        self._in_progress.discard(span)
+
+    def on_finished_before(self, offset: int) -> None:
+        """Record that the program has handled all records before an offset."""
+        if self._in_progress:
+            self._in_progress = {each for each in self._in_progress if each.end > offset}
+            for each in self._in_progress:
+                each.start = max(each.start, offset)
+
+    def on_abandoned(self, span: Span) -> None:
+        """Record that the program will not finish these records, unless it has done so."""
+        if span in self._in_progress:
+            self._in_progress.remove(span)
+            self._abandoned_start = _lower(span.start, self._abandoned_start)
+
+    def on_committed(self, offset: int, position: int | None) -> None:
+        """Record the group's committed offset."""
+        self.committed = offset
+        self.uncommitted_start = None if position == offset else offset
+
+    def on_truncated(self, end: int) -> None:
+        """Record that the log has lost its records from `end` on."""
+        if self.uncommitted_start is not None:
+            self.uncommitted_start = min(self.uncommitted_start, end)
+
+    def is_in_progress(self, span: Span) -> bool:
+        """Return whether some of these records are neither finished nor abandoned."""
+        return span in self._in_progress
+
+    def committable(self, position: int) -> int:
+        """Return the offset before which all records are finished."""
+        offset = _lower(position, self._abandoned_start)
+        for each in self._in_progress:
+            offset = min(offset, each.start)
+        return offset
+
+    def repeat_abandoned(self, position: int) -> int:
+        """Return the position that the caller must set, so that abandoned records come again."""
+        start, self._abandoned_start = self._abandoned_start, None
+        return _lower(position, start)
+
+    def repeat_uncommitted(self, position: int) -> int:
+        """Return the position that the caller must set, so that uncommitted records come again."""
+        start, self.uncommitted_start = self.uncommitted_start, None
+        return _lower(position, start)
+
+
+def _lower(offset: int, other: int | None) -> int:
+    return offset if other is None else min(offset, other)
