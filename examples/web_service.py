@@ -12,7 +12,7 @@ from fastapi import FastAPI, HTTPException
 from fastapi.responses import JSONResponse
 from pydantic import BaseModel
 
-from duolog import Consumer, Error, Producer, RecordDecodeError
+from duolog import Consumer, ConsumerRecord, Error, Producer, RecordDecodeError
 
 SERVERS = os.environ.get("DUOLOG_BOOTSTRAP_SERVERS", "127.0.0.1:9092")
 TOPIC = os.environ.get("ORDERS_TOPIC", "orders")
@@ -41,10 +41,9 @@ consumer = Consumer(
 totals = Counter[str]()
 
 
-async def count_orders() -> None:
-    async for record in consumer:  # ends when the consumer stops
-        if record.value is not None:
-            totals[record.value.item] += record.value.count
+async def count(record: ConsumerRecord[bytes, Order]) -> None:
+    if record.value is not None:
+        totals[record.value.item] += record.value.count
 
 
 def end_service_on_failure(task: asyncio.Task[None]) -> None:
@@ -55,7 +54,7 @@ def end_service_on_failure(task: asyncio.Task[None]) -> None:
 @asynccontextmanager
 async def lifespan(_app: FastAPI) -> AsyncIterator[None]:
     async with producer, consumer:
-        counting = asyncio.create_task(count_orders())
+        counting = asyncio.create_task(consumer.run(count))
         counting.add_done_callback(end_service_on_failure)
         yield
     await counting

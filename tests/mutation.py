@@ -1,4 +1,4 @@
-"""`make mutation`: change the decisions to delete and the code that feeds them, one at a time.
+"""`make mutation`: change the decisions to delete or commit, and their inputs, one at a time.
 
     python -m tests.mutation [PART_OF_A_MODULE_NAME ...]
 
@@ -26,6 +26,7 @@ import pytest
 UNIT = "tests/unit/kbroker"
 FEEDING = [f"{UNIT}/server/replication/test_unassigned_logs.py"]
 TESTS = {
+    "duolog.core.progress": ["tests/unit/client/core/test_progress.py"],
     "kbroker.controller.deletion_orders": [f"{UNIT}/controller/test_deletion_orders.py"],
     "kbroker.storage.set_aside_rules": [f"{UNIT}/storage/test_set_aside_rules.py"],
     "kbroker.storage.patching": [f"{UNIT}/storage/test_patching.py"],

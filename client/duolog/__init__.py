@@ -1,5 +1,7 @@
 """duolog's client library: `Producer`, `Consumer` and `Admin` for kbroker, `ZkClient` for zkserver.
 
+Programs without asyncio use `BlockingProducer` and the other classes with that prefix.
+
 Import all public names from this module, also the exceptions. A submodule is loaded when one of its
 names is first used, so a program that uses only `ZkClient` does not load the Kafka clients.
 """
@@ -39,6 +41,10 @@ if TYPE_CHECKING:
         make_digest_acl_credential as make_digest_acl_credential,
     )
     from .admin.admin import Admin as Admin
+    from .blocking.admin import BlockingAdmin as BlockingAdmin
+    from .blocking.consumer import BlockingConsumer as BlockingConsumer
+    from .blocking.producer import BlockingProducer as BlockingProducer, Delivery as Delivery
+    from .blocking.zk import BlockingLock as BlockingLock, BlockingZkClient as BlockingZkClient
     from .client_config import read_client_config as read_client_config
     from .consumer.consumer import Consumer as Consumer
     from .consumer.share_consumer import ShareConsumer as ShareConsumer, ShareRecord as ShareRecord
@@ -93,6 +99,10 @@ _NAMES = {
     "duolog.acls": "CREATOR_ALL_ACL OPEN_ACL_UNSAFE READ_ACL_UNSAFE make_acl "
     "make_digest_acl make_digest_acl_credential",
     "duolog.admin": "Admin",
+    "duolog.blocking.admin": "BlockingAdmin",
+    "duolog.blocking.consumer": "BlockingConsumer",
+    "duolog.blocking.producer": "BlockingProducer Delivery",
+    "duolog.blocking.zk": "BlockingLock BlockingZkClient",
     "duolog.client_config": "read_client_config",
     "duolog.consumer": "Consumer",
     "duolog.consumer.share_consumer": "ShareConsumer ShareRecord",

@@ -29,6 +29,7 @@ MUTANTS: Final[dict[str, dict[str, Mutant]]] = {
     "transactions": transaction_mutants.MUTANTS,
     "shares": share_mutants.MUTANTS,
     "programs": program_mutants.MUTANTS,
+    "handlers": program_mutants.HANDLER_MUTANTS,
 }
 """Simulation -> its planted bugs by name."""
 

@@ -15,6 +15,7 @@ from duolog_cluster.sim.scheduler import Scheduler
 
 from .broker.replicas_world import ReplicasWorld
 from .broker.world import BrokerWorld
+from .client.handler_world import HandlerWorld
 from .client.program_world import ProgramWorld
 from .cluster.disaster_world import DisasterWorld
 from .cluster.share_world import ShareWorld
@@ -46,8 +47,9 @@ ALL_WORLDS: Final[dict[str, Callable[..., Any]]] = {
     "transactions": TransactionWorld,
     "shares": ShareWorld,
     "programs": ProgramWorld,
+    "handlers": HandlerWorld,
 }
-"""`make sim` runs them all. The last seven have their own test files."""
+"""`make sim` runs them all. The last eight have their own test files."""
 SHARES: Final = {
     "groups": 2,
     "replicas": 3,
@@ -60,6 +62,7 @@ SHARES: Final = {
     "transactions": 10,
     "shares": 10,
     "programs": 10,
+    "handlers": 10,
 }
 """Simulation -> divisor of the number of seeds, for simulations with long histories."""
 SEEDS_OF_A_PART: Final = 5
@@ -68,7 +71,7 @@ SEEDS_OF_A_PART: Final = 5
 IN_FAMILIES: Final = ("cluster", "disasters")
 """Simulations whose consecutive seeds share the start of their cluster."""
 
-WITH_JOURNALS: Final = ("cluster", "disasters", "transactions", "shares", "programs")
+WITH_JOURNALS: Final = ("cluster", "disasters", "transactions", "shares", "programs", "handlers")
 """Simulations that can print the events of a seed."""
 WITH_SCRIPTS: Final = {"ensemble", "served", "served-five", "listed"}
 """Simulations that can run a seed with only some of its events."""

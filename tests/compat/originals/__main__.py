@@ -48,6 +48,11 @@ def pytest(environment: dict[str, str], *words: str) -> None:
     STATUSES.append(done.returncode)
 
 
+def client_test(name: str) -> str:
+    (path,) = ROOT.glob(f"tests/unit/client/*/test_{name}.py")
+    return str(path)
+
+
 def environment_of(cluster: KafkaCluster, *lacks: str) -> dict[str, str]:
     missing = [*lacks, *["SASL_SSL"] * (not cluster.security)]
     return {KAFKA_VARIABLE: str(cluster.client_file()), LACKS_VARIABLE: ",".join(missing)}
@@ -75,7 +80,7 @@ def kafka(directory: Path, *, is_old: bool = False, is_secured: bool = False) ->
 def zookeeper(directory: Path, version: str) -> None:
     with ZooKeeperEnsemble(directory, version) as ensemble:
         follower = next(port for x, port in ensemble.ports.items() if x != ensemble.leader())
-        tests = [f"tests/unit/client/test_{each}.py" for each in ZK_TESTS]
+        tests = map(client_test, ZK_TESTS)
         pytest(zk_environment(follower, version), *tests, ZK_COMMANDS)
         asyncio.run(failures.log_in_with_tls(ensemble))
         asyncio.run(failures.kill_zookeeper_leaders(ensemble))
@@ -108,7 +113,7 @@ def short(directory: Path) -> None:
         quick = "not quota and not several and not share_group"
         pytest(environment_of(cluster), "tests/integration/client/test_records.py", "-k", quick)
     with ZooKeeperEnsemble(directory / "zk", ZOOKEEPERS[1], 1) as server:
-        tests = [f"tests/unit/client/test_{each}.py" for each in ZK_TESTS[:3]]
+        tests = map(client_test, ZK_TESTS[:3])
         pytest(zk_environment(server.ports[1], ZOOKEEPERS[1]), *tests)
 
 

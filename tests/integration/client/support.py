@@ -1,8 +1,15 @@
 """Steps that the tests of this folder share."""
 
 import asyncio
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import urllib.request
 
 from duolog import Consumer, Producer
+from tests.harness import ROOT
 from tests.harness.waits import wait
 
 LIMIT_S = 90
@@ -39,3 +46,22 @@ async def eventually(read, expected):
     while (found := await read()) != expected and asyncio.get_running_loop().time() < deadline:
         await wait(0.1)
     assert found == expected
+
+
+@contextlib.contextmanager
+def running(command, **options):
+    quiet = {"stdout": subprocess.DEVNULL, "start_new_session": True}
+    with subprocess.Popen(command, **{"cwd": ROOT} | quiet | options) as process:
+        try:
+            yield process
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+def call(port, path, body=None):
+    data = None if body is None else json.dumps(body).encode()
+    headers = {"content-type": "application/json"}
+    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, headers)
+    with urllib.request.urlopen(request, timeout=LIMIT_S) as response:
+        return json.load(response)

@@ -221,3 +221,25 @@ async def test_a_quota_delays_and_fails_nothing(kafka, admin, topic):
     await admin.alter_client_quotas(
         entity, {"producer_byte_rate": None, "consumer_byte_rate": None}
     )
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+async def test_run_handles_records_in_threads_and_commits_them(kafka, admin, topic, protocol):
+    def handle(record):
+        if record.value == 0:
+            raise StopIteration  # which a future refuses
+        seen.append(record.value)
+
+    async def committed_count():
+        return sum(x.offset for x in (await admin.list_consumer_group_offsets(topic)).values())
+
+    seen, dead = [], f"{topic}-dead"
+    await admin.create_topics(NewTopic(dead, 1))
+    await fill(kafka, topic, 60)
+    group = {"group_id": topic, "group_protocol": protocol, "auto_commit_interval_ms": 50}
+    async with reader(kafka, topic, value_deserializer=int, **group) as consumer:
+        running = asyncio.create_task(consumer.run(handle, concurrency=4, dead_letter_topic=dead))
+        await eventually(committed_count, 60)
+    await running
+    async with reader(kafka, dead) as consumer:
+        assert numbers(await take(consumer, 1)) + sorted(seen) == list(range(60))

@@ -1,13 +1,9 @@
 """The web service of the guide, under a server that forks."""
 
-import contextlib
-import json
 import os
 import signal
 import socket
-import subprocess
 import sys
-import urllib.request
 
 import pytest
 
@@ -16,7 +12,7 @@ from tests.harness import ROOT
 from tests.harness.documents import blocks
 from tests.harness.waits import poll
 
-from .support import LIMIT_S
+from .support import LIMIT_S, call, running
 
 GUIDE = (ROOT / "docs/python/web-service.md").read_text()
 
@@ -54,22 +50,3 @@ async def test_the_service_stores_counts_and_commits_at_its_shutdown(
     lags = await admin.consumer_group_lag(group.group_id)
     assert not group.members and sum(each.committed for each in lags.values()) == 4
     assert "Traceback" not in (tmp_path / "log").read_text()
-
-
-@contextlib.contextmanager
-def running(command, **options):
-    quiet = {"stdout": subprocess.DEVNULL, "start_new_session": True}
-    with subprocess.Popen(command, cwd=ROOT, **quiet, **options) as process:
-        try:
-            yield process
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-
-
-def call(port, path, body=None):
-    data = None if body is None else json.dumps(body).encode()
-    headers = {"content-type": "application/json"}
-    request = urllib.request.Request(f"http://127.0.0.1:{port}{path}", data, headers)
-    with urllib.request.urlopen(request, timeout=LIMIT_S) as response:
-        return json.load(response)

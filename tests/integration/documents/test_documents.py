@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from duolog import Consumer, ZkClient
+from duolog import Consumer, WithContext, ZkClient
 from duolog_cluster.testing.blocking import BlockingCluster
 from duolog_cluster.testing.cluster import Cluster
 from tests.harness import ROOT
@@ -18,7 +18,7 @@ from tests.harness.documents import blocks, programs_of
 
 
 async def test_the_examples_of_producer_and_admin_run(capsys: pytest.CaptureFixture[str]) -> None:
-    order, upload = programs_of("docs/python/producer.md")
+    order, _, upload = programs_of("docs/python/producer.md")
     prepare, replay = programs_of("docs/python/admin.md")
     async with asyncio.timeout(60), Cluster() as cluster:
         for example in (order["order"], upload["upload"], prepare["prepare"], replay["replay"]):
@@ -30,6 +30,34 @@ async def test_the_examples_of_producer_and_admin_run(capsys: pytest.CaptureFixt
         "3 partitions",
         "0 lag 101",
     ]
+
+
+@pytest.mark.one_loop
+async def test_the_serializers_of_confluent_kafka_fit() -> None:
+    from confluent_kafka.schema_registry.avro import AvroDeserializer
+
+    _, names, _ = programs_of("docs/python/producer.md")
+    with (
+        BlockingCluster() as cluster,
+        names["SchemaRegistryClient"]({"url": cluster.schema_registry_url}) as registry,
+    ):
+        await names["greet"](cluster.bootstrap_servers, registry)
+        assert registry.get_subjects() == ["greetings-value"]
+        async with Consumer(
+            "greetings",
+            bootstrap_servers=cluster.bootstrap_servers,
+            auto_offset_reset="earliest",
+            value_deserializer=WithContext(AvroDeserializer(registry)),
+        ) as consumer:
+            assert (await consumer.getone(timeout=60)).value == "hello"
+
+
+def test_the_example_without_asyncio_runs(capsys: pytest.CaptureFixture[str]) -> None:
+    names: dict[str, Any] = {}
+    exec(blocks((ROOT / "docs/python/blocking.md").read_text(), "python")[0], names)
+    with BlockingCluster() as cluster:
+        names["script"](cluster.bootstrap_servers, cluster.zookeeper)
+    assert capsys.readouterr().out == "stored at offset 0\nb'monday'\nlocked True\n"
 
 
 async def test_the_example_of_share_groups_runs(capsys: pytest.CaptureFixture[str]) -> None:

@@ -6,6 +6,8 @@ from typing import Final
 
 from duolog.consumer.commits import Commits
 from duolog.consumer.hand_over import HandOver
+from duolog.core.job_queue import Backlog, JobQueue
+from duolog.core.progress import Progress
 from tests.sim.planted import Edit, by_name, mutant
 
 _ALL: Final = (
@@ -32,3 +34,27 @@ _ALL: Final = (
     ),
 )
 MUTANTS: Final = by_name(_ALL, range(200))
+
+_OF_HANDLERS: Final = (
+    mutant(
+        "abandoned_records_are_finished",
+        "The end of `run` commits the records whose handlers have not returned.",
+        Edit(Backlog, "abandon", "on_abandoned", "on_finished"),
+    ),
+    mutant(
+        "commit_passes_running_handlers",
+        "A commit reaches up to the position, also while handlers run.",
+        Edit(Progress, "committable", "min(offset, each.start)", "offset"),
+    ),
+    mutant(
+        "keys_are_ignored",
+        "Records with the same key are handled at the same time.",
+        Edit(JobQueue, "add", "record.key if", "None if"),
+    ),
+    mutant(
+        "finished_records_stay_in_progress",
+        "All records are handled, and none is committed.",
+        Edit(JobQueue, "on_ended", "job.progress.on_finished(job.span)", "pass"),
+    ),
+)
+HANDLER_MUTANTS: Final = by_name(_OF_HANDLERS, range(200))

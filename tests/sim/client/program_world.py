@@ -3,6 +3,7 @@
 The programs have slow handlers, raise exceptions, are cancelled at any await, and come and go.
 
     NoSkip    each record is handled; with `latest`, each one from the first that a program got
+    Committed in the end, the group has committed all records that it had to handle
     StopTime  `stop` returns within its documented time, also in a cancelled program
     Prompt    a cancelled call for records, and a cancelled send, return at once
 """
@@ -18,7 +19,16 @@ from collections.abc import Coroutine
 from typing import Any, Final
 from unittest import mock
 
-from duolog import CommitFailedError, Consumer, ConsumerRecord, Error, NewTopic, TopicPartition
+from duolog import (
+    Admin,
+    CommitFailedError,
+    Consumer,
+    ConsumerRecord,
+    Error,
+    NewTopic,
+    Producer,
+    TopicPartition,
+)
 from duolog_cluster.sim import SimCluster, SimMachine
 from duolog_cluster.sim.cluster import SimMember
 from tests.sim.cluster.request_world import BROKER_SETTINGS, RECOVERY_SECONDS, RequestWorld
@@ -43,6 +53,8 @@ class HandlerError(Exception):
 
 class ProgramWorld(RequestWorld):
     """One seeded history of a group."""
+
+    BURST_COUNT = 8
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
@@ -110,8 +122,8 @@ class ProgramWorld(RequestWorld):
         async with self.cluster.producer() as producer:
             for _ in range(rng.randint(4, 8)):
                 await self.world.sleep(rng.choice([0.05, 0.5, 1.5]))
-                partitions = rng.choices(range(count), k=rng.randint(1, 8))
-                sent = [await producer.send("jobs", b"job", partition=x) for x in partitions]
+                partitions = rng.choices(range(count), k=rng.randint(1, self.BURST_COUNT))
+                sent = [await self._send(producer, each) for each in partitions]
                 await self._within_a_moment(producer.send_and_wait("other", b"cancelled"))
                 self._stored |= {(x.partition, x.offset) for x in await asyncio.gather(*sent)}
                 living = [x for x, task in self._programs.items() if not task.done()]
@@ -129,8 +141,21 @@ class ProgramWorld(RequestWorld):
             waited_s = (self.world.elapsed_ms - began_ms) / 1000
             require(waited_s < RECOVERY_SECONDS, "NoSkip", (sorted(skipped), self._settings))
             await self.world.sleep(0.2)
+        async with self.cluster.admin() as admin:
+            while left := await self._uncommitted(admin):
+                waited_s = (self.world.elapsed_ms - began_ms) / 1000
+                require(waited_s < RECOVERY_SECONDS, "Committed", (sorted(left), self._settings))
+                await self.world.sleep(1)
         while not all(self._programs[each].done() for each in self._stopping):
             await self.world.sleep(0.2)
+
+    async def _send(self, producer: Producer, partition: int) -> Any:
+        return await producer.send("jobs", b"job", partition=partition)
+
+    async def _uncommitted(self, admin: Admin) -> set[tuple[int, int]]:
+        found = await admin.list_consumer_group_offsets("workers")
+        ends = {tp.partition: each.offset for tp, each in found.items()}
+        return {(x, offset) for x, offset in self._handled if offset >= ends.get(x, 0)}
 
     def _skipped(self) -> set[tuple[int, int]]:
         left = self._stored - self._handled
@@ -193,7 +218,7 @@ class ProgramWorld(RequestWorld):
                 require(spent_ms <= STOP_MS, "StopTime", spent_ms)
 
         consumer.stop = timed_stop
-        loop = self._batches if self._is_manual or rng.random() < 0.5 else self._single_records
+        loop = self._choose_loop(rng)
         frame = rng.choice([self._block, self._try_finally, self._background_task])
         try:
             await frame(consumer, loop(consumer, rng), rng)
@@ -202,6 +227,18 @@ class ProgramWorld(RequestWorld):
         except Error as error:
             require(error.retriable, "NoSkip", error)
             await self._add_program()  # a supervisor starts it again
+
+    def _choose_loop(self, rng: random.Random) -> Any:
+        loops = [self._batches, self._batches, self._single_records, self._workers]
+        return self._batches if self._is_manual else rng.choice(loops)
+
+    async def _workers(self, consumer: Consumer, rng: random.Random) -> None:
+        tasks = [asyncio.create_task(self._single_records(consumer, rng)) for _ in range(3)]
+        try:
+            await asyncio.gather(*tasks)
+        finally:
+            for each in tasks:
+                each.cancel()
 
     async def _block(self, consumer: Consumer, work: Any, _rng: random.Random) -> None:
         with contextlib.closing(work):

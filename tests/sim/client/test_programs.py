@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sim.client.program_mutants import MUTANTS
+from tests.sim.client.program_mutants import HANDLER_MUTANTS, MUTANTS
 from tests.sim.mutants import find
 from tests.sim.runner import run_seeds
 
@@ -21,3 +21,17 @@ def test_programs_skip_no_record() -> None:
 def test_a_planted_bug_is_found(name: str) -> None:
     found = find("programs", name)
     assert found is not None and found.violation.startswith("NoSkip")
+
+
+@pytest.mark.long
+def test_handlers_skip_no_record_and_keep_the_order_of_keys() -> None:
+    failures, marks, _ = run_seeds("handlers", range(32))
+    assert not failures
+    assert marks.keys() >= {"cancelled", "killed", "exception", "dead letter", "handler cancelled"}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", HANDLER_MUTANTS)
+def test_a_planted_bug_in_run_is_found(name: str) -> None:
+    found = find("handlers", name)
+    assert found is not None and found.violation.startswith(("NoSkip", "KeyOrder", "Committed"))

@@ -198,3 +198,18 @@ def test_every_exception_of_the_client_is_importable_from_the_package() -> None:
     ]
     assert len(found) > 100 and missing == []
     assert {"NoNodeError", "CommitFailedError", "BufferFullError"} <= {*duolog.__all__}
+
+
+def test_an_address_may_name_a_listener_but_not_another_protocol() -> None:
+    assert Producer(bootstrap_servers="PLAINTEXT_HOST://a:1")._addresses == [("a", 1)]
+    with pytest.raises(duolog.ConfigError, match="security_protocol"):
+        Producer(bootstrap_servers="SSL://a:1")
+
+
+def test_a_timeout_as_text_is_named() -> None:
+    with pytest.raises(duolog.ConfigError, match="request_timeout_ms"):
+        Producer(request_timeout_ms="5000")
+
+
+def test_completion_finds_the_names_that_are_loaded_later() -> None:
+    assert set(dir(duolog)) >= set(duolog.__all__)

@@ -14,7 +14,19 @@ from tests.harness import ROOT
 
 PROGRAM = """
 from typing import assert_type
-from duolog import Consumer, Stat, ZkClient
+from duolog import Consumer, Stat, WithContext, ZkClient
+from duolog import BlockingConsumer, BlockingProducer, BlockingZkClient, ConsumerRecord
+
+def sized(data: bytes, context: object) -> int: return len(data)
+def handle(record: ConsumerRecord[bytes, int]) -> None: ...
+
+def blocking() -> None:
+    assert_type(BlockingProducer(linger_ms=1).send("t").result().offset, int)
+    assert_type(BlockingProducer().send_and_wait("t", b"").offset, int)
+    BlockingProducer(linger="1")  # type: ignore[call-arg]
+    assert_type(next(BlockingConsumer(value_deserializer=WithContext(sized))).value, int | None)
+    BlockingConsumer(value_deserializer=len).run(handle)
+    assert_type(BlockingZkClient("a").get_children("/"), list[str])
 
 async def main(zk: ZkClient) -> None:
     assert_type((await Consumer().getone()).value, bytes | None)
@@ -23,6 +35,8 @@ async def main(zk: ZkClient) -> None:
             assert_type((record.key, record.value), tuple[str | None, int | None])
         for records in (await consumer.getmany()).values():
             assert_type(records[0].value, int | None)
+    await Consumer(value_deserializer=len).run(handle, concurrency=2)
+    await Consumer().run(handle)  # type: ignore[arg-type]
     assert_type(await zk.create("/a"), str)
     assert_type(await zk.create("/a", include_data=True), tuple[str, Stat])
     assert_type(await zk.get_children("/a"), list[str])
@@ -31,11 +45,12 @@ async def main(zk: ZkClient) -> None:
 
 
 @pytest.mark.long
-def test_the_web_service_and_the_types_of_records_pass_mypy(tmp_path) -> None:
+def test_the_examples_and_the_types_of_records_pass_mypy(tmp_path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM)
-    service = ROOT / "examples/web_service.py"
-    assert not re.search(r"cast\(|type: ignore|\bAny\b", service.read_text())
-    command = [sys.executable, "-m", "mypy", "--strict", service, tmp_path / "program.py"]
+    names = "web_service", "django_service", "celery_worker"
+    examples = [ROOT / f"examples/{each}.py" for each in names]
+    assert not any(re.search(r"cast\(|type: ignore|\bAny\b", x.read_text()) for x in examples)
+    command = [sys.executable, "-m", "mypy", "--strict", *examples, tmp_path / "program.py"]
     command += ["--cache-dir", tmp_path / "cache"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout

@@ -8,23 +8,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from threading import Event, Thread
+from threading import Event
 from typing import Any, TypeVar
+
+from duolog.blocking.loop_thread import LoopThread
 
 from .server_loop import ServerLoop
 
 T = TypeVar("T")
 
 
-class ServerThread:
+class ServerThread(LoopThread):
     """A thread with an event loop for servers. All methods are for other threads."""
 
+    loop: ServerLoop
+
     def __init__(self, name: str) -> None:
-        self.loop = ServerLoop()
         self._gate: Event | None = None
         """Set when the paused thread may continue; None if it is not paused."""
-        self._thread = Thread(target=self._serve, name=name, daemon=True)
-        self._thread.start()
+        super().__init__(name, ServerLoop())
 
     def _serve(self) -> None:
         asyncio.set_event_loop(self.loop)
@@ -39,10 +41,6 @@ class ServerThread:
     async def run(self, coroutine: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on this thread, and wait for it on the caller's event loop."""
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(coroutine, self.loop))
-
-    def call(self, coroutine: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine on this thread, and block until it has ended."""
-        return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result()
 
     @property
     def is_paused(self) -> bool:

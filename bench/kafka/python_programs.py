@@ -1,0 +1,180 @@
+"""Claim: `Consumer.run` and the blocking producer are fast, and `run` bounds its memory.
+
+    python -m bench.kafka.python_programs [--records N] [--backlog N]
+
+Each topic has one partition, 1,000 keys and values of 100 bytes. The broker has
+`durability=replicated`, and the consumers run on uvloop. The sum of all offsets is checked.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import importlib
+import mmap
+import sys
+import time
+import uuid
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import aiokafka
+import uvloop
+from tests.harness.processes import NoFigureError, kbroker, zkserver
+
+import duolog
+
+from ..common.session import Figures, Session, Wanted, claim, parser
+
+CONCURRENCY: Final = 100
+WAIT_S: Final = 0.01
+STUCK_S: Final = 10
+_KEYS: Final = [b"%d" % each for each in range(1_000)]
+_VALUE: Final = bytes(100)
+
+
+class _Tally:
+    """Times the records from the first to the last one."""
+
+    def __init__(self, count: int) -> None:
+        self._count = self._left = count
+        self._sum = 0
+        self._began = self._ended = (0.0, 0.0)
+
+    def is_last(self, offset: int) -> bool:
+        if self._left == self._count:
+            self._began = _times()
+        self._left -= 1
+        self._sum += offset
+        if not self._left:
+            self._ended = _times()
+        return not self._left
+
+    def figures(self) -> Figures:
+        if self._left or self._sum != sum(range(self._count)):
+            raise NoFigureError(f"wrong: the offsets of {self._count} records")
+        return _rates(self._count, self._began, self._ended)
+
+
+def _times() -> tuple[float, float]:
+    return time.perf_counter(), time.process_time()
+
+
+def _rates(count: int, began: tuple[float, float], ended: tuple[float, float]) -> Figures:
+    return {"rate": count / (ended[0] - began[0]), "cpu": (ended[1] - began[1]) * 1e6 / count}
+
+
+def _send(address: str, count: int, topic: str = "", *, is_ours: bool = True) -> Figures:
+    topic = topic or uuid.uuid4().hex
+    kind = duolog.BlockingProducer if is_ours else importlib.import_module("kafka").KafkaProducer
+    producer: Any = kind(bootstrap_servers=address, enable_idempotence=True, linger_ms=5)
+    last = producer.send(topic, _VALUE, _KEYS[0])
+    producer.flush()
+    began = _times()
+    for number in range(1, count):
+        last = producer.send(topic, _VALUE, _KEYS[number % 1_000])
+    producer.flush()
+    found = _rates(count - 1, began, _times())
+    offset = (last.result() if is_ours else last.get()).offset
+    (producer.stop if is_ours else producer.close)()
+    if offset != count - 1:
+        raise NoFigureError(f"wrong: the last of {count} records has the offset {offset}")
+    return found
+
+
+def _member(address: str) -> dict[str, Any]:
+    group = {"group_id": uuid.uuid4().hex, "auto_offset_reset": "earliest"}
+    return {"bootstrap_servers": address, **group}
+
+
+async def _handled(address: str, topic: str, count: int, wait_s: float = 0) -> Figures:
+    async def handle(record: duolog.ConsumerRecord) -> None:
+        if wait_s:
+            await asyncio.sleep(wait_s)
+        if tally.is_last(record.offset):
+            await consumer.stop()
+
+    tally = _Tally(count)
+    async with duolog.Consumer(topic, **_member(address)) as consumer:
+        await consumer.run(handle, concurrency=CONCURRENCY)
+    return tally.figures()
+
+
+async def _iterated_by_aiokafka(address: str, topic: str, count: int) -> Figures:
+    tally = _Tally(count)
+    async with aiokafka.AIOKafkaConsumer(topic, **_member(address)) as consumer:
+        async for record in consumer:
+            if tally.is_last(record.offset):
+                break
+    return tally.figures()
+
+
+def _resident_mb() -> float:
+    return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE / 1e6
+
+
+async def _stuck(address: str, topic: str, count: int) -> Figures:
+    """Return how the memory grows while the first record is stuck, and during the whole run."""
+
+    async def handle(record: duolog.ConsumerRecord) -> None:
+        for _ in range(0 if record.offset else STUCK_S):
+            await asyncio.sleep(1)
+            stuck.append(_resident_mb())
+        if not record.offset % 10_000:
+            later.append(_resident_mb())
+        if tally.is_last(record.offset):
+            await consumer.stop()
+
+    tally, stuck, later, before = _Tally(count), list[float](), list[float](), _resident_mb()
+    async with duolog.Consumer(topic, **_member(address)) as consumer:
+        await consumer.run(handle, concurrency=CONCURRENCY)
+    return tally.figures() | {"stuck": max(stuck) - stuck[1], "all": max(stuck + later) - before}
+
+
+def _measure(session: Session, address: str, count: int, backlog: int) -> None:
+    def reading(job: Any, *arguments: Any) -> Any:
+        return lambda: uvloop.run(job(address, *arguments))
+
+    for topic, size in (("backlog", backlog), ("quick", count), ("slow", count // 5)):
+        _send(address, size, topic)
+    pairs = session.alternate("stuck", reading(_stuck, "backlog", backlog), None, pairs=1)
+    at_most = partial(Wanted, at_most=True, absolute=True)
+    session.add(
+        pairs.row("growth behind a stuck record, after 2 s", "MB", "stuck", at_most(1)),
+        pairs.row(f"growth during all {backlog:,} records", "MB", "all", at_most(50)),
+    )
+    pairs = session.alternate("waiting", reading(_handled, "slow", count // 5, WAIT_S), None)
+    wanted = Wanted(0.7 * CONCURRENCY / WAIT_S, absolute=True)
+    session.add(pairs.row("run, 100 handlers that wait 10 ms", "/s", "rate", wanted))
+    run_and_loop = [reading(job, "quick", count) for job in (_handled, _iterated_by_aiokafka)]
+    senders = [partial(_send, address, count, is_ours=each) for each in (True, False)]
+    for title, (ours, theirs), ratio in (
+        ("run, empty handler, to aiokafka's loop", run_and_loop, 1),
+        ("blocking send, to kafka-python", senders, 2),
+    ):
+        pairs = session.alternate(title, ours, theirs)
+        session.add(pairs.row(title, "/s", "rate", Wanted(ratio)))
+        session.add(pairs.row("its CPU time for a record", "µs", "cpu"))
+
+
+def run(session: Session, arguments: argparse.Namespace) -> None:
+    """Measure and fill the table."""
+    directory = session.directory
+    with (
+        zkserver(directory / "zkserver") as coordinator,
+        kbroker(directory / "kbroker", coordinator.port, "--durability=replicated") as broker,
+    ):
+        _measure(session, f"127.0.0.1:{broker.port}", arguments.records, arguments.backlog)
+
+
+def main(arguments_given: list[str] | None = None) -> int:
+    """Run the benchmark and return the exit status."""
+    options = parser(__doc__)
+    options.add_argument("--records", type=int, default=200_000, help="records for each rate")
+    options.add_argument("--backlog", type=int, default=5_000_000, help="records for the memory")
+    return claim("Python programs", options.parse_args(arguments_given), [], run)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

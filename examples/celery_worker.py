@@ -1,0 +1,17 @@
+"""A Celery task that sends a record. docs/python/blocking.md explains it."""
+
+import os
+
+from celery import Celery
+
+from duolog import BlockingProducer
+
+SERVERS = os.environ.get("DUOLOG_BOOTSTRAP_SERVERS", "127.0.0.1:9092")
+TOPIC = os.environ.get("ORDERS_TOPIC", "orders")
+app = Celery("shop")  # CELERY_BROKER_URL names the queue of its tasks
+producer = BlockingProducer(bootstrap_servers=SERVERS)
+
+
+@app.task(name="order")
+def order(item: str) -> None:
+    producer.send(TOPIC, item.encode())

@@ -1,0 +1,24 @@
+"""A Django service in one file, whose view sends a record. docs/python/blocking.md explains it."""
+
+import os
+
+from django.conf import settings
+from django.core.wsgi import get_wsgi_application
+from django.http import HttpRequest, JsonResponse
+from django.urls import path
+
+from duolog import BlockingProducer
+
+SERVERS = os.environ.get("DUOLOG_BOOTSTRAP_SERVERS", "127.0.0.1:9092")
+TOPIC = os.environ.get("ORDERS_TOPIC", "orders")
+producer = BlockingProducer(bootstrap_servers=SERVERS)
+
+
+def order(request: HttpRequest) -> JsonResponse:
+    producer.send(TOPIC, request.body)
+    return JsonResponse({"accepted": True}, status=202)
+
+
+urlpatterns = [path("orders", order)]
+settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["127.0.0.1", "localhost"])
+application = get_wsgi_application()

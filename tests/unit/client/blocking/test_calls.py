@@ -1,0 +1,161 @@
+"""The blocking clients in one process: threads, callbacks and interruptions."""
+
+import asyncio
+import contextlib
+import inspect
+import operator
+import queue
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
+
+import pytest
+
+import duolog
+from duolog import (
+    BlockingAdmin,
+    BlockingConsumer,
+    BlockingLock,
+    BlockingProducer,
+    BlockingZkClient,
+    ConsumerRebalanceListener,
+    TopicPartition,
+)
+from tests.harness.waits import poll
+
+
+def fill(cluster, topic, count):
+    with BlockingProducer(bootstrap_servers=cluster.bootstrap_servers) as producer:
+        for number in range(count):
+            producer.send(topic, b"%d" % number)
+
+
+def member(cluster, topic, **settings):
+    settings |= {"group_id": topic, "auto_offset_reset": "earliest"}
+    return BlockingConsumer(topic, bootstrap_servers=cluster.bootstrap_servers, **settings)
+
+
+def committed(cluster, topic):
+    with BlockingAdmin(bootstrap_servers=cluster.bootstrap_servers) as admin:
+        return admin.list_consumer_group_offsets(topic)[topic, 0].offset
+
+
+@pytest.fixture
+def interrupt():
+    """Return a function that acts like Ctrl-C, which a background job would ignore."""
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield lambda *_: signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+    signal.signal(signal.SIGINT, before)
+
+
+@pytest.mark.parametrize("name", ["Producer", "Consumer", "Admin"])
+def test_each_method_has_a_blocking_form(name):
+    for each in dir(getattr(duolog, name)):
+        if not each.startswith("_"):
+            method = getattr(getattr(duolog, f"Blocking{name}"), each)
+            assert not inspect.iscoroutinefunction(method)
+
+
+def test_threads_share_a_producer_with_a_small_buffer(cluster, topic):
+    def send(name):
+        return [producer.send(topic, f"{name}{number}") for number in range(300)]
+
+    small = {"batch_size": 1_000, "buffer_memory": 3_000, "value_serializer": str.encode}
+    producer = BlockingProducer(bootstrap_servers=cluster.bootstrap_servers, **small)
+    with ThreadPoolExecutor(4) as pool:
+        offsets = [[x.result(30).offset for x in sent] for sent in pool.map(send, "abcd")]
+    producer.stop()
+    values = [each.value.decode() for each in cluster.records(topic)]
+    for name, own in zip("abcd", offsets, strict=True):
+        assert [values[x] for x in own] == [f"{name}{x}" for x in range(300)] and own == sorted(own)
+    with pytest.raises(duolog.ConnectionClosedError, match="stopped"):
+        producer.send(topic, "late")
+
+
+def test_records_of_one_batch_are_finished_one_by_one(cluster, topic):
+    fill(cluster, topic, 50)
+    with contextlib.suppress(KeyError), member(cluster, topic) as consumer:
+        for record in consumer:
+            if record.offset == 20:
+                assert consumer.position(TopicPartition(topic, 0)) == 21
+                raise KeyError
+    assert committed(cluster, topic) == 20
+    with member(cluster, topic) as consumer:
+        assert [next(consumer).offset for _ in range(3)] == [20, 21, 22]
+    assert committed(cluster, topic) == 23 and list(consumer) == []
+
+
+def test_a_listener_and_a_handler_may_call_their_consumer(cluster, topic):
+    class Seeking(ConsumerRebalanceListener):
+        def on_partitions_assigned(self, assigned):
+            for each, end in consumer.end_offsets(assigned).items():
+                consumer.seek(each, end - 3)
+
+    def handle(record):
+        with pytest.raises(RuntimeError):  # Django refuses queries beside a running loop
+            asyncio.get_running_loop()
+        consumer.stop()
+
+    fill(cluster, topic, 10)
+    consumer = member(cluster, topic)
+    consumer.subscribe(topic, listener=Seeking())
+    consumer.run(handle)
+    assert committed(cluster, topic) == 8
+
+
+def test_an_aborted_transaction_returns_its_records_again(cluster, topic):
+    fill(cluster, topic, 2)
+    producer = BlockingProducer(bootstrap_servers=cluster.bootstrap_servers, transactional_id=topic)
+    with producer, member(cluster, topic, enable_auto_commit=False) as consumer:
+        for fails in (True, False):
+            with contextlib.suppress(KeyError), producer.transaction(consumer):
+                producer.send_and_wait(f"{topic}-out", next(consumer).value)
+                if fails:
+                    raise KeyError
+        assert consumer.committed(TopicPartition(topic, 0)) == 1
+    poll(lambda: [each.value for each in cluster.records(f"{topic}-out")] == [b"0"])
+
+
+def test_ctrl_c_loses_no_record_that_the_call_has_taken(cluster, topic, interrupt):
+    fill(cluster, topic, 2)
+    first_time = mock.Mock(side_effect=map(operator.call, [interrupt, int]))
+    with member(cluster, topic, value_deserializer=first_time) as consumer:
+        with pytest.raises(KeyboardInterrupt):
+            consumer.getone()
+        assert consumer.getone().offset == 0
+
+
+def test_ctrl_c_ends_run_before_the_unfinished_record(cluster, topic, interrupt):
+    def handle(record):
+        if record.offset == 2:
+            interrupt()
+            ended.wait(30)
+
+    fill(cluster, topic, 5)
+    ended = threading.Event()
+    with member(cluster, topic) as consumer, pytest.raises(KeyboardInterrupt):
+        consumer.run(handle)
+    ended.set()
+    assert committed(cluster, topic) == 2
+
+
+def test_ctrl_c_withdraws_the_request_for_a_lock(cluster, interrupt):
+    with BlockingZkClient(cluster.zookeeper) as zk:
+        other = BlockingLock(zk, "/lock", "b")
+        with BlockingLock(zk, "/lock", "a") as lock:
+            zk.get_children("/lock", interrupt)
+            with pytest.raises(KeyboardInterrupt):
+                other.acquire()
+            poll(lambda: lock.contenders() == ["a"])
+            token = lock.token
+        assert other.acquire(timeout=30) and other.token > token and not other.is_lost
+
+
+def test_a_watch_may_call_its_client(cluster):
+    seen = queue.Queue()
+    with BlockingZkClient(cluster.zookeeper) as zk, zk.events("/a") as events:
+        zk.exists("/a", watch=lambda event: seen.put(zk.retry(zk.get, event.path)[0]))
+        with zk.transaction() as transaction:
+            transaction.create("/a", b"1")
+        assert seen.get(timeout=30) == b"1" and next(events).path == "/a"
