@@ -30,6 +30,7 @@ TESTS = {
     "kbroker.controller.deletion_orders": [f"{UNIT}/controller/test_deletion_orders.py"],
     "kbroker.storage.set_aside_rules": [f"{UNIT}/storage/test_set_aside_rules.py"],
     "kbroker.storage.patching": [f"{UNIT}/storage/test_patching.py"],
+    "kbroker.controller.cleanup_rules": [f"{UNIT}/controller/test_cleanup_rules.py"],
     "kbroker.storage.identity": [f"{UNIT}/server/logs/test_directory_owner.py"],
     "kbroker.server.logs.directory_owner": [f"{UNIT}/server/logs/test_directory_owner.py"],
     "kbroker.server.replication.unassigned_logs": FEEDING,

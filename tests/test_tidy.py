@@ -87,6 +87,7 @@ FOLDER_ORDER = {
             "logs",
             "control",
             "replication",
+            "cleanup",
             "fast_paths",
             "coordinators",
             "apis",

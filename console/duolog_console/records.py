@@ -12,7 +12,7 @@ from aiohttp import web
 
 from duolog import OffsetOutOfRangeError, TopicPartition
 from duolog.values import OffsetSpec
-from duolog_cluster.operations.samples import read_offsets
+from duolog_cluster.operations.samples import calls_of, read_offsets
 from duolog_registry.schemas import Json
 
 from .calls import Call, Handler
@@ -65,9 +65,9 @@ async def ranges_of(call: Call) -> Json:
     origin, after = call.get("from", str), dict(call.rows("after", int, int))
     lowest = call.number("offset", 0) if origin == "offset" else 0
     new = [tp for tp in wanted if tp.partition not in after]
-    starts = await read_offsets(call.brokers, new, OffsetSpec.EARLIEST)
+    starts = await read_offsets(calls_of(call.brokers), new, OffsetSpec.EARLIEST)
     starts |= {tp: after[tp.partition] for tp in wanted if tp.partition in after}
-    ends = await read_offsets(call.brokers, starts, OffsetSpec.LATEST)
+    ends = await read_offsets(calls_of(call.brokers), starts, OffsetSpec.LATEST)
     unread = [
         (tp.partition, max(starts[tp], lowest), end, 0)
         for tp, end in sorted(ends.items())

@@ -21,6 +21,7 @@ MAX_NAME_CHARS: Final = 1024
 
 _SEQUENCE: Final = 0x30
 _SET: Final = 0x31
+_UTC_TIME: Final = 0x17
 _OID: Final = 0x06
 _EXPLICIT_VERSION: Final = 0xA0
 _STRINGS: Final = {0x0C, 0x13, 0x14, 0x16, 0x1B, 0x1E}
@@ -47,14 +48,30 @@ _PLAIN_VALUE: Final = re.compile(r'(?:[^,;+"\\<>]|\\(?:[0-9A-Fa-f]{2}|[,=+<>#;"\
 _QUOTED_VALUE: Final = re.compile(r'"(?:[^"\\]|\\(?:[0-9A-Fa-f]{2}|[,=+<>#;"\\ \n]))*" *')
 
 
-def subject_name(certificate: bytes) -> str:
-    """Return the subject of a DER certificate, "" if it is empty. Raises DecodeError."""
-    outer = _Der(certificate).enter(_SEQUENCE)
-    fields = outer.enter(_SEQUENCE)
+def _from_validity(certificate: bytes) -> _Der:
+    fields = _Der(certificate).enter(_SEQUENCE).enter(_SEQUENCE)
     if fields.next_tag() == _EXPLICIT_VERSION:
         fields.skip()
-    for _ in ("serialNumber", "signature", "issuer", "validity"):
+    for _ in ("serialNumber", "signature", "issuer"):
         fields.skip()
+    return fields
+
+
+def not_after(certificate: bytes) -> str:
+    """Return the end of a DER certificate as ISO 8601 (RFC 5280, 4.1.2.5). Raises DecodeError."""
+    validity = _from_validity(certificate).enter(_SEQUENCE)
+    validity.skip()
+    tag = validity.next_tag()
+    text = validity.content(tag).decode("latin-1")
+    if tag == _UTC_TIME:
+        text = ("19" if text >= "50" else "20") + text
+    return f"{text[:8]}T{text[8:]}"
+
+
+def subject_name(certificate: bytes) -> str:
+    """Return the subject of a DER certificate, "" if it is empty. Raises DecodeError."""
+    fields = _from_validity(certificate)
+    fields.skip()
     name = format_name(fields.element())
     if len(name) > MAX_NAME_CHARS:
         raise DecodeError(f"subject of {len(name)} characters exceeds {MAX_NAME_CHARS}")

@@ -24,6 +24,7 @@ from typing import Final
 
 from duolog import Admin, Consumer, Error, NewTopic, Producer, TopicPartition
 from duolog.client_config import arguments_of
+from duolog_cluster.operations.samples import calls_of
 from duolog_cluster.operations.set_aside import list_copies, read_copy
 from kbroker.controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from kbroker.transactions.state_records import decode_record
@@ -136,9 +137,9 @@ class Deletions:
         async with Admin(bootstrap_servers=self._servers) as admin:
             await self.create(admin, f"{DOOMED}last")
             await admin.delete_topics([x for x in await admin.list_topics() if DOOMED in x])
-            copies = await list_copies(admin, brokers[0].server_id, STEP_S)
+            copies = await list_copies(calls_of(admin), brokers[0].server_id, STEP_S)
             (copy,) = [each for each in copies if each.topic == "saved"]
-            records = read_copy(admin, brokers[0].server_id, copy, STEP_S)
+            records = read_copy(calls_of(admin), brokers[0].server_id, copy, STEP_S)
             assert [each.value async for each in records] == [b"saved"]
 
         def names() -> list[str]:

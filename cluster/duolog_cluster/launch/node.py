@@ -29,6 +29,7 @@ from duolog_runtime.logs import DaemonLogs, Logger
 from duolog_runtime.problems import Problems
 from kbroker.config import BrokerConfig, listener_security
 from kbroker.security.settings import KafkaSecrets
+from kbroker.server.logs.metadata_file import METADATA_FILE
 from kbroker.settings.kafka_config import KafkaSettings
 from kbroker.storage.reserve import release_if_full
 from zkserver.__main__ import serve as serve_zkserver
@@ -114,7 +115,8 @@ class Node:
             raise ConfigError("zookeeper_ssl_client_enable", True, rule)
         if not zk.servers and os.path.exists(os.path.join(broker.data, "meta.properties")):
             rule = "has logs of Kafka or of a broker with separate zkservers: use a new directory"
-            require(os.path.isdir(zk.data_directory), "data", broker.data, rule)
+            can_rebuild = os.path.exists(os.path.join(broker.data, METADATA_FILE))
+            require(can_rebuild or os.path.isdir(zk.data_directory), "data", broker.data, rule)
         self.broker = replace(broker, zookeeper_connection_timeout_ms=_QUORUM_WAIT_MS)
         identity = os.path.join(zk.data_directory, "broker-identity")
         is_secured = settings.is_secured(broker)

@@ -117,7 +117,9 @@ class ClusterState(NamedTuple):
 
     def warnings(self) -> Iterator[str]:
         """Yield one line for each condition that does not stop clients yet."""
-        return self._reported(is_warning=True)
+        if not self.cluster.brokers:
+            yield "if zkserver has lost its data, the brokers wait for `duolog cluster rebuild`"
+        yield from self._reported(is_warning=True)
 
     def _reported(self, *, is_warning: bool) -> Iterator[str]:
         for broker_id, problems in sorted(self.reported.items()):

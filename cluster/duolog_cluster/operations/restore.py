@@ -16,8 +16,14 @@ from typing import Any, Final
 
 from duolog import Admin, Consumer, Error, OffsetAndMetadata, Producer, TopicPartition
 from duolog_protocol.batches.record_decoding import Record
+from duolog_protocol.broker.admin_messages import (
+    OFFSET_FOR_LEADER_EPOCH,
+    EpochEnd,
+    EpochQuery,
+    OffsetForLeaderEpochRequest,
+)
 from duolog_protocol.broker.set_aside_messages import SetAsideCopy
-from duolog_protocol.errors import NonEmptyGroupError, UnknownTopicOrPartitionError
+from duolog_protocol.errors import NonEmptyGroupError, UnknownTopicOrPartitionError, broker_error
 from kbroker.controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from kbroker.groups.committed_offsets import is_orphan
 from kbroker.groups.offsets_topic_records import (
@@ -28,7 +34,8 @@ from kbroker.groups.offsets_topic_records import (
 )
 
 from .restore_plan import RecordStatus, RestorePlan, RestoreTarget
-from .set_aside import read_copy, uncommitted_batches
+from .samples import calls_of
+from .set_aside import first_epoch, read_copy, uncommitted_batches
 
 _IN_FLIGHT: Final = 1_000
 _CORRECTIONS: Final = 10
@@ -50,7 +57,8 @@ class Restore:
         timeout: float,
     ) -> None:
         self._admin = admin
-        self._source = admin, broker_id, copy, timeout
+        self._calls = calls_of(admin)
+        self._source = self._calls, broker_id, copy, timeout
         self._copy = copy
         self._key = TopicPartition(copy.topic, copy.partition)
         self._new_consumer = new_consumer
@@ -67,9 +75,7 @@ class Restore:
         target = await self._target(wall_ms)
         skipped = await uncommitted_batches(*self._source)
         self.uncommitted_count = len(skipped)
-        plan = RestorePlan(
-            target, 0 if self._copy.cause in _WHOLE_LOGS else self._copy.start_offset
-        )
+        plan = RestorePlan(target, await self._fork_offset())
         async for record in read_copy(*self._source, skipped):
             plan.add(record)
         async with self._new_consumer(isolation_level="read_committed") as consumer:
@@ -89,6 +95,28 @@ class Restore:
                 await self._put_values(consumer, missing, end)
             else:
                 await self._produce(missing, lambda _key, _offset: None)
+
+    async def _fork_offset(self) -> int:
+        """Return the offset below which the partition has only records from before the copy.
+
+        A later unclean election can have given lower offsets to newer records.
+        """
+        if self._copy.cause in _WHOLE_LOGS:
+            return 0
+        topic, partition = self._key
+        query = EpochQuery(topic, partition, -1, await first_epoch(*self._source))
+        (described,) = await self._admin.describe_topics([topic])
+        leader_id = next(x.leader_id for x in described.partitions if x.partition == partition)
+        if leader_id < 0:
+            raise Error(f"{topic}-{partition} has no leader: see `duolog cluster health`")
+        request = OffsetForLeaderEpochRequest(-1, (query,))
+        response = await self._calls.node(
+            leader_id, OFFSET_FOR_LEADER_EPOCH, request, self._timeout
+        )
+        end: EpochEnd = response.partitions[0]
+        if end.error_code:
+            raise broker_error(end.error_code, f"{topic}-{partition}: repeat the command")
+        return min(max(end.end_offset, 0), self._copy.start_offset)
 
     async def _target(self, wall_ms: int) -> RestoreTarget:
         topic, partition = self._key

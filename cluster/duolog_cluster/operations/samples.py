@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from duolog import Admin, Error, TopicPartition
 from duolog.admin import any_group
+from duolog.admin.calls import AdminCalls
 from duolog.brokers.coordinator_calls import Coordinators, GroupResult
 from duolog.brokers.offset_lookup import request_offsets
 from duolog.core.cluster_metadata import TopicInfo
@@ -101,18 +102,23 @@ def growth_of(offsets: Offsets, earlier: Offsets) -> Counter[str]:
     return found
 
 
+def calls_of(admin: Admin) -> AdminCalls:
+    """Return the part of an `Admin` that sends requests, for those that it has no method for."""
+    return admin._calls
+
+
 async def read_cluster(admin: Admin, timeout: float) -> ClusterDescription:
     """Return the brokers, sorted, and the controller. Raises Error."""
     found = await admin.describe_cluster(timeout=timeout)
-    is_kraft = admin._calls.cluster().connections.is_kraft
+    is_kraft = calls_of(admin).cluster().connections.is_kraft
     controller_id = NO_BROKER_CONTROLS if is_kraft else found.controller_id
     return ClusterDescription(found.cluster_id, controller_id, tuple(sorted(found.brokers)))
 
 
-async def read_problems(admin: Admin, broker_id: int, timeout: float) -> Sequence[Problem]:
+async def read_problems(calls: AdminCalls, broker_id: int, timeout: float) -> Sequence[Problem]:
     """Return the problems that a broker reports; none if its release cannot. Raises Error."""
     try:
-        response = await admin._calls.node(
+        response = await calls.node(
             broker_id, DESCRIBE_PROBLEMS, DescribeProblemsRequest(), timeout
         )
     except LocalProtocolError:
@@ -121,28 +127,26 @@ async def read_problems(admin: Admin, broker_id: int, timeout: float) -> Sequenc
     return problems
 
 
-async def read_layout(admin: Admin, cluster: ClusterDescription, timeout: float) -> Layout:
+async def read_layout(calls: AdminCalls, cluster: ClusterDescription, timeout: float) -> Layout:
     """Read the metadata of all topics. Raises Error."""
-    await admin._calls.cluster().fetch_metadata(None, timeout_ms=int(timeout * 1000))
-    topics = sorted(admin._calls.cluster().metadata.topics.items())
+    await calls.cluster().fetch_metadata(None, timeout_ms=int(timeout * 1000))
+    topics = sorted(calls.cluster().metadata.topics.items())
     return Layout(cluster, {name: each for name, each in topics if each.partitions})
 
 
 async def read_offsets(
-    admin: Admin, partitions: Iterable[TopicPartition], which: int, *, committed: bool = False
+    calls: AdminCalls, partitions: Iterable[TopicPartition], which: int, *, committed: bool = False
 ) -> Offsets:
     """Ask each leader once. `which` is a constant of `OffsetSpec`, or a timestamp."""
     by_leader: defaultdict[int, Offsets] = defaultdict(dict)
     for each in partitions:
-        by_leader[admin._calls.cluster().metadata.leader_of(*each)][each] = which
+        by_leader[calls.cluster().metadata.leader_of(*each)][each] = which
     found: Offsets = {}
 
     async def ask(leader_id: int, queries: Offsets) -> None:
         with contextlib.suppress(Error, TimeoutError):
             async with asyncio.timeout(ANSWER_SECONDS):
-                results = await request_offsets(
-                    admin._calls.cluster(), leader_id, queries, int(committed)
-                )
+                results = await request_offsets(calls.cluster(), leader_id, queries, int(committed))
             found.update({tp: each.offset for tp, each in results.items() if not each.error_code})
 
     await asyncio.gather(*(ask(*each) for each in by_leader.items()))
@@ -161,7 +165,7 @@ async def read_groups(
     kinds |= {each.group_id: each.group_type for each in listed}
     unlisted = {name: each.state for name, each in known.items() if name not in states}
     states = dict(sorted((states | unlisted).items()))
-    found = await Coordinators(admin._calls.cluster()).ask(
+    found = await Coordinators(calls_of(admin).cluster()).ask(
         gm.OFFSET_FETCH,
         list(states),
         lambda part: gm.OffsetFetchRequest(
@@ -183,7 +187,10 @@ async def read_groups(
 
 
 async def read_resources(
-    admin: Admin, kind: am.ResourceType, owners: list[str], names: tuple[str, ...] | None = None
+    calls: AdminCalls,
+    kind: am.ResourceType,
+    owners: list[str],
+    names: tuple[str, ...] | None = None,
 ) -> dict[str, am.DescribedResource]:
     """Read the named settings of topics or groups, or all with their synonyms. Raises Error."""
     found: dict[str, am.DescribedResource] = {}
@@ -191,18 +198,16 @@ async def read_resources(
         part = owners[start : start + 100]
         wanted = tuple([am.ConfigResource(kind, each, names) for each in part])
         request = am.DescribeResourcesRequest(wanted, names is None, False)
-        response = await admin._calls.cluster().look_up(
-            am.DESCRIBE_RESOURCES, request, take_turns=False
-        )
+        response = await calls.cluster().look_up(am.DESCRIBE_RESOURCES, request, take_turns=False)
         found |= {each.name: each for each in response.resources}
     return found
 
 
 async def read_settings(
-    admin: Admin, topics: list[str], names: tuple[str, ...]
+    calls: AdminCalls, topics: list[str], names: tuple[str, ...]
 ) -> dict[str, dict[str, ConfigValue]]:
     """Read some settings of each topic. Raises Error."""
-    found = await read_resources(admin, am.ResourceType.TOPIC, topics, names)
+    found = await read_resources(calls, am.ResourceType.TOPIC, topics, names)
     return {
         name: {
             c.name: ConfigValue(c.value or "", c.source != am.ConfigSource.TOPIC_CONFIG, "")

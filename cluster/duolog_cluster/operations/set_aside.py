@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Container
 
-from duolog import Admin
+from duolog.admin.calls import AdminCalls
 from duolog_protocol.batches.batch_headers import TRANSACTIONAL_BIT, BatchHeader
 from duolog_protocol.batches.markers import decode_marker
 from duolog_protocol.batches.record_decoding import Record, decode_records
@@ -12,36 +12,45 @@ from duolog_protocol.batches.records import iter_headers
 from duolog_protocol.broker import set_aside_messages as m
 
 
-async def list_copies(admin: Admin, broker_id: int, timeout: float) -> list[m.SetAsideCopy]:
+async def list_copies(calls: AdminCalls, broker_id: int, timeout: float) -> list[m.SetAsideCopy]:
     """Return the copies of one broker. `timeout` limits each request, in seconds."""
     found: list[m.SetAsideCopy] = []
     while True:
         request = m.ListSetAsideRequest(after=found[-1].name if found else "")
-        response = await admin._calls.node(broker_id, m.LIST_SET_ASIDE, request, timeout)
+        response = await calls.node(broker_id, m.LIST_SET_ASIDE, request, timeout)
         found += response.copies
         if len(response.copies) < m.MAX_LISTED:
             return found
 
 
 async def _batches(
-    admin: Admin, broker_id: int, copy: m.SetAsideCopy, timeout: float
+    calls: AdminCalls, broker_id: int, copy: m.SetAsideCopy, timeout: float
 ) -> AsyncIterator[tuple[bytes, int, BatchHeader]]:
     segment = position = 0
     while segment >= 0:
         request = m.ReadSetAsideRequest(copy.name, segment, position)
-        page = await admin._calls.node(broker_id, m.READ_SET_ASIDE, request, timeout)
+        page = await calls.node(broker_id, m.READ_SET_ASIDE, request, timeout)
         segment, position = page.segment, page.position
         for at, header in iter_headers(page.records):
             yield page.records, at, header
 
 
+async def first_epoch(
+    calls: AdminCalls, broker_id: int, copy: m.SetAsideCopy, timeout: float
+) -> int:
+    """Return the leader epoch of the first valid batch of a copy; -1 if it has none."""
+    async for _, _, header in _batches(calls, broker_id, copy, timeout):
+        return header.leader_epoch
+    return -1
+
+
 async def uncommitted_batches(
-    admin: Admin, broker_id: int, copy: m.SetAsideCopy, timeout: float
+    calls: AdminCalls, broker_id: int, copy: m.SetAsideCopy, timeout: float
 ) -> set[int]:
     """Return the base offsets of the batches whose transactions the copy does not commit."""
     aborted: set[int] = set()
     unfinished: dict[int, list[int]] = {}
-    async for data, at, header in _batches(admin, broker_id, copy, timeout):
+    async for data, at, header in _batches(calls, broker_id, copy, timeout):
         if (marker := decode_marker(data, at, header)) is not None:
             offsets = unfinished.pop(header.producer_id, ())
             aborted.update(() if marker.is_committed else offsets)
@@ -51,13 +60,17 @@ async def uncommitted_batches(
 
 
 async def read_copy(
-    admin: Admin, broker_id: int, copy: m.SetAsideCopy, timeout: float, skipped: Container[int] = ()
+    calls: AdminCalls,
+    broker_id: int,
+    copy: m.SetAsideCopy,
+    timeout: float,
+    skipped: Container[int] = (),
 ) -> AsyncIterator[Record]:
     """Yield the records of a copy, also those of aborted transactions, but no invalid batch.
 
     `skipped` has the base offsets of batches to leave out.
     """
-    async for data, at, header in _batches(admin, broker_id, copy, timeout):
+    async for data, at, header in _batches(calls, broker_id, copy, timeout):
         if header.base_offset in skipped:
             continue
         # The broker leaves out deleted batches. Those of a misnamed segment can have any offset.
@@ -68,6 +81,6 @@ async def read_copy(
             yield record
 
 
-async def delete_copy(admin: Admin, broker_id: int, name: str, timeout: float) -> None:
+async def delete_copy(calls: AdminCalls, broker_id: int, name: str, timeout: float) -> None:
     """Delete a copy for good."""
-    await admin._calls.node(broker_id, m.DELETE_SET_ASIDE, m.DeleteSetAsideRequest(name), timeout)
+    await calls.node(broker_id, m.DELETE_SET_ASIDE, m.DeleteSetAsideRequest(name), timeout)

@@ -47,6 +47,11 @@ def first_leader(replicas: Sequence[int], live: Collection[int]) -> Election | N
     return Election(isr[0], isr) if isr else None
 
 
+def first_reachable(isr: Sequence[int], brokers: Mapping[int, BrokerInfo]) -> int:
+    """Return the first member of an ISR that followers can reach, or else its first member."""
+    return min(isr, key=lambda each: brokers[each].is_unreachable)
+
+
 def isr_with_current_epoch(
     partition: PartitionImage, brokers: Mapping[int, BrokerInfo]
 ) -> tuple[int, ...]:
@@ -95,9 +100,9 @@ def next_election(
     The leader stays if it is in `isr_with_current_epoch`. Otherwise the leader is, in this order:
     another member of that list; a member that has registered again with a complete log; an eligible
     leader replica with a complete log; the result of `_by_comparison`; if `unclean`, that of
-    `unclean_election`. A broker that stops or has a full disk leads only if no other can. Without a
-    candidate the partition has no leader, and the ISR stays unchanged, because its members have all
-    acknowledged records.
+    `unclean_election`. A broker that stops, is unreachable or has a full disk leads only if no
+    other can. Without a candidate the partition has no leader, and the ISR stays unchanged, because
+    its members have all acknowledged records.
 
     `loses_unsynced`: the topic acknowledges records before they are synced, so a member has no
     complete log after a failure of its machine.
@@ -172,7 +177,8 @@ def _with_leader(
 ) -> Election:
     """Choose the leader of an ISR. `staying` is the present one, which may be silent."""
     answering = [each for each in isr if each == staying or not brokers[each].is_silent] or isr
-    candidates = [each for each in answering if not brokers[each].is_full] or answering
+    reachable = [each for each in answering if not brokers[each].is_unreachable] or answering
+    candidates = [each for each in reachable if not brokers[each].is_full] or reachable
     leader_id = next((each for each in (staying, *order) if each in candidates), candidates[0])
     return Election(leader_id, tuple(isr))
 

@@ -102,6 +102,23 @@ class BrokerInfo(NamedTuple):
     """mzxid of the registration; -1 if the release of the broker does not answer newcomers."""
     is_silent: bool = False
     """Set by `with_silence`: the broker may be dead, or belong to the original of a copy."""
+    cleanup_defaults: Mapping[str, str] = MappingProxyType({})
+    """Its defaults of `cleanup_rules.KEEP_ALL`; empty for a release that publishes none."""
+    clock_offset_ms: int = 0
+    """Its time of day minus that of zkserver, when it last wrote its registration."""
+    unreached: tuple[int, ...] = ()
+    """Broker epochs of the brokers that it watches and cannot reach."""
+    is_unreachable: bool = False
+    """Set by `with_reachability`: followers could not fetch from this broker."""
+
+    def shared_address(self, other: BrokerInfo) -> str | None:
+        """Return an address that both advertise. Each machine has its own loopback interface."""
+        theirs = {(each.host.lower(), each.port) for each in other.listeners}
+        for _, host, port in self.listeners:
+            is_local = host in ("localhost", "127.0.0.1", "::1") and self.host != other.host
+            if (host.lower(), port) in theirs and not is_local:
+                return f"{host}:{port}"
+        return None
 
     def has_log_since(self, epoch: int, *, loses_unsynced: bool) -> bool:
         """Return whether the broker still has the records it stored in this broker epoch.
@@ -121,6 +138,25 @@ def with_silence(brokers: Mapping[int, BrokerInfo], own_epoch: int) -> dict[int,
         key: each._replace(is_silent=True) if 0 <= each.written_zxid < own_epoch else each
         for key, each in brokers.items()
     }
+
+
+def with_reachability(
+    brokers: Mapping[int, BrokerInfo], controller_id: int
+) -> dict[int, BrokerInfo]:
+    """Set `is_unreachable` for the brokers that none of their watchers can reach.
+
+    The controller watches all other brokers, and these watch the controller.
+    """
+    found = dict(brokers)
+    for key, broker in brokers.items():
+        watchers = [
+            x
+            for n, x in brokers.items()
+            if n != key and controller_id in (n, key) and not x.is_silent
+        ]
+        if watchers and all(broker.epoch in each.unreached for each in watchers):
+            found[key] = broker._replace(is_unreachable=True)
+    return found
 
 
 class Assignment(NamedTuple):
@@ -249,6 +285,12 @@ class MetadataImage(NamedTuple):
     def live_brokers(self) -> Mapping[int, BrokerInfo]:
         """The brokers that are not silent. Only their addresses may reach a client."""
         return {key: each for key, each in self.brokers.items() if not each.is_silent}
+
+    @property
+    def live_controller_id(self) -> int:
+        """The controller for clients, which wait for one that is not among `live_brokers`."""
+        controller = self.brokers.get(self.controller_id)
+        return NO_LEADER if controller is None or controller.is_silent else self.controller_id
 
     def has_leaders(self, name: str) -> bool:
         """Return whether a topic exists and all its partitions have had an election.

@@ -25,7 +25,7 @@ from collections.abc import Iterable, Mapping
 from duolog_protocol.error_codes import KafkaErrorCode
 
 from . import znodes
-from .leader_election import Election, isr_with_current_epoch
+from .leader_election import Election, first_reachable, isr_with_current_epoch
 from .metadata_image import NO_LEADER, Assignment, MetadataImage
 from .planning import NO_STATE, AdminRefusal, ElectionRules, StateChange, racks_of, state_change
 from .replica_placement import place_replicas
@@ -128,7 +128,10 @@ def _step(
     current_isr = isr_with_current_epoch(partition, image.brokers)
     isr = tuple([each for each in assignment.replicas if each in current_isr])
     if isr:
-        election = Election(partition.leader_id if partition.leader_id in isr else isr[0], isr)
+        stays = partition.leader_id in isr
+        election = Election(
+            partition.leader_id if stays else first_reachable(isr, image.brokers), isr
+        )
     elif {*partition.isr, *dict(partition.eligible)} <= {*assignment.replicas}:
         election = Election(NO_LEADER, partition.isr)
     else:

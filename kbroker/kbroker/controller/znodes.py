@@ -38,6 +38,7 @@ CONTROLLER_EPOCH: Final = "/controller_epoch"
 BROKER_IDS: Final = "/brokers/ids"
 BROKER_RUNS: Final = "/brokers/runs"
 ORDERS: Final = "/brokers/orders"
+INVENTORIES: Final = "/brokers/inventories"
 BROKER_SEQID: Final = "/brokers/seqid"
 TOPICS: Final = "/brokers/topics"
 TOPIC_CONFIGS: Final = "/config/topics"
@@ -53,6 +54,8 @@ FEATURES: Final = "/feature"
 PRODUCER_IDS: Final = "/latest_producer_id_block"
 FIRST_CONTROLLER_EPOCH: Final = 0
 PRODUCER_ID_BLOCK: Final = 1000
+PRODUCER_IDS_PER_MS: Final = 1024
+"""More than any cluster allocates, so the time of day gives an id above all used ones."""
 RESERVED_BROKER_MAX_ID: Final = 1000
 _INT32_MAX: Final = (1 << 31) - 1
 _EPOCH_MAX: Final = 1 << 30
@@ -162,6 +165,8 @@ def encode_broker(
     is_ahead: bool = False,
     is_opening: bool = False,
     answers: bool = False,
+    cleanup_defaults: Mapping[str, str] | None = None,
+    unreached: tuple[int, ...] = (),
 ) -> bytes:
     """Encode a broker's registration, version 5.
 
@@ -213,7 +218,8 @@ def encode_broker(
         value["opening"] = True
     if answers:
         value["answers"] = True
-    return _encode(value)
+    optional = {"cleanup": cleanup_defaults, "unreached": unreached}
+    return _encode(value | {name: each for name, each in optional.items() if each})
 
 
 def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
@@ -228,6 +234,9 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
     levels = {
         name: _field(path, _field(path, ranges, name, dict), "max_version", int) for name in ranges
     }
+
+    cleanup = _field(path, value, "cleanup", dict) if "cleanup" in value else {}
+    written = str(value.get("timestamp"))[:18]
 
     def log_epoch(name: str) -> int:
         epoch: int = _field(path, value, name, int) if name in value else -1
@@ -260,6 +269,9 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
         is_ahead=value.get("ahead") is True,
         is_opening=value.get("opening") is True,
         written_zxid=stat.mzxid if value.get("answers") is True else -1,
+        cleanup_defaults={name: str(text) for name, text in cleanup.items()},
+        clock_offset_ms=int(written) - stat.mtime if written.isdecimal() else 0,
+        unreached=tuple(_field(path, value, "unreached", list)) if "unreached" in value else (),
     )
 
 
@@ -287,6 +299,18 @@ def encode_generation(generation: tuple[int, int], directory_id: str = "") -> by
     """Encode the generation of a broker's directory, version 1: a broker epoch and a counter."""
     value = {"version": 1, "broker_epoch": generation[0], "count": generation[1]}
     return _encode(value | {"directory_id": directory_id})
+
+
+def encode_rebuilt_generation(replaced: tuple[int, int], directory_id: str) -> bytes:
+    """Encode the first generation after a rebuild. `replaced` is that of the broker's inventory."""
+    value = {"version": 1, "broker_epoch": 0, "count": 0, "replaces": replaced}
+    return _encode(value | {"directory_id": directory_id})
+
+
+def decode_replaced_generation(broker_id: int, data: bytes | None) -> tuple[int, ...] | None:
+    """Decode the generation that a rebuild has replaced; None once the broker has written one."""
+    found = _decode(run_path(broker_id), data).get("replaces")
+    return tuple(found) if isinstance(found, list) else None
 
 
 def decode_directory_id(broker_id: int, data: bytes | None) -> str:
@@ -543,9 +567,16 @@ def encode_config_change(settings_path: str) -> bytes:
     return _encode({"version": 2, "entity_path": settings_path.removeprefix("/config/")})
 
 
-def encode_cluster_id(cluster_id: str) -> bytes:
-    """Encode the cluster id, version 1."""
-    return _encode({"version": "1", "id": cluster_id})
+def encode_cluster_id(cluster_id: str, rebuilds_count: int = 0) -> bytes:
+    """Encode the cluster id, version 1. Kafka has no field for the rebuilds of the metadata."""
+    value = {"version": "1", "id": cluster_id}
+    return _encode(value | {"rebuilds": rebuilds_count} if rebuilds_count else value)
+
+
+def decode_rebuilds_count(data: bytes | None) -> int:
+    """Decode from the znode of the cluster id how often the metadata was rebuilt."""
+    value = _decode(CLUSTER_ID, data)
+    return _number(CLUSTER_ID, value, "rebuilds", 0, _INT32_MAX) if "rebuilds" in value else 0
 
 
 def decode_cluster_id(data: bytes | None) -> str:

@@ -530,7 +530,13 @@ class PartitionCoordinator:
         else:
             on_deleted(OK)
 
-    def clean_up(self, group_id: str, deleted_topics: frozenset[str] = frozenset()) -> None:
+    def clean_up(
+        self,
+        group_id: str,
+        deleted_topics: frozenset[str] = frozenset(),
+        *,
+        may_expire: bool = True,
+    ) -> None:
         """Delete the expired offsets of a group and those of deleted topics.
 
         The owner calls this regularly for every group, which also deletes a group without members
@@ -554,7 +560,8 @@ class PartitionCoordinator:
             group.store.when_stored(lambda _: self._forget_if_unused(group))
             return
         retention_ms = self._context.settings.offsets_retention_ms
-        partitions = group.expired_partitions(self._context.clock.wall_ms(), retention_ms)
+        wall_ms = self._context.clock.wall_ms()
+        partitions = group.expired_partitions(wall_ms, retention_ms) if may_expire else []
         if gone := group.offsets.select(is_gone):
             # The topic may have lost its znode. Its operator then needs them.
             offsets = {f"{t}-{n}": x.offset for t, n in gone if (x := group.offsets.get((t, n)))}

@@ -38,6 +38,12 @@ OLDER_METADATA_ADVICE: Final = (
 )
 
 
+LOST_METADATA_ADVICE: Final = (
+    "zkserver has no metadata of this cluster. Check the setting zookeeper and the volume of "
+    "zkserver. If its data is lost, start all brokers and run `duolog cluster rebuild`"
+)
+
+
 class ControlPlane(Protocol):
     """Cluster metadata, and the requests that change topics."""
 

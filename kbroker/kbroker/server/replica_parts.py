@@ -15,6 +15,7 @@ from duolog_protocol.errors import (
     StorageError,
 )
 from duolog_protocol.tuples import NamedTuple
+from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 from duolog_runtime.disk import DiskExecutor
 from duolog_runtime.files import Files
@@ -89,6 +90,7 @@ class ReplicaParts:
         halt: Callable[[StorageError], None],
         image: Callable[[], MetadataImage],
         requests_count: Callable[[], int],
+        compactable: Callable[[], dict[TopicPartition, int]],
     ) -> None:
         config, clock, log = given.config, given.clock, given.log
         loop = asyncio.get_running_loop()
@@ -149,7 +151,7 @@ class ReplicaParts:
         self.cleaner = LogCleaner(
             self.logs,
             compaction,
-            self.replicas.all_high_watermarks,
+            compactable,
             call_later=loop.call_later,
             clock=clock,
             log=log,

@@ -28,6 +28,8 @@ _SLOT: Final = Struct(">HQqqqqqI?")
 DirectoryGeneration = tuple[int, int]
 """A broker epoch, and a counter of the writes in that epoch."""
 NO_GENERATION: Final[DirectoryGeneration] = (-1, 0)
+REBUILT: Final[DirectoryGeneration] = (0, 0)
+"""The generation between a rebuild of the metadata and the broker's next registration."""
 
 
 class Run(NamedTuple):

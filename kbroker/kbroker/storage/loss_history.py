@@ -23,7 +23,7 @@ from duolog_protocol.checksums import crc32c
 from duolog_runtime.files import Files
 
 from .checkpoints import CheckpointFormatError, read_table, write_table
-from .last_run import DirectoryGeneration, LastRun
+from .last_run import REBUILT, DirectoryGeneration, LastRun
 
 CONTINUITY_FILE: Final = "log-continuity"
 AHEAD_FILE: Final = "ahead-of-zkserver"
@@ -144,6 +144,13 @@ class LossHistory:
                 generation=generation, confirmed=generation, has_stopped=False
             )
         )
+
+    def restart_epochs(self, *, is_complete: bool) -> None:
+        """Continue with rebuilt metadata, whose broker epochs begin again."""
+        self._replace(-1 if is_complete else THIS_EPOCH, -1, {})
+        self.kill_epoch = -1
+        run = self.last_run.run
+        self.last_run.write(run._replace(generation=REBUILT, confirmed=REBUILT, kill_epoch=-1))
 
     def on_settled(self) -> None:
         """Record that all logs agree with the history of the restored zkserver."""

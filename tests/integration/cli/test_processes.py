@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from duolog import Admin, NewTopic, Producer
+from duolog import Admin, NewTopic, Producer, ZkClient
 from duolog_cluster.launch.processes import Daemon, ProcessCluster, kbroker, zkserver
+from tests.harness.waits import until
 
 
 @pytest.fixture
@@ -120,6 +121,9 @@ async def test_a_broker_refuses_the_directory_of_another_cluster_or_broker(
         await broker.stop()
     stranger = kbroker(data, 0, zk.address)
     await stranger.start()
+    await until(lambda: "metadata_lost" in stranger.last_words, 60, pause_s=0.1)
+    async with ZkClient(zk.address) as client:
+        await client.create("/cluster/id", b'{"version":"1","id":"other"}', makepath=True)
     assert await stranger.wait() == 2
     await stranger.stop()
     assert "belongs to cluster" in stranger.last_words

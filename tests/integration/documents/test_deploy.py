@@ -17,7 +17,7 @@ RECORDED = {"duolog:consumergroup_lag:sum", "duolog:share_lag:sum"}
 FROM_PROMETHEUS = {"up"}
 WORDS = {
     *("and", "by", "clamp_min", "changes", "count", "deriv", "group_left", "group_right"),
-    *("histogram_quantile", "increase", "max", "min", "on", "rate", "sum"),
+    *("histogram_quantile", "increase", "max", "min", "on", "rate", "sum", "time"),
 }
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from duolog import Admin, Error, TopicPartition
 from duolog.zk import SessionState
 from duolog_cluster.operations.cluster_state import ClusterState, read_state
+from duolog_cluster.operations.samples import calls_of
 from duolog_cluster.operations.set_aside import delete_copy, list_copies, read_copy
 from duolog_cluster.sim.cluster import SimMember
 from tests.sim.violation import Violation
@@ -97,6 +98,9 @@ class Operator:
         if "elect-leaders --unclean" in line:
             stage.note("remedy: unclean election")
             await admin.elect_leaders(unclean=True, timeout=REQUEST_SECONDS)
+        elif found := re.search(r"cluster settings -c (\S+)=(false)`", line):
+            stage.note("remedy: resume retention")
+            await admin.alter_broker_configs({None: {found[1]: found[2]}}, timeout=REQUEST_SECONDS)
         elif "If zkserver was restored" in line:
             if (
                 stage.marks["older metadata"]
@@ -144,14 +148,16 @@ class Operator:
             await self._save_and_delete(admin, broker_id, waited_ms)
 
     async def _save_and_delete(self, admin: Admin, broker_id: int, waited_ms: int) -> None:
-        for copy in await list_copies(admin, broker_id, REQUEST_SECONDS):
+        for copy in await list_copies(calls_of(admin), broker_id, REQUEST_SECONDS):
             if copy.missing_count < 0 and waited_ms < REPAIR_MS:
                 continue  # it may go by itself
             self._stage.note("remedy: save and delete", broker_id, copy)
-            saved = {x.value async for x in read_copy(admin, broker_id, copy, REQUEST_SECONDS)}
+            saved = {
+                x.value async for x in read_copy(calls_of(admin), broker_id, copy, REQUEST_SECONDS)
+            }
             self._stage.custody.release(saved)
             self._stage.saved |= saved
-            await delete_copy(admin, broker_id, copy.name, REQUEST_SECONDS)
+            await delete_copy(calls_of(admin), broker_id, copy.name, REQUEST_SECONDS)
 
     async def _stopped(self, member: SimMember):
         await self._stage.stop_and_wait(member)

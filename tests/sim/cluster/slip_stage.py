@@ -16,6 +16,7 @@ from .clients import CONNECTION
 from .disaster_world import DisasterStage
 from .remedies import Operator
 from .slip_table import Slip, Tree
+from .wrong_broker import ACTIONS, WrongBroker
 
 KEPT = {"segment.bytes": 300, "retention.ms": -1}
 """The records are old and have one key, so default or foreign settings would delete them."""
@@ -110,6 +111,10 @@ class SlipStage(DisasterStage):
 
     async def suffer(self, slip: Slip) -> None:
         """Make a slip, and let the operator work. A restart shows what a running server hides."""
+        if slip.action in ACTIONS:
+            await WrongBroker(self, slip).play()
+            self.outcome = "healthy"
+            return
         victims = [self.members[each] for each in slip.servers] or self.cluster.brokers
         peers = (
             self.cluster.brokers if victims[0] in self.cluster.brokers else self.cluster.zk_servers

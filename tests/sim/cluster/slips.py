@@ -11,6 +11,8 @@ on one server or on all; running or stopped. An operator then follows the messag
     NoCopyDeleted   each acknowledged record that the slip has left on some disk stays on some disk
     HealthIsTrue    `health` says healthy only if all of them are served, and a write and a
                     `read_committed` read succeed
+
+The module `wrong_broker` adds wrong defaults, clocks and ports.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ from collections.abc import Iterator, Sequence
 
 from .slip_stage import SlipStage
 from .slip_table import Slip, slips_of
+from .wrong_broker import wrong_broker_slips
 
 
 def _in_child(stage: SlipStage, slip: Slip, shows_journal: bool) -> tuple[int, int]:
@@ -89,7 +92,8 @@ def main() -> int:
         stage = SlipStage(zk_count)
         with stage.opened():
             stage.run_steps(stage.prepare)
-            slips = [each for each in slips_of(stage) if re.search(options.only, str(each))]
+            slips = [*(wrong_broker_slips(stage) if zk_count == 1 else ()), *slips_of(stage)]
+            slips = [each for each in slips if re.search(options.only, str(each))]
             if options.sample is not None:
                 count = options.sample // 10 if zk_count > 1 else options.sample * 9 // 10
                 slips = random.Random(options.seed).sample(slips, min(count, len(slips)))

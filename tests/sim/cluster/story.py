@@ -1,6 +1,7 @@
 """A partition with twelve records in four segments, for tests that tell its further history."""
 
 from duolog import NewTopic
+from duolog_cluster.operations.cluster_state import read_state
 
 from .clients import CONNECTION
 from .disaster_world import TOPIC, DisasterStage
@@ -34,6 +35,21 @@ class Story(DisasterStage):
         with self.custody.fault():
             for each, place in places.items():
                 harm(self.brokers[each].machine.disk, DIRECTORY, place)
+
+    async def start_all(self, order=ALL, seconds=1.0):
+        for each in order:
+            self.start(self.brokers[each])
+        await self.world.sleep(seconds)
+
+    async def health(self):
+        """Return the problems and the warnings as one text."""
+        async with self.cluster.admin(**CONNECTION) as admin:
+            state = await read_state(admin, 2)
+        return "; ".join([*state.problems(), *state.warnings()])
+
+    async def next_offset(self, **fields):
+        async with self.cluster.producer(**CONNECTION) as producer:
+            return (await producer.send_and_wait(TOPIC, b"next", **fields)).offset
 
     async def outcome(self):
         """Return the numbers of served records and of saved ones that are not, and the remedies."""

@@ -3,6 +3,7 @@
 import pytest
 
 from duolog import NewTopic, TopicPartition
+from duolog_cluster.operations.samples import calls_of
 from duolog_cluster.operations.set_aside import list_copies, read_copy
 from kbroker.controller import deletion_orders
 
@@ -98,8 +99,12 @@ def test_delete_records_reaches_a_copy_on_a_broker_without_a_replica():
             for offset, kept in ((5, range(5, 15)), (3, range(5, 15)), (-1, ())):
                 await admin.delete_records({KEY: offset})
                 await story.world.sleep(2.1)
-                copies = await list_copies(admin, 1, 1)
-                offsets = [x.offset for each in copies async for x in read_copy(admin, 1, each, 1)]
+                copies = await list_copies(calls_of(admin), 1, 1)
+                offsets = [
+                    x.offset
+                    for each in copies
+                    async for x in read_copy(calls_of(admin), 1, each, 1)
+                ]
                 assert offsets == [*kept]
         assert names_on(story, 1) == []
 

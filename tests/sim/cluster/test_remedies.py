@@ -112,7 +112,7 @@ def test_older_metadata_elects_the_newest_log(also_restored):
             story.disks.restore(story.brokers[each])
         served, saved, remedies = await story.outcome()
         assert (served, saved) == (15, 0)
-        assert remedies - {ELECT} == {"accept older metadata"}
+        assert remedies - {ELECT} == {"accept older metadata", "resume retention"}
 
     story.tell(history)
 

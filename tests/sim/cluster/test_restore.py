@@ -8,6 +8,7 @@ import pytest
 from duolog import Error, TopicPartition
 from duolog_cluster.operations.restore import Restore
 from duolog_cluster.operations.restore_plan import RecordStatus
+from duolog_cluster.operations.samples import calls_of
 from duolog_cluster.operations.set_aside import list_copies
 
 from .clients import CONNECTION
@@ -49,7 +50,7 @@ class Loss(Story):
 
     async def restore(self, topic=TOPIC, new_producer=None, suffix=""):
         async with self.cluster.admin(**CONNECTION) as admin:
-            copies = await list_copies(admin, 1, 1)
+            copies = await list_copies(calls_of(admin), 1, 1)
             (copy,) = [x for x in copies if x.topic == topic and x.name.endswith(suffix)]
             restore = Restore(
                 admin,
@@ -198,5 +199,31 @@ def test_no_group_gets_the_offset_of_an_earlier_topic():
             (note,) = (await story.restore("__consumer_offsets")).notes
             assert "offset 1 of group 'g' is not restored" in note
             assert not await admin.list_consumer_group_offsets("g")
+
+    story.tell(history)
+
+
+def test_no_newer_value_is_undone_that_a_second_unclean_election_has_given_a_lower_offset():
+    story = Loss(**{"cleanup.policy": "compact"})
+    story._topic.replica_assignments[0].append(3)
+
+    async def elect(broker_id):
+        await story.start_all([broker_id])
+        async with story.cluster.admin(**CONNECTION) as admin:
+            await admin.elect_leaders(unclean=True)
+
+    async def history():
+        for broker_id, values in ((3, {"a": "1"}), (2, {"b": "1", "c": "1"}), (1, {"a": "old"})):
+            await story.send(**values)
+            await story.stop_all([broker_id])
+        await elect(2)
+        await story.start_all([1])
+        await story.stop_all([1, 2])
+        (name,) = [x for x in story.brokers[1].machine.disk.list("/data") if "dropped" in x]
+        await elect(3)
+        await story.send(a="new")
+        await story.start_all([1, 2])
+        assert (await story.restore(suffix=name)).counts == {RecordStatus.REPLACED: 1}
+        assert await story.records() == "a=1 a=new"
 
     story.tell(history)

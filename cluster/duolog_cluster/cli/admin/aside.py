@@ -23,6 +23,7 @@ from ...operations.cluster_state import counted, read_state
 from ...operations.record_lines import line_of
 from ...operations.restore import Restore
 from ...operations.restore_plan import RecordStatus
+from ...operations.samples import calls_of
 from ...operations.set_aside import delete_copy, list_copies, read_copy
 from ..common import add_bootstrap, parser, run_async, sentence, table
 from ..common.notices import say
@@ -87,7 +88,7 @@ async def _list(options: argparse.Namespace) -> None:
         rows = [
             (broker_id, copy)
             for broker_id in ids
-            for copy in await list_copies(admin, broker_id, _TIMEOUT_SECONDS)
+            for copy in await list_copies(calls_of(admin), broker_id, _TIMEOUT_SECONDS)
         ]
     if options.json:
         print(json.dumps([{"broker": broker_id} | copy._asdict() for broker_id, copy in rows]))
@@ -114,7 +115,7 @@ async def _find(admin: Admin, options: argparse.Namespace) -> SetAsideCopy:
     ids = sorted(each.node_id for each in (await admin.describe_cluster()).brokers)
     if options.broker not in ids:
         raise Error(f"broker {options.broker} does not run: choose one of {ids}, or start it")
-    for each in await list_copies(admin, options.broker, _TIMEOUT_SECONDS):
+    for each in await list_copies(calls_of(admin), options.broker, _TIMEOUT_SECONDS):
         if each.name == options.name:
             return each
     raise Error(f"broker {options.broker} has no copy {options.name!r}: see `duolog aside list`")
@@ -130,7 +131,7 @@ async def _read(options: argparse.Namespace) -> None:
                     f"{copy.topic} is compacted, so producing these records can undo newer values: "
                     "use `duolog aside restore`"
                 )
-        async for record in read_copy(admin, options.broker, copy, _TIMEOUT_SECONDS):
+        async for record in read_copy(calls_of(admin), options.broker, copy, _TIMEOUT_SECONDS):
             sys.stdout.buffer.write(line_of(record))
     sys.stdout.buffer.flush()
 
@@ -167,5 +168,5 @@ async def _restore(options: argparse.Namespace) -> None:
 async def _delete(options: argparse.Namespace) -> None:
     async with admin_of(options.connection) as admin:
         copy = await _find(admin, options)
-        await delete_copy(admin, options.broker, copy.name, _TIMEOUT_SECONDS)
+        await delete_copy(calls_of(admin), options.broker, copy.name, _TIMEOUT_SECONDS)
     print(f"deleted {copy.name}")

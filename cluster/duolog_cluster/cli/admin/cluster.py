@@ -1,4 +1,4 @@
-"""`duolog cluster describe|health|balance|elect-leaders`: show and repair a cluster of brokers."""
+"""`duolog cluster`: show and repair a cluster of brokers."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from duolog import Admin, TopicPartition
+from duolog import Admin, TopicPartition, ZkClient
 from duolog.core.zk_session import parse_hosts
 from duolog_protocol.errors import ConfigError, Error
+from duolog_runtime.clocks import RealClock
 
 from ...operations.cluster_state import (
     NO_BROKER_CONTROLS,
@@ -24,12 +25,20 @@ from ...operations.cluster_state import (
 from ...operations.problems import unknown_lines
 from ...operations.zk_health import check_zkserver
 from ...operations.zk_words import address_of
-from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common import (
+    add_bootstrap,
+    add_zookeeper,
+    parser,
+    run_async,
+    sentence,
+    table,
+)
+from ..common.credentials import add_credentials
 from ..common.notices import notice
 from ..common.partial_results import in_parts
-from ..common.profiles import default_of
+from ..common.profiles import add_profile, default_of
 from ..common.times import seconds
-from ..common.waiting import admin_of
+from ..common.waiting import admin_of, zk_connected
 from .balance import add_balance
 from .broker_settings import add_settings
 
@@ -59,19 +68,26 @@ def _parser() -> argparse.ArgumentParser:
         "cluster", "Show the brokers, check their health, balance them, and elect leaders."
     )
     verbs = found.add_subparsers(
-        required=True, metavar="describe|health|settings|balance|elect-leaders"
+        required=True, metavar="describe|health|settings|balance|elect-leaders|rebuild"
     )
 
-    def subcommand(name: str, text: str, timeout: float) -> argparse.ArgumentParser:
+    def subcommand(
+        name: str, text: str, timeout: float, limited: str = "one request"
+    ) -> argparse.ArgumentParser:
         each = verbs.add_parser(name, help=text, description=sentence(text))
-        add_bootstrap(each)
+        if name == "rebuild":
+            add_zookeeper(each)
+            add_profile(each)
+            add_credentials(each, for_zkserver=True)
+        else:
+            add_bootstrap(each)
         each.add_argument("--json", action="store_true", help="print JSON")
         each.add_argument(
             "--timeout",
             type=seconds,
             default=timeout,
             metavar="SECONDS",
-            help="maximum time for one request (default %(default)g)",
+            help=f"maximum time for {limited} (default %(default)g)",
         )
         return each
 
@@ -112,6 +128,12 @@ def _parser() -> argparse.ArgumentParser:
         "acknowledged records",
     )
     elect.set_defaults(action=_elect_leaders)
+    text = "plan how to rebuild an empty zkserver's metadata from the brokers, which wait for it"
+    rebuild = subcommand("rebuild", text, 30, "the reports of all brokers")
+    rebuild.add_argument("--execute", action="store_true", help="write the metadata")
+    text = "continue without a broker whose directory is lost; repeatable"
+    rebuild.add_argument("--exclude", type=int, action="append", metavar="ID", help=text)
+    rebuild.set_defaults(action=_rebuild)
     return found
 
 
@@ -236,4 +258,22 @@ async def _elect_leaders(options: argparse.Namespace) -> int:
         print(json.dumps([each._asdict() for each in sorted(changed)]))
     else:
         print(f"elected {counted(len(changed), 'new leader')}")
+    return 0
+
+
+async def _rebuild(options: argparse.Namespace) -> int:
+    from ...operations.rebuild import rebuild
+
+    client = ZkClient(options.zookeeper, **options.connection.zk_arguments())
+    async with zk_connected(client, options.zookeeper, as_json=options.json) as zk:
+        with notice("waiting for the reports of all brokers", as_json=options.json):
+            report = await rebuild(
+                zk,
+                excluded=options.exclude or (),
+                executes=options.execute,
+                timeout=options.timeout,
+                wall_ms=RealClock().wall_ms(),
+                as_json=options.json,
+            )
+    print(report)
     return 0

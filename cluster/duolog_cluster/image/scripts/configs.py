@@ -18,7 +18,7 @@ from duolog_runtime.properties import read_java_properties
 from ...cli.common import run_async
 from ...cli.common.waiting import admin_of
 from ...cli.output import print_line
-from ...operations.samples import read_resources
+from ...operations.samples import calls_of, read_resources
 from .arguments import ScriptParser, double_text
 
 _DEFAULT: Final = "<default>"
@@ -187,7 +187,9 @@ async def _describe(admin: Admin, kind: str, name: str | None, *, shows_all: boo
         names = await admin.list_topics()
     else:
         names = [each.group_id for each in await admin.list_consumer_groups()]
-    for found in (await read_resources(admin, ResourceType[kind.upper()], names)).values():
+    for found in (
+        await read_resources(calls_of(admin), ResourceType[kind.upper()], names)
+    ).values():
         if found.error_code:
             error = broker_error_about(found.error_code, f"{kind} {found.name!r}")
             if not isinstance(error, UnknownTopicOrPartitionError):

@@ -20,7 +20,7 @@ from duolog_protocol.errors import (
 from ...cli.common import run_async
 from ...cli.common.waiting import admin_of
 from ...cli.output import error_text, print_line, printable
-from ...operations.samples import read_resources
+from ...operations.samples import calls_of, read_resources
 from .arguments import ScriptParser, pairs_of
 
 _FILTERS: Final = (
@@ -141,7 +141,9 @@ async def _describe(
     admin: Admin, options: argparse.Namespace, topics: list[TopicDescription]
 ) -> None:
     filters = [each for each in _FILTERS if getattr(options, each[2:].replace("-", "_"))]
-    resources = await read_resources(admin, ResourceType.TOPIC, [each.name for each in topics])
+    resources = await read_resources(
+        calls_of(admin), ResourceType.TOPIC, [each.name for each in topics]
+    )
     for topic in topics:
         configs = sorted(resources[topic.name].configs)
         own = [f"{x.name}={x.value}" for x in configs if x.source != ConfigSource.DEFAULT_CONFIG]

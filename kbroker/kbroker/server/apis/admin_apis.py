@@ -129,9 +129,7 @@ class AdminApis:
                 for each in image.live_brokers.values()
             ]
         )
-        controller_id = (
-            image.controller_id if image.controller_id in image.live_brokers else NO_LEADER
-        )
+        controller_id = image.live_controller_id
         context.answer(
             DescribeClusterResponse(0, None, BROKERS, image.cluster_id, controller_id, brokers)
         )

@@ -144,7 +144,7 @@ class TopicApis:
             topics.append(TopicMetadata(0, name, topic.topic_id, name in INTERNAL_TOPICS))
         return MetadataResponse(
             image.cluster_id,
-            image.controller_id,
+            image.live_controller_id,
             [
                 BrokerMetadata(each.broker_id, *self._addresses.of(each, context), each.rack)
                 for each in (*live.values(), *departed)

@@ -143,6 +143,8 @@ class CoordinatorHost(ABC, Generic[C]):
         self.topic = topic
         self._clock = clock
         self._log = log
+        self.trusts_clock: Callable[[], bool] = lambda: True
+        """Returns false while nothing may expire, because the time of day seems wrong."""
         self._check_interval_ms = check_interval_ms
         self._loop = asyncio.get_running_loop()
         self._timers = Timers(clock, self._arm_timer)
@@ -361,4 +363,5 @@ class CoordinatorHost(ABC, Generic[C]):
     async def _clean_up_regularly(self) -> None:
         while True:
             await asyncio.sleep(self._check_interval_ms / 1000)
-            await self.clean_up()
+            if self.trusts_clock():
+                await self.clean_up()

@@ -111,8 +111,9 @@ class GroupCoordinator(CoordinatorHost[PartitionCoordinator]):
         self, led: LedPartition[PartitionCoordinator], deleted_topics: frozenset[str]
     ) -> None:
         def steps() -> Iterator[int]:
+            may_expire = self.trusts_clock()
             for group in list(led.coordinator.groups.values()):
-                led.coordinator.clean_up(group.group_id, deleted_topics)
+                led.coordinator.clean_up(group.group_id, deleted_topics, may_expire=may_expire)
                 yield group.offsets.count
 
         await led.loaded.wait()

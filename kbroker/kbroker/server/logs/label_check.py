@@ -1,9 +1,12 @@
-"""Detects that somebody has swapped or replaced the directory of a partition while the broker runs.
+"""Detects that somebody has swapped a log's directory or removed a segment while the broker runs.
 
 The broker opens files by their paths, so after such a swap it would serve and overwrite another
 partition's records. This module therefore periodically checks the *label* of each log. The label
 consists of the lines in the file `partition.metadata` that name the partition and the broker that
 owns the log.
+
+A removed file stays writable through its descriptor, so the broker would acknowledge records that
+no restart finds. The check therefore also lists the files of each log.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from duolog_runtime.steps import Steps, blocking, guarded, start_steps
 
 from ...storage.identity import read_label
 from ...storage.log import Log
+from ...storage.segment import Segment
 from .log_manager import LogManager
 
 _STEP_LOGS: Final = 100
@@ -46,9 +50,37 @@ class LabelCheck:
                         problem = f"the directory has the log of {name}"
                         log.go_offline(problem)
                         log.damage.report(CorruptRecordError(log.directory, 0, problem))
+                for log, segment in (
+                    yield from blocking(partial(_removed, logs[at : at + _STEP_LOGS]))
+                ):
+                    _report_removed(log, segment)
         self._is_running = False
 
 
 def _misplaced(logs: list[Log]) -> list[tuple[Log, str]]:
     labels = [(each, read_label(each.files, each.directory)) for each in logs]
     return [(log, x.name) for log, x in labels if x and not log.directory.endswith(f"/{x.name}")]
+
+
+def _removed(logs: list[Log]) -> list[tuple[Log, Segment]]:
+    """Return the newest segment without a file of each log."""
+    found: list[tuple[Log, Segment]] = []
+    for log in logs:
+        segments, names = [*log.segments.items], set()
+        with suppress(FileNotFoundError, NotADirectoryError):
+            names = {*log.files.list(log.directory)}
+        found += [(log, x) for x in segments if x.path.rpartition("/")[2] not in names][-1:]
+    return found
+
+
+def _report_removed(log: Log, segment: Segment) -> None:
+    """Report a missing file, unless the broker has deleted or replaced it itself."""
+    is_changing = log.offline or log.is_busy or log.is_being_compacted
+    if is_changing or segment not in log.segments.items or log.files.exists(segment.path):
+        return
+    error = CorruptRecordError(segment.path, 0, "the file is missing")
+    if segment is log.segments.active:
+        log.go_offline(error.problem)
+        log.damage.report(error)
+    elif segment.end_offset > log.log_start_offset:
+        log.damage.add(segment.end_offset - 1, error)

@@ -23,9 +23,11 @@ from duolog_runtime.files import Files
 from duolog_runtime.logs import Logger
 
 from ...controller.topic_names import INTERNAL_TOPICS
+from ...storage.checkpoints import TEMPORARY_SUFFIX
 from ...storage.reserve import Reserve
 from ...storage.segment import CLEANED_SUFFIX, LOG_SUFFIX
 from ...storage.set_aside import is_set_aside
+from .metadata_file import METADATA_FILE
 
 CHECK_MS: Final = 500
 """Interval in which the broker calls `DiskSpace.check`."""
@@ -64,7 +66,10 @@ class DiskSpace:
 
     def make_room(self, path: str) -> bool:
         """Record that a write lacks space. Returns whether the reserve has made room for it."""
-        if path.endswith(CLEANED_SUFFIX) or ".journal." in path.rpartition("/")[2]:
+        if (
+            path.endswith((CLEANED_SUFFIX, METADATA_FILE + TEMPORARY_SUFFIX))
+            or ".journal." in path.rpartition("/")[2]
+        ):
             return False  # the broker continues without these files
         self._failures_count += 1
         *_, partition, name = path.split("/")

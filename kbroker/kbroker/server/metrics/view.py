@@ -7,6 +7,7 @@ from typing import Protocol
 from ...config import BrokerConfig
 from ..apis.share_apis import ShareApis
 from ..apis.transaction_apis import TransactionApis
+from ..cleanup import Cleanup
 from ..control.cluster_control import ClusterControl
 from ..coordinators.group_coordinator import GroupCoordinator
 from ..logs.log_cleaner import LogCleaner
@@ -21,6 +22,7 @@ class BrokerView(Protocol):
     config: BrokerConfig
     logs: LogManager
     cleaner: LogCleaner
+    cleanup: Cleanup
     replicas: ReplicaManager
     connections: Connections
     control: ClusterControl

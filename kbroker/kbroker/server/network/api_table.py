@@ -23,6 +23,7 @@ from duolog_protocol.kafka.api_versions import BrokerVersions
 from ...access.permissions import LOGIN_APIS, PERMISSIONS
 from ...controller.features import SUPPORTED, Features
 from ...controller.metadata_image import EMPTY_IMAGE, MetadataImage
+from .dialer import is_misdirected
 from .requests import Handler, RequestContext
 
 
@@ -60,8 +61,11 @@ class Apis:
         topic = self.image().topics.get(name)
         return None if topic is None else topic.topic_id
 
-    def on_api_versions(self, context: RequestContext, _request: ApiVersionsRequest) -> None:
+    def on_api_versions(self, context: RequestContext, request: ApiVersionsRequest) -> None:
         """Return the supported APIs and versions, and the feature levels."""
+        if is_misdirected(request, self._broker_id()):
+            text = f"this address belongs to broker {self._broker_id()}"
+            raise BrokerError(text, KafkaErrorCode.INVALID_REQUEST)
         image = self.image()
         found = BrokerVersions(
             "kbroker", self._version, self._ranges, _levels(image.features), self._max_frame_bytes

@@ -32,6 +32,18 @@ if TYPE_CHECKING:
 HELLO: Final = ApiVersionsRequest("kbroker", "")
 
 
+def hello_to(broker_id: int) -> ApiVersionsRequest:
+    """Return a request that only the broker with this id answers, as in KIP-1242."""
+    return HELLO._replace(client_software_version=f"to-{broker_id}")
+
+
+def is_misdirected(request: ApiVersionsRequest, broker_id: int) -> bool:
+    """Return whether a request is the result of `hello_to` for another broker."""
+    name, version = request[:2]
+    is_addressed = name == HELLO.client_software_name and version.startswith("to-")
+    return is_addressed and version != hello_to(broker_id).client_software_version
+
+
 class Dialer(NamedTuple):
     """The listener and the credentials with which this broker connects to the others."""
 

@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import ssl
 from collections.abc import Callable
+from contextlib import suppress
+from datetime import datetime
 from functools import partial
 
 from duolog_protocol.codec import Piece
-from duolog_protocol.distinguished_name import subject_name
-from duolog_protocol.errors import DecodeError, RemoteProtocolError
+from duolog_protocol.distinguished_name import not_after, subject_name
+from duolog_protocol.errors import ConfigError, DecodeError, RemoteProtocolError
 from duolog_runtime.clocks import Clock
 from duolog_runtime.connection import ServerLink
 from duolog_runtime.logs import Logger
@@ -41,6 +43,16 @@ class TlsListener:
         self.waiting: dict[_PacedLayer, bytes] = {}
         """Received parts of handshakes, oldest first."""
         self._is_scheduled = False
+        self._examined: object = None
+        self._expiry: datetime | None = None
+
+    def expiry(self) -> datetime | None:
+        """Return the end of the certificate that new connections get; None if it is unreadable."""
+        if (context := self._files.current()) is not self._examined:
+            self._examined = context
+            with suppress(ConfigError, DecodeError, ValueError, IndexError):
+                self._expiry = datetime.fromisoformat(not_after(self._own_certificate()))
+        return self._expiry
 
     def wrap(self, link: ServerLink, on_secured: Callable[[ServerLink], None]) -> TlsLayer:
         """Return the protocol of a new connection."""

@@ -5,15 +5,12 @@ The module `replica_roles` changes this state. The other modules only read it.
 
 from __future__ import annotations
 
-from typing import Final
-
+from ...controller.cleanup_rules import KEEP_ALL
 from ...controller.lifecycle import UNREGISTERED
 from ...controller.metadata_image import EMPTY_IMAGE, TopicImage
 from ...partitions.throttle import Throttle
 from ...partitions.topic_config import TopicConfig
 from .replica import Replica
-
-_KEEPS_ALL: Final = {"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 
 
 class ReplicaTable:
@@ -25,6 +22,8 @@ class ReplicaTable:
         """The newest image; it may not be applied completely yet."""
         self.broker_id = -1
         self.lifecycle = UNREGISTERED
+        self.shortened: dict[tuple[str, int], str] = {}
+        """Why partitions have continued without some records since the broker's start."""
         self.leader_throttle = Throttle()
         self.follower_throttle = Throttle()
 
@@ -34,4 +33,4 @@ def config_of(topic: TopicImage, defaults: TopicConfig) -> TopicConfig:
 
     A topic that has lost its settings keeps all records: the defaults are nobody's order.
     """
-    return defaults.with_overrides(topic.configs if topic.has_settings else _KEEPS_ALL)
+    return defaults.with_overrides(topic.configs if topic.has_settings else KEEP_ALL)

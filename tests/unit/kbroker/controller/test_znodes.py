@@ -31,7 +31,7 @@ def test_a_registration_is_version_5_and_comes_back_with_its_epoch() -> None:
     assert json.loads(data)["endpoints"] == ["PLAINTEXT://h:9092"]
     assert json.loads(data)["version"] == 5
     assert znodes.decode_broker(7, data, STAT) == BrokerInfo(
-        7, "h", 9092, "r", 77, listeners=(("PLAINTEXT", "h", 9092),)
+        7, "h", 9092, "r", 77, listeners=(("PLAINTEXT", "h", 9092),), clock_offset_ms=1_700
     )
     bare = znodes.encode_broker("h", 1, None, 0)
     assert "rack" not in json.loads(bare)

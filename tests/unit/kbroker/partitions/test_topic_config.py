@@ -7,7 +7,7 @@ import pytest
 from duolog_protocol.errors import ConfigError
 from kbroker.controller.topic_names import MAX_NAME_CHARS, colliding_name, name_problem
 from kbroker.partitions.topic_config import Durability, TimestampType, TopicConfig, documentation
-from kbroker.server.logs.log_manager import log_config
+from kbroker.server.logs.log_settings import log_config
 
 
 def test_a_topics_own_settings_lie_over_the_brokers() -> None:

@@ -97,6 +97,11 @@ class BrokerSettings:
         """Dynamic settings of all brokers."""
         return self._dynamic_default
 
+    @property
+    def dynamic(self) -> Mapping[str, str]:
+        """Dynamic settings of this broker alone."""
+        return self._dynamic
+
     def value(self, name: str) -> str:
         """Return the effective value of a setting."""
         return self.synonyms(name)[0].value or ""

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, TypeVar
 
 from duolog.zk import ZkClient
@@ -33,8 +34,9 @@ from duolog_runtime.disk import run_on_disk
 from duolog_runtime.logs import Logger
 
 from ....controller import znodes
+from ....controller.cleanup_rules import PAUSED
 from ....controller.metadata_image import MetadataImage
-from ....storage.last_run import NO_GENERATION, DirectoryGeneration
+from ....storage.last_run import NO_GENERATION, REBUILT, DirectoryGeneration
 from ....storage.log_types import NO_ROOM
 from ....storage.loss_history import THIS_EPOCH, LossHistory
 from ...control_plane import OLDER_METADATA_ADVICE
@@ -43,8 +45,6 @@ from .producer_ids import allocate_block
 
 DELAY_SECONDS: Final = 0.2
 """Time for which a generation waits, so that one generation follows many changes."""
-_IDS_PER_MS: Final = 1024
-"""More producer ids than any cluster allocates."""
 T = TypeVar("T")
 
 
@@ -77,6 +77,8 @@ class GenerationTracker:
         """Topics and broker epochs after whose change the last generation was requested."""
         self._is_recovered = False
         """This process has opened all its logs."""
+        self.is_directory_replaced = False
+        """The broker has run with another directory before, or with a newer state of this one."""
         if accepts_older_metadata:
             # If zkserver is older, its ISRs prove nothing, also for a directory of the same age.
             loss_history.kill_epoch = THIS_EPOCH
@@ -85,18 +87,53 @@ class GenerationTracker:
         """Record the loss if the directory is older. Raises DataDirectoryError if zkserver is."""
         async with self._lock:
             await self._zk.sync(znodes.BROKER_RUNS)
-            stored, _ = await self._read(broker_id)
+            stored, version = await self._read(broker_id)
+            if stored == REBUILT and version is not None:
+                await self._join_rebuilt(broker_id)
             loss_history, run = self.loss_history, self.loss_history.last_run.run
+            self.is_directory_replaced |= stored > run.generation
             if stored < run.confirmed:
                 await self._return_to(stored, broker_id)
             elif stored > run.generation and not loss_history.is_new:
                 self._log.warning("directory_outdated", directory=self._logs.directory)
                 await self.on_disk(loss_history.lose_directory)
 
+    async def _join_rebuilt(self, broker_id: int) -> None:
+        """Forget the epochs of the lost zkserver. Only logs that the rebuild saw are complete."""
+        if self._is_recovered:
+            raise DataDirectoryError("the metadata in zkserver was rebuilt: restart this broker")
+        data, _ = await self._zk.get(znodes.run_path(broker_id))
+        history, confirmed = self.loss_history, self.loss_history.last_run.run.confirmed
+        if confirmed != REBUILT:
+            seen = (
+                znodes.decode_replaced_generation(broker_id, data),
+                znodes.decode_directory_id(broker_id, data),
+            )
+            self.is_directory_replaced |= confirmed == NO_GENERATION
+            is_complete = seen == (confirmed, self._logs.directory_id)
+            await self.on_disk(lambda: history.restart_epochs(is_complete=is_complete))
+
+    async def _pause_cleanup(self) -> None:
+        """Keep all brokers from deleting records by the settings of a backup."""
+        path = znodes.broker_config_path(znodes.ALL_BROKERS)
+        with suppress(NodeExistsError):
+            await self._zk.create(path, znodes.encode_config({PAUSED: "true"}), makepath=True)
+        data, stat = await self._zk.get(path)
+        settings: dict[str, str] = {}
+        with suppress(znodes.CorruptZnodeError):  # the brokers ignore such a znode
+            settings = znodes.decode_settings(path, data)
+        if settings.get(PAUSED) != "true":
+            await self._zk.set(
+                path, znodes.encode_config(settings | {PAUSED: "true"}), stat.version
+            )
+
     async def _return_to(self, stored: DirectoryGeneration, broker_id: int) -> None:
         if not self._accepts_older_metadata or self._is_recovered:
             raise DataDirectoryError(f"{self._logs.directory}: {OLDER_METADATA_ADVICE}")
-        await allocate_block(self._zk, broker_id, at_least=self._clock.wall_ms() * _IDS_PER_MS)
+        await allocate_block(
+            self._zk, broker_id, at_least=self._clock.wall_ms() * znodes.PRODUCER_IDS_PER_MS
+        )
+        await self._pause_cleanup()
         await self.on_disk(lambda: self.loss_history.return_to(stored))
         self._log.warning("older_metadata_accepted", directory=self._logs.directory)
 
@@ -193,3 +230,12 @@ class GenerationTracker:
             text = f"{self._logs.directory}: {error.strerror}"
             kind = BrokerNotAvailableError if error.errno in NO_ROOM else LogOfflineError
             raise kind(text) from error
+
+
+async def has_run_with(zk: ZkClient, broker_id: int) -> bool:
+    """Return whether a broker has written a generation to this zkserver."""
+    try:
+        data, _ = await zk.get(znodes.run_path(broker_id))
+        return znodes.decode_replaced_generation(broker_id, data) is None
+    except (NoNodeError, znodes.CorruptZnodeError):
+        return False

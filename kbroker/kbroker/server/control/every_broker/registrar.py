@@ -28,9 +28,10 @@ from ....controller import znodes
 from ....controller.features import SUPPORTED
 from ....controller.lifecycle import NO_EPOCH
 from ....controller.metadata_image import BrokerInfo
+from ...control_plane import LOST_METADATA_ADVICE
 from ..zk_calls import create_if_missing, first_error_raised
 from ..znode_reader import in_parallel
-from .directory_generations import GenerationTracker
+from .directory_generations import GenerationTracker, has_run_with
 from .registration import Registration
 from .session_file import ClientId
 
@@ -67,7 +68,16 @@ class Registrar:
         self._last_epoch = NO_EPOCH
         """czxid of the last registration of this process, which proves that its id is unique."""
         self._is_unwritten = False
+        self._first_epoch = NO_EPOCH
+        self._zk_base_ms = clock.wall_ms() - clock.now_ms()
+        """The time of day of zkserver, minus the monotonic time of this process."""
         self.cluster_id = known_cluster_id
+        self.rebuilds_count = 0
+
+    @property
+    def clock_offset_ms(self) -> int:
+        """This broker's present time of day minus that of zkserver."""
+        return self._clock.wall_ms() - self._clock.now_ms() - self._zk_base_ms
 
     @property
     def broker_id(self) -> int:
@@ -96,10 +106,24 @@ class Registrar:
         if stat.ephemeral_owner != session_id_of(self._zk):
             await self._wait_until_removed(path, stat.ephemeral_owner)
             return None
+        self._zk_base_ms = stat.mtime - self._clock.now_ms()
         if self.generations is not None:
             await self.generations.write(me.broker_id, stat.czxid, is_registration=True)
         self._last_epoch = stat.czxid
+        if self._first_epoch == NO_EPOCH:
+            self._first_epoch = stat.czxid
         return stat.czxid
+
+    async def check_address(self, brokers: Mapping[int, BrokerInfo]) -> None:
+        """Raise ConfigError if a broker that ran before this one advertises the same address."""
+        for other in brokers.values():
+            is_earlier = other.epoch < self._first_epoch and not other.is_silent
+            if not is_earlier or other.broker_id == self.broker_id:
+                continue
+            if address := brokers[self.broker_id].shared_address(other):
+                await self._zk.close()  # ends the registration at once
+                rule = f"broker {other.broker_id} advertises this address: give each broker its own"
+                raise ConfigError("advertised_listeners", address, rule)
 
     async def _withdraw_outdated(self, path: str) -> None:
         """Delete the last registration if this session still has it, for a new broker epoch."""
@@ -112,8 +136,12 @@ class Registrar:
     async def answer(self, brokers: Mapping[int, BrokerInfo]) -> None:
         """Write the registration again if another one is newer: see `with_silence`."""
         if brokers[self.broker_id].written_zxid < max(each.epoch for each in brokers.values()):
-            self._is_unwritten = True
-            await self.update()
+            await self.rewrite()
+
+    async def rewrite(self) -> None:
+        """Write the registration again, with the present time."""
+        self._is_unwritten = True
+        await self.update()
 
     async def update(self, **fields: Any) -> None:
         """Change fields of the `Registration`, in the same broker epoch."""
@@ -121,7 +149,8 @@ class Registrar:
         if changed != self._registration or self._is_unwritten:
             self._registration, self._is_unwritten = changed, True
             data = changed.encode(self._clock.wall_ms())
-            await self._zk.set(znodes.broker_path(self.broker_id), data, -1)
+            stat = await self._zk.set(znodes.broker_path(self.broker_id), data, -1)
+            self._zk_base_ms = stat.mtime - self._clock.now_ms()
             self._is_unwritten = False
 
     async def _wait_until_removed(self, path: str, owner: int) -> None:
@@ -188,10 +217,10 @@ class Registrar:
             raise DataDirectoryError(
                 f"the data directory belongs to cluster {known}, but zkserver has cluster "
                 f"{cluster_id}: connect the broker to the zkserver of its cluster, or use another "
-                "data directory. If the data of that zkserver is lost, see 'Restore zkserver "
-                "alone' in docs/operate/backup.md"
+                "data directory. If the data of that zkserver is lost, start an empty one, and "
+                "then first the brokers that have data: see docs/operate/backup.md"
             )
-        self.cluster_id = cluster_id
+        self.cluster_id, self.rebuilds_count = cluster_id, znodes.decode_rebuilds_count(data)
         if (wanted := self._registration.initial_cluster_id) not in ("", cluster_id):
             self._log.warning("cluster_id_kept", cluster_id=cluster_id, ignored=wanted)
         if self._registration.broker_id == -1:
@@ -202,15 +231,18 @@ class Registrar:
 
     async def _found_cluster(self) -> None:
         """Create the cluster id. A new cluster has its feature levels before it has a broker."""
-        transaction = self._zk.transaction()
-        # A broker with data must notice by the id that its zkserver is new.
-        wanted = self._registration.initial_cluster_id if self.cluster_id is None else ""
-        cluster_id = wanted or decide.new_topic_id(self._rng)
-        if self.cluster_id is not None and await self._zk.exists(znodes.run_path(self.broker_id)):
+        if self.cluster_id is not None:
+            if not await has_run_with(self._zk, self.broker_id):
+                raise DataDirectoryError(
+                    f"the data directory belongs to cluster {self.cluster_id}, but "
+                    f"{LOST_METADATA_ADVICE}"
+                )
             # This broker has run with this zkserver, so somebody has removed the znode.
-            data = znodes.encode_cluster_id(self.cluster_id)
+            data = znodes.encode_cluster_id(self.cluster_id, self.rebuilds_count)
             await create_if_missing(self._zk, znodes.CLUSTER_ID, data)
             return
+        cluster_id = self._registration.initial_cluster_id or decide.new_topic_id(self._rng)
+        transaction = self._zk.transaction()
         transaction.create(znodes.CLUSTER_ID, znodes.encode_cluster_id(cluster_id))
         if not self._registration.holds_features and not await self._zk.exists(znodes.FEATURES):
             transaction.create(znodes.FEATURES, znodes.encode_features(SUPPORTED))

@@ -32,6 +32,8 @@ class Registration(NamedTuple):
     log_ends: LogEnds | None = None
     defect_reports: DefectReports | None = None
     user: str | None = None
+    cleanup_defaults: Mapping[str, str] | None = None
+    unreached: tuple[int, ...] = ()
     initial_cluster_id: str = ""
     """Id of a cluster that this broker founds. It is not part of the znode."""
 
@@ -58,4 +60,6 @@ class Registration(NamedTuple):
             is_ahead=logs is not None and logs.is_ahead,
             is_opening=self.is_opening,
             answers=True,
+            cleanup_defaults=self.cleanup_defaults,
+            unreached=self.unreached,
         )

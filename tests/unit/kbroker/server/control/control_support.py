@@ -20,6 +20,7 @@ from kbroker.server.control.every_broker.broker_settings import BrokerSettings
 from kbroker.server.control.every_broker.registrar import Registrar
 from kbroker.server.control.every_broker.registration import Registration
 from kbroker.server.control.every_broker.session_file import close_session
+from tests.harness.ports import free_ports
 
 LONG_MS = 20_000
 
@@ -59,7 +60,7 @@ class Broker:
         parts = {"clock": RealClock(), "rng": random.Random(1), "log": self.log}
         registrar = Registrar(
             self.zk,
-            Registration(broker_id, "127.0.0.1", 9092, None),
+            Registration(broker_id, "127.0.0.1", free_ports(1)[0], None),
             known_cluster_id=known_cluster_id,
             on_identity=self._on_identity,
             close_session=lambda old: close_session(

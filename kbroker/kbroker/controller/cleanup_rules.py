@@ -1,0 +1,83 @@
+"""Decides how far a broker may trust its own defaults and clock when it deletes records. No I/O.
+
+Each registration has the broker's defaults of retention and compaction, and the offset of its
+clock. If the brokers differ, none of them can know which one is right, so the values that keep the
+most records apply.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final
+
+from duolog_protocol.errors import ConfigError
+from duolog_protocol.tuples import NamedTuple
+
+from ..partitions.topic_config import TopicConfig
+
+PAUSED: Final = "log.cleanup.paused"
+RESUME_COMMAND: Final = f"duolog cluster settings -c {PAUSED}=false"
+MAX_SKEW_MS: Final = 300_000
+"""Two clocks agree if they differ by at most this time."""
+KEEP_ALL: Final = {
+    "cleanup.policy": "delete",
+    "retention.ms": "-1",
+    "retention.bytes": "-1",
+    "delete.retention.ms": str(2**63 - 1),
+    "min.compaction.lag.ms": str(2**63 - 1),
+}
+"""The topic settings that decide about deletions, with values that delete nothing."""
+
+
+class Allowance(NamedTuple):
+    """The deletions in one topic on which all brokers agree; -1 means unlimited."""
+
+    retention_ms: int = -1
+    retention_bytes: int = -1
+    may_compact: bool = False
+
+
+def cleanup_defaults(defaults: TopicConfig) -> dict[str, str]:
+    """Return the defaults that a broker publishes."""
+    texts = defaults.as_texts()
+    return {name: texts[name] for name in KEEP_ALL}
+
+
+def allowance(
+    own: TopicConfig, overridden: Collection[str], others: Iterable[Mapping[str, str]]
+) -> Allowance:
+    """Combine a topic's settings on this broker with the defaults of the other brokers.
+
+    `overridden` names the settings that the topic has itself, for which no default matters.
+    """
+    configs = [own]
+    for defaults in others:
+        try:
+            configs.append(
+                own.with_values({name: x for name, x in defaults.items() if name not in overridden})
+            )
+        except ConfigError:
+            return Allowance()
+    may_compact = all(
+        each.is_compacted
+        and each.delete_retention_ms <= own.delete_retention_ms
+        and each.min_compaction_lag_ms <= own.min_compaction_lag_ms
+        for each in configs
+    )
+    if not all(each.has_retention for each in configs):
+        return Allowance(may_compact=may_compact)
+    return Allowance(
+        _widest([each.retention_ms for each in configs]),
+        _widest([each.retention_bytes for each in configs]),
+        may_compact,
+    )
+
+
+def _widest(limits: list[int]) -> int:
+    return -1 if min(limits) < 0 else max(limits)
+
+
+def clock_leads(own_offset_ms: int, offsets_ms: Mapping[str, int]) -> dict[str, int]:
+    """Return by how much this broker's clock is ahead of each clock that disagrees with it."""
+    leads = {name: own_offset_ms - each for name, each in offsets_ms.items()}
+    return {name: each for name, each in leads.items() if abs(each) > MAX_SKEW_MS}

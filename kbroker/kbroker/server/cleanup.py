@@ -1,0 +1,209 @@
+"""Starts retention, and limits it and compaction to what all brokers agree on.
+
+Only the leader of a partition applies retention. A follower deletes the segments below the log
+start offset that it has got from its leader. The module `controller.cleanup_rules` has the rules
+for brokers whose defaults or clocks differ.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from duolog_protocol.types import TopicPartition
+from duolog_runtime.clocks import Clock
+
+from ..controller.cleanup_rules import (
+    KEEP_ALL,
+    MAX_SKEW_MS,
+    PAUSED,
+    Allowance,
+    allowance,
+    cleanup_defaults,
+    clock_leads,
+)
+from ..controller.topic_names import INTERNAL_TOPICS
+from ..partitions.topic_config import TopicConfig
+from ..storage.retention import decide_retention
+from .control.controller_link import ControllerLink
+from .control.every_broker.broker_settings import BrokerSettings
+from .logs.log_cleaner import LogCleaner
+from .logs.log_manager import LogManager
+from .replication.replica import Replica
+from .replication.replica_manager import ReplicaManager
+
+_MEASURE_MS: Final = 30_000
+"""Interval in which clocks that disagree are measured again: that of zkserver may have changed."""
+ABSENT: Final = "the brokers that are down"
+
+
+class Cleanup:
+    """The periodic deletions of one broker."""
+
+    def __init__(
+        self,
+        logs: LogManager,
+        replicas: ReplicaManager,
+        cleaner: LogCleaner,
+        *,
+        link: ControllerLink,
+        settings: BrokerSettings,
+        clock: Clock,
+    ) -> None:
+        self._logs, self._replicas, self._cleaner = logs, replicas, cleaner
+        self._link = link
+        self._settings = settings
+        self._clock = clock
+        self._last_seen: dict[str, Mapping[str, str]] = {ABSENT: KEEP_ALL}
+        """The defaults of the other brokers, when any of them was last registered."""
+        self._dynamic: Mapping[str, str] | None = None
+        self._next_measure_ms = 0
+        self._is_clock_due = False
+        self.defaults: Mapping[str, str] = {}
+        self.other_defaults: dict[str, Mapping[str, str]] = {}
+        """By the name of another broker: its defaults that differ from `defaults`."""
+        self.clock_leads: dict[str, int] = {}
+        self._is_clock_alone = False
+        """No other clock agrees with this one."""
+        self._compared: object = None
+        self._held: set[TopicPartition] = set()
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether an operator has yet to confirm the settings of the topics."""
+        return self._settings.value(PAUSED).strip().lower() == "true"
+
+    @property
+    def held(self) -> set[TopicPartition]:
+        """The partitions with records that this broker would delete if all agreed with it."""
+        return self._held if self.other_defaults or self.clock_leads else set()
+
+    def trusts_clock(self) -> bool:
+        """Return whether offsets of groups and transactional ids may expire by this clock."""
+        self._compare_clocks()
+        return not self._is_clock_alone
+
+    async def report(self) -> None:
+        """Publish the defaults and the clock of this broker, in a round of the control task."""
+        self._compare_defaults()
+        await self._link.registrar.update(cleanup_defaults=self.defaults)
+        if self._is_clock_due:
+            self._is_clock_due = False
+            await self._link.registrar.rewrite()
+
+    def _compare_defaults(self) -> None:
+        image, me = self._link.image, self._link.registrar.broker_id
+        if (dynamic := self._settings.dynamic_topic_defaults()) != self._dynamic:
+            self._dynamic, self.defaults = dynamic, cleanup_defaults(self._settings.topic_defaults)
+        elif image is self._compared:
+            return
+        self._compared = image
+        others = {f"broker {n}": x.cleanup_defaults for n, x in image.brokers.items() if n != me}
+        if others:
+            self._last_seen = others
+        elif any(x.replicas != (me,) for t in image.topics.values() for x in t.partitions.values()):
+            # A broker that is down will have the dynamic defaults when it returns.
+            others = {
+                n: {k: x for k, x in each.items() if k not in dynamic}
+                for n, each in self._last_seen.items()
+            }
+        self.other_defaults = {
+            name: differing
+            for name, each in others.items()
+            if (differing := {k: x for k, x in each.items() if x != self.defaults.get(k, x)})
+        }
+
+    def _compare_clocks(self) -> None:
+        registrar, now_ms = self._link.registrar, self._clock.now_ms()
+        own_ms = registrar.clock_offset_ms
+        offsets = {f"broker {n}": x.clock_offset_ms for n, x in self._link.image.brokers.items()}
+        has_jumped = (
+            abs(offsets.pop(f"broker {registrar.broker_id}", own_ms) - own_ms) > MAX_SKEW_MS / 2
+        )
+        offsets = offsets or {"zkserver": 0}
+        self.clock_leads = clock_leads(own_ms, offsets)
+        self._is_clock_alone = len(self.clock_leads) == len(offsets)
+        if has_jumped or (self.clock_leads and now_ms >= self._next_measure_ms):
+            self._is_clock_due, self._next_measure_ms = True, now_ms + _MEASURE_MS
+            self._link.wake()
+
+    def _is_agreed(self) -> bool:
+        """Compare the defaults. The caller has compared the clocks."""
+        self._compare_defaults()
+        return not (self.is_paused or self.other_defaults or self.clock_leads)
+
+    def _allowances(self) -> Iterator[tuple[Replica, Allowance]]:
+        topics, is_paused = self._link.image.topics, self.is_paused
+        known: dict[tuple[TopicConfig, tuple[str, ...]], Allowance] = {}
+        for replica in self._replicas.replicas:
+            topic = topics.get(replica.key.topic)
+            if topic is None or (is_paused and topic.name not in INTERNAL_TOPICS):
+                yield replica, Allowance()
+                continue
+            key = replica.config, tuple(topic.configs)
+            if (found := known.get(key)) is None:
+                found = known[key] = allowance(*key, self.other_defaults.values())
+            yield replica, found._replace(may_compact=False) if self._is_clock_alone else found
+
+    def apply_retention(self) -> None:
+        """Start to delete the segments that have expired or lie below the log start offset."""
+        self._compare_clocks()
+        limits = {each.key: each.log.log_start_offset for each in self._replicas.replicas}
+        limits |= self._replicas.high_watermarks()
+        self._held, wall_ms = set(), self._clock.wall_ms()
+        earliest_ms = wall_ms - max([0, *self.clock_leads.values()])
+        for replica, allowed in () if self._is_agreed() else self._allowances():
+            key, log, own = replica.key, replica.log, replica.log.config
+            if log.offline or log.is_truncating or not log.size_bytes:
+                del limits[key]
+                continue
+            wanted = _expired_end(
+                replica, Allowance(own.retention_ms, own.retention_bytes), wall_ms
+            )
+            is_due = wanted > log.log_start_offset
+            agreed = _expired_end(replica, allowed, earliest_ms) if is_due else wanted
+            limits[key] = min(limits[key], agreed)
+            if agreed < wanted or (
+                own.compaction and not allowed.may_compact and log.segment_count > 1
+            ):
+                self._held.add(key)
+        self._logs.deletions.apply_retention(limits)
+
+    def free_space(self) -> None:
+        """While any disk is full, apply retention: a follower depends on its leader for that."""
+        is_full = self._logs.space.is_full
+        if is_full or any(each.is_full for each in self._link.image.brokers.values()):
+            self.apply_retention()
+        if is_full:
+            self._logs.deletions.unlink_due(without_delay=True)
+
+    def check_set_aside(self) -> None:
+        """Start to examine the records that are set aside."""
+        self._compare_clocks()
+        self._replicas.set_aside.check(may_expire=self._is_agreed())
+
+    def start_compaction(self) -> None:
+        """Start to compact the logs that are due."""
+        self._compare_clocks()
+        self._cleaner.start()
+
+    def compactable(self) -> dict[TopicPartition, int]:
+        """Return the high watermarks of the logs that this broker may compact."""
+        if self._is_agreed():
+            return self._replicas.all_high_watermarks()
+        return {
+            x.key: x.state.high_watermark
+            for x, allowed in self._allowances()
+            if allowed.may_compact
+        }
+
+
+def _expired_end(replica: Replica, allowed: Allowance, wall_ms: int) -> int:
+    return decide_retention(
+        replica.log.segment_infos(),
+        log_start_offset=replica.log.log_start_offset,
+        high_watermark=replica.state.high_watermark,
+        retention_ms=allowed.retention_ms,
+        retention_bytes=allowed.retention_bytes,
+        wall_ms=wall_ms,
+    ).log_start_offset

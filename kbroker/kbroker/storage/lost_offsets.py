@@ -1,0 +1,85 @@
+"""Remembers how far a log went before it lost its end, so that no offset is used twice.
+
+A group that has committed a lost offset would otherwise skip the new record with that offset. When
+such a log leads, it first appends a batch without records that covers the lost offsets. Followers
+and consumers know such batches from compaction.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import closing
+from typing import Final
+
+from duolog_protocol.batches.records import encode_batch_header, read_header
+from duolog_protocol.types import TopicPartition
+from duolog_runtime.files import Files
+
+from .checkpoints import OffsetCheckpoint
+from .log import Log
+from .salvage import valid_batches
+from .segment import LOG_SUFFIX, file_name, segment_bases
+
+LOST_OFFSETS_FILE: Final = "lost-offset-checkpoint"
+_MAX_BATCH_OFFSETS: Final = 1 << 30
+_MAX_GAP: Final = 1 << 40
+"""A longer gap comes from a damaged number."""
+
+
+class LostOffsets:
+    """The former ends of shortened logs, by topic id: a new topic of a name begins at offset 0."""
+
+    def __init__(self, files: Files, directory: str) -> None:
+        """Read the file. Raises CheckpointFormatError."""
+        self._file = OffsetCheckpoint(files, f"{directory}/{LOST_OFFSETS_FILE}")
+        self._ends = dict(self._file.written)
+
+    def note(self, topic_id: str, partition: int, end_offset: int) -> None:
+        """Record in memory that a log has reached an offset."""
+        key = TopicPartition(topic_id, partition)
+        if end_offset > self._ends.get(key, 0):
+            self._ends[key] = end_offset
+            self._file.stage(key, end_offset)
+
+    def write(self) -> None:
+        """Make the noted offsets durable; blocking. Raises OSError."""
+        self._file.write()
+
+    def skip(
+        self, log: Log, topic_id: str, partition: int, leader_epoch: int, wall_ms: int
+    ) -> range:
+        """Extend the log of a new leader to its former end, and return the skipped offsets.
+
+        Raises DiskFullError, LogOfflineError.
+        """
+        start, end = log.log_end_offset, self._ends.get(TopicPartition(topic_id, partition), 0)
+        for offset in range(start, end if end - start < _MAX_GAP else 0, _MAX_BATCH_OFFSETS):
+            batch = encode_batch_header(
+                b"",
+                attributes=0,
+                last_offset_delta=min(end - offset, _MAX_BATCH_OFFSETS) - 1,
+                base_timestamp=-1,
+                max_timestamp=-1,
+                producer_id=-1,
+                producer_epoch=-1,
+                base_sequence=-1,
+                records_count=0,
+                base_offset=offset,
+                leader_epoch=leader_epoch,
+            )
+            log.append([batch], [read_header(batch)], wall_ms=wall_ms)
+        return range(start, log.log_end_offset)
+
+
+def highest_named_offset(names: Iterable[str]) -> int:
+    """Return the highest offset in the names of segments, indexes and snapshots."""
+    return max([int(x[:20]) for x in names if x[:20].isdecimal() and x[20:21] == "."], default=0)
+
+
+def end_of_segments(files: Files, directory: str) -> int:
+    """Return the end of the last valid batch in a directory; blocking. Raises OSError."""
+    for base in reversed(segment_bases(files.list(directory))):
+        with closing(files.open(f"{directory}/{file_name(base, LOG_SUFFIX)}")) as file:
+            if end := max((x.header.next_offset for x in valid_batches(file, 0, base)), default=0):
+                return end
+    return 0

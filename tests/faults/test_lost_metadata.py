@@ -1,0 +1,193 @@
+"""zkserver loses all its data under load, and `duolog cluster rebuild` brings the cluster back."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import re
+import shlex
+import shutil
+import sys
+import threading
+from pathlib import Path
+
+import confluent_kafka as ck
+import pytest
+
+from duolog import Admin, NewTopic, TopicPartition, ZkClient
+from duolog_cluster.launch.processes import ProcessCluster
+from tests.harness.waits import until, wait
+
+pytestmark = [pytest.mark.one_loop, pytest.mark.long]
+TOPICS = ("orders", "latest", "moved", "again")
+SMALL = ["--offsets-topic-num-partitions=3", "--transaction-state-log-num-partitions=3"]
+
+
+async def started(line):
+    return await asyncio.create_subprocess_exec(
+        Path(sys.executable).with_name("duolog"),
+        *shlex.split(line),
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
+    )
+
+
+async def duolog(line, status=0):
+    process = await started(line)
+    text = (await process.communicate())[0].decode()
+    assert process.returncode == status, text
+    return text
+
+
+async def lose_metadata(cluster):
+    for each in cluster.ensemble.servers:
+        await each.kill()
+        shutil.rmtree(each.arguments[each.arguments.index("--data") + 1])
+    await wait(1)  # the brokers still acknowledge records
+    await asyncio.gather(*[each.kill() for each in cluster.kbrokers])
+    await asyncio.gather(*[each.start() for each in cluster.ensemble.servers])
+    await asyncio.gather(*[each.start() for each in cluster.kbrokers])
+
+
+class Clients:
+    """Clients of confluent-kafka, which are not restarted. All methods block."""
+
+    def __init__(self, servers):
+        self.settings = {
+            "bootstrap.servers": servers,
+            "log_level": 0,
+            "reconnect.backoff.max.ms": 500,
+        }
+        self.acknowledged, self.errors, self.stop = {}, [], threading.Event()
+        self.transactional = ck.Producer(
+            self.settings | {"transactional.id": "t", "transaction.timeout.ms": 600_000}
+        )
+
+    def note(self, error, message):
+        if error:
+            self.errors.append(error)
+        else:
+            self.acknowledged[message.topic(), message.offset()] = message.value()
+
+    def load(self):
+        producer = ck.Producer(self.settings | {"enable.idempotence": True})
+        for number in itertools.count():
+            for topic in TOPICS:
+                producer.produce(topic, b"%d" % number, b"%d" % number, on_delivery=self.note)
+            producer.produce("latest", b"replaced", b"replaced")
+            producer.poll(0)
+            if self.stop.wait(0.02):
+                break
+        return producer.flush(60)
+
+    def begin_transactions(self):
+        producer = self.transactional
+        producer.init_transactions(60)
+        producer.begin_transaction()
+        producer.produce("orders", b"aborted")
+        producer.flush(60)
+        producer.abort_transaction(60)
+        producer.begin_transaction()
+        producer.produce("orders", b"open", on_delivery=self.note)
+        producer.flush(60)
+
+    def read(self, group):
+        """Return the committed records after the group's offsets, and commit them."""
+        own = {"group.id": group, "auto.offset.reset": "earliest", "enable.partition.eof": True}
+        consumer, found, ended = ck.Consumer(self.settings | own), {}, set()
+        consumer.subscribe(list(TOPICS))
+        while len(ended) < len(TOPICS):
+            message = consumer.poll(60)
+            if message.error():
+                assert message.error().code() == ck.KafkaError._PARTITION_EOF, message.error()
+                ended.add(message.topic())
+            elif message.value() != b"replaced":
+                found[message.topic(), message.offset()] = message.value()
+        consumer.close()
+        return found
+
+
+async def layout(admin):
+    topics = await admin.describe_topics(TOPICS)
+    return [(x.topic_id, x.partitions[0].replicas) for x in topics], await admin.describe_configs(
+        TOPICS
+    )
+
+
+@pytest.mark.parametrize("count", [1, 3])
+async def test_records_groups_and_transactions_continue_in_place(tmp_path, count):
+    flags = [*SMALL, "--log-cleaner-backoff-ms=300"]
+    async with ProcessCluster(
+        str(tmp_path), zk=count, brokers=count, kbroker_arguments=flags
+    ) as cluster:
+        servers = cluster.bootstrap_servers
+        clients = Clients(servers)
+        async with Admin(bootstrap_servers=servers) as admin:
+            ids = [each.node_id for each in (await admin.describe_cluster()).brokers]
+            compacted = {"cleanup.policy": "compact", "segment.ms": 500}
+            await admin.create_topics([NewTopic("orders", 1, count), NewTopic("again", 2, count)])
+            await admin.create_topics(NewTopic("latest", 1, count, topic_configs=compacted))
+            await admin.create_topics(NewTopic("moved", -1, -1, {0: ids[:1]}))
+            await admin.delete_topics("again")
+            await admin.create_topics(NewTopic("again", 1, count))
+            load = asyncio.create_task(asyncio.to_thread(clients.load))
+            try:
+                await until(lambda: "log_compacted" in cluster.kbroker.last_words, 60, pause_s=0.1)
+                await admin.alter_partition_reassignments({TopicPartition("moved", 0): ids[-2:]})
+                await asyncio.to_thread(clients.begin_transactions)
+                first = await asyncio.to_thread(clients.read, "billing")
+                while await admin.list_partition_reassignments():
+                    await wait(0.1)
+                before = await layout(admin)
+                await lose_metadata(cluster)
+                files = {x: x.stat().st_ino for x in tmp_path.glob("kbroker*/[oma]*-0/*.log")}
+                command = f"cluster rebuild -z {cluster.zookeeper} --timeout 90"
+                assert "cleanup.policy=compact" in await duolog(command)
+                async with ZkClient(cluster.zookeeper) as zk:
+                    begun = asyncio.Event()
+                    await zk.get("/brokers/inventories", watch=lambda _: begun.set())
+                    killed = await started(f"{command} --execute")
+                    await begun.wait()
+                    killed.kill()
+                    await killed.communicate()
+                assert json.loads(await duolog(f"{command} --execute --json"))["rebuilt"]
+                await duolog(f"cluster settings -b {servers} -c log.cleanup.paused=false")
+                await duolog(f"cluster health -b {servers} --brokers {count} --wait 60")
+                assert await layout(admin) == before
+            finally:
+                clients.stop.set()
+                unsent_count = await load
+        await asyncio.to_thread(clients.transactional.commit_transaction, 60)
+        rest = await asyncio.to_thread(clients.read, "billing")
+        assert (unsent_count, clients.errors) == (0, [])
+        assert first and rest and not first.keys() & rest.keys()
+        assert first | rest == clients.acknowledged == await asyncio.to_thread(clients.read, "new")
+        assert files == {each: each.stat().st_ino for each in files}
+        assert not [*tmp_path.glob("kbroker*/*-0.*")]
+        print(f"{len(clients.acknowledged)} records, {len(files)} segments in place")
+
+
+async def test_a_secured_cluster_does_not_come_back_open(tmp_path):
+    flags = [*SMALL, "--allow-everyone-if-no-acl-found=true"]
+    async with ProcessCluster(str(tmp_path), secure=True, kbroker_arguments=flags) as cluster:
+        files = cluster.security
+        logins = {"admin": files.admin_settings()}
+        logins["ann"] = logins["admin"] | {"sasl.username": "ann", "sasl.password": "a long secret"}
+        paths = [files.write_properties(f"{name}.test", each) for name, each in logins.items()]
+        admin, ann = [f"-b {cluster.bootstrap_servers} --command-config {each}" for each in paths]
+        users = Path(files.broker_settings()["sasl_users_file"])
+        users.write_text(f"{users.read_text()}\nann=a long secret\n")
+        await duolog(f"topic create secret {admin}")
+        await duolog(f"acl add bob --producer --topic secret {admin}")
+        await lose_metadata(cluster)
+        await until(lambda: "metadata_lost" in cluster.kbroker.last_words, 60, pause_s=0.1)
+        command = re.search(r'"duolog (cluster rebuild .*?)"', cluster.kbroker.last_words)[1]
+        await duolog(f"cluster rebuild -z {cluster.zookeeper} --execute", status=1)
+        plan = await duolog(f"{command} --execute --exclude 7")
+        await duolog(f"cluster settings -c log.cleanup.paused=false {admin}")
+        assert "secret" in await duolog(f"topic list {admin}")
+        assert "secret" not in await duolog(f"topic list {ann}")
+        await duolog(f"acl add ann --producer --topic secret {ann}", status=1)
+        await duolog(f"{re.search('`duolog (acl remove .*)`', plan)[1]} {admin}")
+        assert "secret" in await duolog(f"topic list {ann}")

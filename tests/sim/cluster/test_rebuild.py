@@ -1,0 +1,165 @@
+"""`duolog cluster rebuild` after zkserver has lost its disk."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from duolog import Error, NewTopic, TopicPartition
+from duolog_cluster.operations.rebuild import rebuild
+
+from .clients import CONNECTION
+from .disaster_world import TOPIC
+from .slip_table import read_znodes, remove
+from .story import ALL, Story
+
+KEY = TopicPartition(TOPIC, 0)
+WHOLE = (12, 0, {"resume retention"})
+
+
+class Lost(Story):
+    def explains_error(self, member, event, values):
+        return event == "metadata_lost"
+
+    async def lose_metadata(self, returning=ALL):
+        (zk,) = self.cluster.zk_servers
+        self.cluster.replace_disk(zk)
+        for each in self.cluster.brokers:
+            self.cluster.lose_power(each)
+        self.start(zk)
+        await self.start_all(returning)
+
+    async def rebuild(self, *excluded, executes=True):
+        async with self.cluster.zk_client() as zk:
+            wall_ms = self.world.home.clock.wall_ms()
+            return await rebuild(
+                zk, excluded=excluded, executes=executes, timeout=1, wall_ms=wall_ms
+            )
+
+    async def znodes(self):
+        async with self.cluster.zk_client() as zk:
+            return await read_znodes(zk)
+
+
+@pytest.mark.long
+def test_a_rebuild_that_is_killed_can_be_repeated_also_after_a_second_loss(monkeypatch):
+    story = Lost()
+
+    async def history():
+        with pytest.raises(Error, match="needs an empty zkserver"):
+            await story.rebuild()
+        async with story.cluster.admin(**CONNECTION) as admin:
+            await admin.create_topics(NewTopic("empty", 80, 1, topic_configs={"retention.ms": 5}))
+            await admin.alter_broker_configs({2: {"max.connections": 77}})
+        await story.world.sleep(0.5)
+        old = await story.znodes()
+        await story.lose_metadata()
+        waiting = await story.znodes()
+        assert "empty: 80 partitions" in await story.rebuild(executes=False)
+        assert await story.znodes() == waiting
+        for count in (1, 2, 3):  # the command dies after so many transactions
+            with monkeypatch.context() as patch, pytest.raises(InterruptedError):
+                answers = Mock(side_effect=[*[None] * (count - 1), InterruptedError])
+                patch.setattr("duolog_cluster.operations.rebuild.first_error_raised", answers)
+                await story.rebuild()
+            async with story.cluster.zk_client() as zk:
+                await zk.create("/brokers/topics/of-an-earlier-plan/x", makepath=True)
+                assert not await zk.exists("/cluster/id")
+        await story.rebuild()
+        assert "rebuilt already" in await story.rebuild()
+        assert await story.outcome() == WHOLE
+        await story.lose_metadata()
+        await story.rebuild()
+        assert (await story.outcome(), await story.next_offset()) == (WHOLE, 12)
+        new = await story.znodes()
+        for path in (
+            "/brokers/topics/empty",
+            "/config/topics/empty",
+            "/config/brokers/2",
+            "/feature",
+        ):
+            assert new[path] == old[path]
+
+    story.tell(history)
+
+
+def test_a_broker_that_was_down_brings_back_no_old_topic_and_does_not_lead():
+    story = Lost()
+
+    async def history():
+        async with story.cluster.admin(**CONNECTION) as admin:
+            await admin.create_topics([NewTopic(each, 1, 3) for each in ("gone", "again")])
+            async with story.cluster.producer(**CONNECTION, acks="all") as producer:
+                for each in ("gone", "again"):
+                    await producer.send_and_wait(each, b"old")
+            await story.stop_all([1])
+            await admin.delete_topics(["gone", "again"])
+            await admin.create_topics(NewTopic("again", 2, 2))
+        await story.write(3)
+        await story.world.sleep(0.5)
+        await story.lose_metadata()
+        plan = await story.rebuild()
+        assert "topic gone" not in plan and "topic again: 2 partitions on brokers 2, 3" in plan
+        assert "set aside: again-0 on broker 1" in plan
+        assert await story.outcome() == (15, 1, {"resume retention", "save and delete"})
+
+    story.tell(history)
+
+
+@pytest.mark.parametrize("has_disk", [True, False])
+def test_a_missing_broker_must_be_excluded_and_can_return_later(has_disk):
+    story = Lost()
+
+    async def history():
+        await story.lose_metadata([2, 3])
+        if not has_disk:
+            story.cluster.replace_disk(story.brokers[1])
+            await story.start_all()
+        with pytest.raises(Error, match="no report from broker 1"):
+            await story.rebuild()
+        with pytest.raises(Error, match="broker 2 runs"):
+            await story.rebuild(1, 2)
+        assert "unknown: newer records on broker 1" in await story.rebuild(1)
+        await story.world.sleep(1)
+        assert await story.next_offset() == 12
+        assert await story.outcome() == (13, 0, {"resume retention"})
+
+    story.tell(history)
+
+
+def test_without_metadata_copies_the_logs_give_the_topics_and_keep_all_records():
+    story = Lost()
+
+    async def history():
+        async with story.cluster.admin(**CONNECTION) as admin:
+            await admin.alter_consumer_group_offsets("g", {KEY: 5})
+        await story.stop_all()
+        for each in story.cluster.brokers:
+            remove(each.machine.disk, "/data/cluster-metadata")
+        await story.lose_metadata()
+        assert "unknown: the settings of orders" in await story.rebuild()
+        await story.world.sleep(1)
+        assert "finds no settings of orders" in await story.health()
+        async with story.cluster.admin(**CONNECTION) as admin:
+            assert (await admin.list_consumer_group_offsets("g"))[KEY].offset == 5
+            await admin.alter_configs({TOPIC: {"retention.ms": "-1"}})
+        assert await story.outcome() == WHOLE
+
+    story.tell(history)
+
+
+def test_retention_waits_until_the_operator_has_confirmed_the_settings():
+    story = Lost(**{"retention.ms": 1})
+
+    async def history():
+        story.cluster.broker_settings.update(log_retention_check_interval_ms=200)
+        await story.lose_metadata()
+        await story.rebuild()
+        await story.world.sleep(1.5)
+        assert story.replica(1, KEY).log.log_start_offset == 0
+        assert "has paused retention" in await story.health()
+        async with story.cluster.admin(**CONNECTION) as admin:
+            await admin.alter_broker_configs({None: {"log.cleanup.paused": "false"}})
+        await story.world.sleep(1.5)
+        assert [story.replica(each, KEY).log.size_bytes for each in ALL] == [0, 0, 0]
+
+    story.tell(history)

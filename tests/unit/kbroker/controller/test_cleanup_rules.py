@@ -1,0 +1,40 @@
+"""Brokers that differ apply the values that keep the most records."""
+
+import pytest
+
+from kbroker.controller.cleanup_rules import KEEP_ALL, allowance, clock_leads
+from kbroker.partitions.topic_config import TopicConfig
+
+OWN = {
+    "cleanup.policy": "compact,delete",
+    "retention.ms": "10",
+    "retention.bytes": "20",
+    "delete.retention.ms": "30",
+    "min.compaction.lag.ms": "40",
+}
+
+
+@pytest.mark.parametrize(
+    ("other", "allowed"),
+    [
+        ({}, (10, 20, True)),
+        ({"retention.ms": "0", "retention.bytes": "21"}, (10, 21, True)),
+        ({"retention.ms": "-1", "retention.bytes": "-5"}, (-1, -1, True)),
+        ({"cleanup.policy": "delete"}, (10, 20, False)),
+        ({"cleanup.policy": "compact"}, (-1, -1, True)),
+        ({"delete.retention.ms": "29", "min.compaction.lag.ms": "39"}, (10, 20, True)),
+        ({"delete.retention.ms": "31"}, (10, 20, False)),
+        ({"min.compaction.lag.ms": "41"}, (10, 20, False)),
+        ({"retention.ms": "soon"}, (-1, -1, False)),
+        (KEEP_ALL, (-1, -1, False)),
+    ],
+)
+def test_the_default_of_another_broker_counts_unless_the_topic_has_the_setting(other, allowed):
+    own = TopicConfig().with_overrides(OWN)
+    assert allowance(own, (), [{}, other]) == allowed
+    assert allowance(own, OWN, [other]) == (10, 20, True)
+
+
+def test_clocks_agree_within_five_minutes():
+    offsets = {"same": 7, "near": 300_007, "ahead": 300_008, "behind": -299_994}
+    assert clock_leads(7, offsets) == {"ahead": -300_001, "behind": 300_001}
