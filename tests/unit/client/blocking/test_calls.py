@@ -86,6 +86,12 @@ def test_records_of_one_batch_are_finished_one_by_one(cluster, topic):
     assert committed(cluster, topic) == 23 and list(consumer) == []
 
 
+def test_a_call_that_needs_partitions_starts_the_consumer(cluster, topic):
+    consumer = member(cluster, topic)
+    assert consumer.health().state == "stopped" and consumer.assignment() == {(topic, 0)}
+    consumer.stop()
+
+
 def test_a_listener_and_a_handler_may_call_their_consumer(cluster, topic):
     class Seeking(ConsumerRebalanceListener):
         def on_partitions_assigned(self, assigned):
