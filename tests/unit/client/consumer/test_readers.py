@@ -34,6 +34,19 @@ async def test_another_task_does_not_finish_the_record_of_a_failed_one(scene) ->
 
 
 @simulated(**QUICK)
+async def test_a_record_belongs_to_its_task_right_after_the_call_of_another(scene) -> None:
+    async def fail() -> None:
+        raise KeyError(await consumer.getone())
+
+    await fill(scene, "t", 9)
+    async with member(scene) as consumer:
+        await scene.world.sleep(1)
+        await consumer.getone()
+        await asyncio.gather(fail(), return_exceptions=True)
+    assert await committed(scene) == {T0: 1}
+
+
+@simulated(**QUICK)
 async def test_a_task_for_each_record_advances_like_a_loop_that_catches_errors(scene) -> None:
     async def one() -> None:
         if (await consumer.getone()).offset == 1:
