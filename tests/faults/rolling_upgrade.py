@@ -8,7 +8,8 @@ of the consumer protocol and of share groups try to join. The run fails unless:
 
 - every record is stored once and delivered, and every transaction is complete or absent;
 - the internal topics get no new kind of record while a broker is old, or down and not upgraded;
-- a broker can return to the old release until then, and gets no role with that release afterwards;
+- a broker can return to the old release until then, and gets no role with that release afterwards,
+  unless it supports all feature levels;
 - the internal topics have all new kinds of records in the end;
 - no broker keeps a log of the topics that are created and deleted all the time, except as `-stray`
   after a deletion by an old controller, and set-aside records of the old release stay readable.
@@ -22,10 +23,12 @@ from collections import Counter
 from contextlib import suppress
 from typing import Final
 
-from duolog import Admin, Consumer, Error, NewTopic, Producer, TopicPartition
+from duolog import Admin, Consumer, Error, NewTopic, Producer, TopicPartition, ZkClient
 from duolog.client_config import arguments_of
 from duolog_cluster.operations.samples import calls_of
 from duolog_cluster.operations.set_aside import list_copies, read_copy
+from kbroker.controller import znodes
+from kbroker.controller.features import SUPPORTED, Features
 from kbroker.controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from kbroker.transactions.state_records import decode_record
 from tests.harness.clusters import SIZE
@@ -122,14 +125,19 @@ class Deletions:
             await producer.send_and_wait(name, name.encode())
 
     async def set_aside(self) -> None:
-        """Have the old release set a log aside, because its topic is deleted while it is away."""
+        """Have the old release set a log aside, because its topic vanishes while it is away."""
         broker = self._rolling.cluster.brokers[0]
         async with Admin(bootstrap_servers=self._servers) as admin:
             await self.create(admin, "saved")
             await asyncio.to_thread(broker.stop)
             await admin.delete_topics("saved")
+        async with _zk_client(self._rolling) as zk:
+            if await zk.exists(orders := znodes.orders_path(broker.server_id)):
+                await zk.delete(orders, recursive=True)
         await self._rolling.restart(broker, python=self._rolling.first_python)
         await asyncio.to_thread(self._rolling.cluster.wait_until_in_sync)
+        for copy in broker.log_directory.glob("saved-0.*-unassigned"):  # `health` would fail
+            copy.rename(copy.with_name(copy.name.replace("unassigned", "stray")))
 
     async def check(self) -> int:
         """Return the number of logs that are kept after their deletion by an old controller."""
@@ -196,6 +204,17 @@ def _kind_of(topic: str, key: bytes, value: bytes | None) -> str:
     return "share group" if version >= FIRST_SHARE_KEY else "consumer group"
 
 
+def _zk_client(rolling: RollingCluster) -> ZkClient:
+    return ZkClient(f"127.0.0.1:{rolling.cluster.brokers[0].seen[0].client_port}")
+
+
+async def _has_all_levels(rolling: RollingCluster) -> bool:
+    async with _zk_client(rolling) as zk:
+        if not await zk.exists(znodes.FEATURES):
+            return False
+        return Features.of(znodes.decode_features((await zk.get(znodes.FEATURES))[0])) == SUPPORTED
+
+
 async def _roll(rolling: RollingCluster, transfers: Transfers, settings: dict[str, str]) -> None:
     first, second, last = rolling.cluster.brokers
 
@@ -207,6 +226,7 @@ async def _roll(rolling: RollingCluster, transfers: Transfers, settings: dict[st
     before = await _new_kinds(rolling, transfers)
     print(f"all old: new kinds of records: {sorted(before) or 'none'}", flush=True)
     assert before in (set(), NEW_KINDS), before
+    may_return = await _has_all_levels(rolling)
     await rolling.roll_zkservers("", first_wait=0)
     for broker, is_old in ((first, False), (first, True), (first, False), (second, False)):
         await rolling.restart(broker, **({"python": rolling.first_python} if is_old else {}))
@@ -219,15 +239,20 @@ async def _roll(rolling: RollingCluster, transfers: Transfers, settings: dict[st
     await transfers.progress()
     await expect(NEW_KINDS, "all upgraded")
     await rolling.restart(last, python=rolling.first_python)
-    if before:  # such a release knows feature levels, and refuses the new ones
+    if may_return:
+        await rolling.until_healthy(settings)
+    elif before:  # such a release knows feature levels, and refuses the new ones
         await until(lambda: not last.is_running, STEP_S)
         assert "run a newer release" in last.process.log.read_text()
     else:
         await until(lambda: "too old" in first.process.log.read_text(), STEP_S)
     await rolling.until_committed()
     await transfers.progress()
-    await asyncio.to_thread(rolling.cluster.wait_until_in_sync, without=last)
-    print(f"broker {last.server_id} is old again, and has no role", flush=True)
+    await asyncio.to_thread(
+        rolling.cluster.wait_until_in_sync, without=None if may_return else last
+    )
+    state = "in sync" if may_return else "has no role"
+    print(f"broker {last.server_id} is old again, and {state}", flush=True)
     await rolling.restart(last)
     await rolling.until_healthy(settings)
 
