@@ -37,11 +37,11 @@ from .consumers import ConsumerChaos
 from .context import ChaosContext
 from .crashes import Crashes
 from .effects import EffectWatcher
+from .evidence import Effects
 from .plan import Injected, Plan
 from .producers import ProducerChaos
 from .starts import StartChaos
 from .target import ChaosTarget
-from .verdicts import Effects
 from .zookeeper import ZkChaos
 
 _TRANSACTION_MOMENTS: Final = {
@@ -132,7 +132,10 @@ class Chaos:
 
     def on_request(self, exchange: Exchange) -> None:
         """Inject the fault of a request to a broker, if it has one."""
-        if self._context.active_plan is None or self._watcher is None:
+        if self._watcher is None:
+            return
+        if self._context.active_plan is None:
+            self._watcher.on_spared_request(exchange)
             return
         if not self._brokers.is_away(exchange):
             self._inject(exchange)

@@ -281,8 +281,11 @@ class ConsumerChaos:
             self._crashes.crash_at(exchange, kind)
             return
         host = exchange.broker.groups
-        if not isinstance(host.find(group_id), PartitionCoordinator):
+        if not isinstance(coordinator := host.find(group_id), PartitionCoordinator):
             return
+        group = coordinator.groups.get(group_id)
+        if message.member_id and (group is None or message.member_id not in members_of(group)):
+            return  # the commit fails anyway
         member = self._members.find(group_id, message.member_id)
         own = {"eviction"} if member and not member.is_static and _group_of(exchange) else set()
         moment = "commit" if exchange.key == OFFSET_COMMIT.key else "transactional-commit"

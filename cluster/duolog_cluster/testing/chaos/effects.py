@@ -1,7 +1,6 @@
 """Records what the faults of chaos mode did to a test's records, such as duplicates and delays.
 
-If the test fails, the module `verdicts` uses this evidence to decide whether the tested program has
-a bug or the test is too strict. The threads of all brokers use this module at once.
+The threads of all brokers use this module at once.
 """
 
 from __future__ import annotations
@@ -21,8 +20,8 @@ from duolog_protocol.broker.transaction_messages import TXN_OFFSET_COMMIT
 from ..faults.exchange import Connection, Exchange, Partition
 from ..observation.batches import contents_of
 from ..observation.members import ObservedConsumers
+from .evidence import Effect, Effects
 from .plan import Plan
-from .verdicts import Effects
 
 _RETRY_SECONDS: Final = 3.0
 """A client that retries a batch has done so after this time."""
@@ -68,7 +67,6 @@ class EffectWatcher:
         self._counts, self._counts_before = counts, counts.copy()
         self._lock = Lock()
         self.requests_count = 0
-        self._progress_s = 0.0
         self._unanswered: set[Exchange] = set()
         self._unstored: list[_ProducedBatch] = []
         self._stored: deque[_ProducedBatch] = deque(maxlen=_KEPT_BATCHES)
@@ -77,7 +75,7 @@ class EffectWatcher:
         self._delivered: dict[tuple[str, Partition], int] = {}
         """By group, as is the next attribute."""
         self._committed: dict[tuple[str, Partition], int] = {}
-        self._seen: set[str] = set()
+        self._seen: set[Effect] = set()
 
     def on_request(self, exchange: Exchange) -> None:
         """Examine a request once chaos has chosen its fault, and later its response."""
@@ -93,8 +91,13 @@ class EffectWatcher:
         elif exchange.key in (OFFSET_COMMIT.key, TXN_OFFSET_COMMIT.key):
             exchange.on_answer.append(self._on_committed)
 
+    def on_spared_request(self, exchange: Exchange) -> None:
+        """Notice the retry of a batch after chaos has paused or ended."""
+        if self._unstored and exchange.key == PRODUCE.key:
+            self._on_produce(exchange)
+
     def _on_produce(self, exchange: Exchange) -> None:
-        now_s = self._progress_s = self._plan.seconds()
+        now_s = self._plan.seconds()
         is_refused = exchange.connection.link.closed or exchange.check.response is not None
         is_held = exchange.may_start is not None
         batches = [  # the broker releases the buffers of a request before it answers
@@ -142,7 +145,7 @@ class EffectWatcher:
                     and not batch.is_idempotent
                     for each in self._stored
                 ):
-                    self._seen.add("duplicates")
+                    self._seen.add(Effect.DUPLICATES)
                 self._stored.append(batch)
 
     def _on_found(self, exchange: Exchange) -> None:
@@ -154,14 +157,13 @@ class EffectWatcher:
         member = self._members.reading(exchange.connection)
         with self._lock:
             for key, offsets in exchange.fetched_ranges().items():
-                self._progress_s = self._plan.seconds()
                 reader = exchange.seen.client_id, key
                 if reader in self._unread and offsets.stop >= self._unread[reader][0]:
                     del self._unread[reader]
                 if member is not None:
                     known = self._delivered.get((member.group_id, key), 0)
                     if offsets.start < known:
-                        self._seen.add("delivered_twice")
+                        self._seen.add(Effect.DELIVERED_TWICE)
                     self._delivered[member.group_id, key] = max(known, offsets.stop)
 
     def _on_committed(self, exchange: Exchange) -> None:
@@ -176,18 +178,15 @@ class EffectWatcher:
         now_s = self._plan.seconds()
         fault_s = max((each.seconds for each in self._plan.injected), default=-inf)
         with self._lock:
-            seen = {
-                kind for kind, n in self._counts.copy().items() if n > self._counts_before[kind]
-            }
-            seen |= self._seen
-            if any(each.is_abandoned(now_s) for each in self._unstored):
-                seen.add("abandoned")
+            found = self._counts.copy() - self._counts_before
+            seen = self._seen | {each for each in Effect if each.name.lower() in found}
+            for batch in self._unstored:
+                seen.add(Effect.ABANDONED if batch.is_abandoned(now_s) else Effect.UNSTORED)
             for _, connection in self._unread.values():
-                seen.add("reader_left" if connection.is_closed() else "waiting")
+                seen.add(Effect.READER_LEFT if connection.is_closed() else Effect.WAITING)
             if any(self._committed.get(key, 0) < end for key, end in self._delivered.items()):
-                seen.add("uncommitted")
+                seen.add(Effect.UNCOMMITTED)
         for each in self._unanswered.copy():
             if (each.may_start or each.may_answer) and not each.connection.is_closed():
-                seen.add("waiting")
-        idle_s = now_s - max(fault_s, self._progress_s)
-        return Effects(frozenset(seen), self.requests_count, now_s - fault_s, idle_s)
+                seen.add(Effect.WAITING)
+        return Effects(frozenset(seen), self.requests_count, now_s - fault_s)

@@ -7,9 +7,9 @@ always selects the same faults.
 
 Each moment has a fixed list of five outcomes, and each outcome is either a fault or no fault. The
 first request of a pair gets the outcome that the seed selects from this list. Five runs with
-consecutive seeds thus try all five outcomes. Each later request of the pair gets a fault with a
-probability that falls as the count grows. The request directly after a fault gets no fault, so that
-a client's retry succeeds.
+consecutive seeds thus try all five outcomes. Except at the moments in `_ONLY_FIRST`, each later
+request of the pair gets a fault with a probability that falls as the count grows. The request
+directly after a fault gets no fault, so that a client's retry succeeds.
 
 The module imports no server code. The threads of all servers use it at once.
 """

@@ -108,6 +108,8 @@ class ProducerChaos:
         elif refusals and not has_ended():
             if refusals.pop(0):
                 exchange.fail(KafkaErrorCode.NOT_LEADER_OR_FOLLOWER)
+        elif not any(_is_leader(exchange, each[:2]) for each in message.partitions):
+            return  # the request fails anyway
         elif connection.last_held is None and not self._inject_optional(exchange, partition):
             self.add_data(exchange)
             if exchange.may_start is None and not self._crashes.on_produce(exchange, topic):
@@ -260,6 +262,11 @@ class ProducerChaos:
         is_late = self._context.after(_COPY_SECONDS)
         exchange.may_start = lambda: not is_open() or is_late()
         return True
+
+
+def _is_leader(exchange: Exchange, partition: Partition) -> bool:
+    state = exchange.broker.control.image.partition(*partition)
+    return state is not None and state.leader_id == exchange.broker.broker_id
 
 
 def _is_idempotent(exchange: Exchange) -> bool:

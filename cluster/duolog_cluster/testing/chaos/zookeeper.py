@@ -25,7 +25,7 @@ from duolog_protocol.types import CreateMode
 from duolog_protocol.zk import zk_messages as zk
 
 from ..faults.zk_interceptor import ZkCaller, ZkExchange
-from ..member import POLL_SECONDS
+from ..member import POLL_SECONDS, find_member
 from .context import ChaosContext, now_s
 from .crashes import CRASHES, Crashes
 from .plan import Choice, Plan
@@ -43,6 +43,7 @@ _SPARED_COUNT: Final = 3
 _CREATES: Final = (zk.CREATE.key, zk.CREATE2_KEY)
 _WRITES: Final = (zk.SET_DATA.key, zk.DELETE.key, zk.MULTI.key, *_CREATES)
 _READS: Final = (zk.GET_DATA.key, zk.EXISTS.key, zk.GET_CHILDREN.key, zk.GET_CHILDREN2_KEY)
+_SEQUENTIAL: Final = [each for each in CreateMode if "SEQUENTIAL" in each.name]
 _EPHEMERAL: Final = (CreateMode.EPHEMERAL, CreateMode.EPHEMERAL_SEQUENTIAL)
 
 
@@ -89,8 +90,32 @@ class ZkChaos:
             self._during_outage(exchange, self._outage)
         elif exchange.key == zk.CONNECT.key:
             caller.spared_count = _SPARED_COUNT if exchange.message.last_zxid_seen else 0
-        elif caller.session_id and not self._inject(plan, exchange) and _is_stake(exchange):
+        elif not caller.session_id or self._fails_anyway(exchange):
+            caller.spared_count = max(caller.spared_count - 1, 0)
+        elif not self._inject(plan, exchange) and _is_stake(exchange):
             self._begin_outage(plan, caller)
+
+    def _fails_anyway(self, exchange: ZkExchange) -> bool:
+        """Return whether the znodes rule a request out; of a multi, its first operation."""
+        key, message = exchange.key, exchange.message
+        if key not in (*_WRITES, *_READS) or key == zk.EXISTS.key:
+            return False
+        is_create, is_delete = key in _CREATES, key == zk.DELETE.key
+        if key == zk.MULTI.key:
+            if not message.ops:
+                return False
+            message = message.ops[0]
+            is_create = message.kind in (zk.MultiKind.CREATE, zk.MultiKind.CREATE2)
+            is_delete = message.kind == zk.MultiKind.DELETE
+        server = find_member(exchange.seen.broker, self._cluster.zk_servers)
+        nodes = server.zk.node.state.tree.nodes
+        node = nodes.get(message.path)
+        if is_create:
+            has_parent = (message.path.rpartition("/")[0] or "/") in nodes
+            return not has_parent or (node is not None and message.flags not in _SEQUENTIAL)
+        if node is None or (is_delete and node.children):
+            return True
+        return getattr(message, "version", -1) not in (-1, node.version)
 
     def _during_outage(self, exchange: ZkExchange, outage: _Outage) -> None:
         if exchange.key == zk.CONNECT.key:

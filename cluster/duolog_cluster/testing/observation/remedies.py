@@ -32,7 +32,7 @@ class Finding(NamedTuple):
     """A mistake of the program, or a note."""
 
     kind: str
-    """A word such as `duplicates` or `open_transaction`; docs/test/chaos.md lists all."""
+    """A word such as `duplicates` or `open_transaction`; docs/reference/chaos.md lists all."""
     text: str
     """What the brokers have seen."""
     remedy: str

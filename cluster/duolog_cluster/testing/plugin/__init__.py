@@ -1,1 +1,23 @@
 """The parts of duolog's pytest plugin. They import no server code before a test uses a fixture."""
+
+import sys
+from collections.abc import Sequence
+from importlib.machinery import ModuleSpec, PathFinder
+from typing import Final
+
+_PACKAGES: Final = {
+    *("duolog", "duolog_cluster", "duolog_console", "duolog_protocol", "duolog_registry"),
+    *("duolog_runtime", "kbroker", "zkserver"),
+}
+
+
+class _Unrewritten:
+    """Finds duolog's modules before pytest does, which would compile them again in each run."""
+
+    def find_spec(
+        self, name: str, path: Sequence[str] | None = None, _target: object = None
+    ) -> ModuleSpec | None:
+        return PathFinder.find_spec(name, path) if name.partition(".")[0] in _PACKAGES else None
+
+
+sys.meta_path.insert(0, _Unrewritten())

@@ -1,7 +1,7 @@
 """The pytest hooks of chaos mode, which runs tests with injected faults.
 
 Faults are injected only during the body of a test, not during its fixtures. If the test fails, the
-module `chaos.verdicts` decides whether the tested program has a bug or the test is too strict.
+module `outcomes` completes its reports before they are logged.
 
 Every run of pytest imports this module. To keep that cheap, it imports the other code of chaos mode
 only when a test runs in chaos mode.
@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 import sys
 from binascii import crc32
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Generator, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,13 +21,16 @@ import pytest
 from .. import running
 from ..chaos.report import describe_faults, seeds_of
 from ..running import RunningCluster
+from .flaky_tests import rerun_if_flaky
 from .marks import marked
 from .seeds import add_repetitions, drop_repetitions, later_seed, with_usual_id
 from .unittest_cases import around_method, is_unittest
 
 if TYPE_CHECKING:
+    from .baseline import Baseline
     from .run import Run
 
+BASELINE: Final = "duolog-chaos-baseline.toml"
 OPTION: Final = "--duolog-chaos"
 FIXTURES: Final = ("duolog_cluster", "duolog_module_cluster", "duolog_session_cluster")
 CHAOS_ARGUMENTS: Final = ("chaos", "chaos_kinds", "chaos_strict", "chaos_accept")
@@ -42,6 +45,7 @@ class ChaosRuns:
         self.fixtures: dict[object, tuple[str, dict[str, Any]]] = {}
         """The running clusters of the fixtures, with their names and `CHAOS_ARGUMENTS`."""
         self.has_fakes = False
+        self.baseline: Baseline | None = None
         self.run: Run | None = None
         """The present run under chaos, whose reports are held back."""
         self._ends_fixtures = False
@@ -66,6 +70,26 @@ class ChaosRuns:
         given = getattr(self._config.option, f"duolog_chaos_{name}")
         return str(self._config.getini(f"duolog_chaos_{name}") if given is None else given)
 
+    def load_baseline(self) -> None:
+        """Read the baseline, if there is one or the options need one. Raises UsageError."""
+        config, name = self._config, self.setting("baseline")
+        path, is_written = config.rootpath / name, config.option.duolog_chaos_write_baseline
+        if is_written and self._is_strict:
+            text = (
+                f"the strict mode ignores the baseline: switch it off for {OPTION}-write-baseline"
+            )
+            raise pytest.UsageError(text)
+        if is_written or path.exists() or (self._seeds and name != BASELINE):
+            from .baseline import Baseline
+
+            self.baseline = Baseline(path, config.rootpath, is_written=is_written)
+            config.pluginmanager.register(self.baseline)
+
+    @property
+    def _is_strict(self) -> bool:
+        config = self._config
+        return bool(config.option.duolog_chaos_strict or config.getini("duolog_chaos_strict"))
+
     @property
     def _seeds(self) -> range:
         return seeds_of(self._config.option.duolog_chaos or "")
@@ -79,24 +103,19 @@ class ChaosRuns:
 
     # ---- clusters ------------------------------------------------------------------------------
 
-    def _arguments(self, item: pytest.Item, owners: Sequence[object]) -> dict[str, Any]:
-        found: dict[str, Any] = {}
-        for each in owners:
-            found |= self.fixtures.get(each, ("", {}))[1]
-        return found | marked(item)
-
     def on_start(self, cluster: RunningCluster) -> None:
         """Give a cluster the seed of the test that is running."""
         run = self.run
         if run is None or not run.is_in_call:
             return
-        item, own = run.item, self._arguments(run.item, [cluster.owner])
+        item, own = run.item, self.fixtures.get(cluster.owner, ("", {}))[1] | marked(run.item)
         seed = own.get("chaos")
         if seed is False or (seed is None and not self._seeds):
             return
         if cluster.call("chaos_seed") is not None:  # the suite has given it a seed
             return
         run.repeat = "the same mark"
+        run.arguments |= own
         if seed is None:
             seed = later_seed(item) or self._seeds[0]
             run.repeat = f"{OPTION}={seed}"
@@ -117,6 +136,7 @@ class ChaosRuns:
         """Take the faults and the findings of a cluster. Mistakes are certain only now."""
         if self.run is not None:
             self.run.remove(cluster)
+            self.run.check_unstored(cluster)
         if cluster.owner in self._taken:
             name = self.fixtures.get(cluster.owner, ("",))[0]
             self._take_findings(cluster, f"one with {name}" if name in FIXTURES[1:] else "")
@@ -156,7 +176,6 @@ class ChaosRuns:
             run.begin_body()
         with (
             self._watching(run),
-            run.watching_threads(),
             around_method(item, run.body) if has_method else nullcontext(),
         ):
             outcome = yield
@@ -173,17 +192,17 @@ class ChaosRuns:
         with self._watching(run) if run is not None and run.faults else nullcontext():
             yield
 
-    def pytest_assertrepr_compare(self, left: object, right: object) -> None:
-        """A failed comparison can tell a loss from a repetition."""
-        if self.run is not None and self.run.clusters:
-            from .comparisons import lacks_items
-
-            self.run.compared_lacks = lacks_items(left, right)
+    def pytest_enter_pdb(self) -> None:
+        """A test at a breakpoint does not hang."""
+        if self.run is not None:
+            self.run.was_debugged = True
 
     def _watching(self, run: Run) -> AbstractContextManager[None]:
         from .hangs import Watchdog
 
-        if not run.timeout_s or getattr(self._config.option, "usepdb", False):
+        # pydevd is the debugger of PyCharm and VS Code.
+        has_debugger = getattr(self._config.option, "usepdb", False) or "pydevd" in sys.modules
+        if not run.timeout_s or has_debugger:
             return nullcontext()
         if run.watchdog is None:
             run.watchdog = Watchdog(
@@ -215,7 +234,7 @@ class ChaosRuns:
         if run is None or not run.clusters:
             return
         if report.when == "call":
-            vars(report)["duolog_counts"] = len(run.faults), run.effects.requests_count
+            vars(report)["duolog_counts"] = len(run.faults), run.requests_count
             is_repeated = isinstance(run.item, pytest.Function)
             vars(report)["duolog_lacks_seeds"] = len(self._seeds) > 1 and not is_repeated
         if report.failed:
@@ -227,7 +246,7 @@ class ChaosRuns:
     def pytest_runtest_protocol(
         self, item: pytest.Item, nextitem: pytest.Item | None
     ) -> Generator[None, Any, None]:
-        """Find the verdict on a failed test, before its reports are logged.
+        """Find the cause of a failure, before its reports are logged.
 
         The further runs go through this hook too, so that each has its own timeout.
         """
@@ -261,23 +280,35 @@ class ChaosRuns:
 
     def _may_meet_chaos(self, item: pytest.Item) -> bool:
         given = [each.kwargs for each in item.iter_markers("duolog")]
-        if FIXTURES[2] in getattr(item, "fixturenames", ()):
-            # The options of this fixture can have a seed. They are known once it runs.
-            given.append(dict(self.fixtures.values()).get(FIXTURES[2], {"chaos": None}))
-        return bool(self._seeds) or any("chaos" in each for each in given)
+        if isinstance(item, pytest.Function) and FIXTURES[2] in item.fixturenames:
+            # Overridden options can have a seed. They are known once the fixture runs.
+            options = dict(self.fixtures.values()).get(FIXTURES[2])
+            definitions = item._fixtureinfo.name2fixturedefs.get("duolog_session_options", ())
+            if options is None and len(definitions) > 1:
+                return True
+            given.append(options or {})
+        seeds = [each.get("chaos") for each in given]
+        return bool(self._seeds) or any(x is not None and x is not False for x in seeds)
 
     def run_unlogged(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
         """Run a test and hold its reports back; None leaves the test to pytest."""
-        if self.run is None:
+        if (run := self.run) is None:
             return None
         from _pytest.runner import runtestprotocol
 
         following = None if self._ends_fixtures else nextitem
-        self.run.reports = runtestprotocol(item, log=False, nextitem=following)
+        run.reports = runtestprotocol(item, log=False, nextitem=following)
+        for each in run.clusters:
+            run.check_unstored(each)
+        if run.only is None and run.failed_reports and not run.faults:
+            self.run = None
+            if rerun_if_flaky(item, following, run.reports):
+                run.reports = []
         return True
 
     def _diagnose(self, first: Run, nextitem: pytest.Item | None) -> None:
         from .diagnosis import Investigation
+        from .outcomes import conclude
         from .run import Run
 
         item = first.item
@@ -288,17 +319,9 @@ class ChaosRuns:
             item.ihook.pytest_runtest_protocol(item=item, nextitem=nextitem)
             return run
 
-        own = self._arguments(item, [each.owner for each in first.clusters])
-        is_strict = own.get("chaos_strict")
-        if is_strict is None:
-            is_strict = self._config.option.duolog_chaos_strict
-            is_strict = is_strict or self._config.getini("duolog_chaos_strict")
-        accepted: Mapping[str, str] = own.get("chaos_accept") or {}
-        investigation = Investigation(first, rerun, int(self.setting("shrink")))
-        verdict, details = investigation.diagnose(accepted, is_strict=bool(is_strict))
-        is_excused = verdict.is_accepted or (verdict.is_excuse and not is_strict)
-        report = first.failed_reports[0]
-        report.sections.append(("duolog chaos: the verdict", f"{verdict}\n{details}".strip()))
-        vars(report)["duolog_verdict"] = str(verdict), details, first.repeat, is_excused
-        for each in first.failed_reports if is_excused else ():
-            each.outcome, each.longrepr = "passed", None
+        if (is_strict := first.arguments.get("chaos_strict")) is None:
+            is_strict = self._is_strict
+        baseline = None if is_strict else self.baseline
+        is_written = baseline is not None and baseline.is_written
+        search = Investigation(first, rerun, int(self.setting("shrink")), must_repeat=is_written)
+        conclude(first, first.arguments.get("chaos_accept") or {}, baseline, search.diagnose)

@@ -1,18 +1,17 @@
-"""Finds the cause of a test's failure in chaos mode, by running the test again.
+"""Finds the faults that a failure under chaos needs, by running the test again.
 
-The test runs once without faults, and then with subsets of the injected faults. From the results,
-the module `chaos.verdicts` decides whether the tested program has a bug.
+The test runs without faults, with subsets of the injected faults, and without faults once more.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from duolog_runtime.clocks import RealClock
 
-from ..chaos.kinds import chosen_kinds
-from ..chaos.verdicts import ACCEPTED, UNKNOWN, ChaosVerdict, judge
+from .. import running
+from ..chaos.evidence import Harm
 from .run import Run
 from .shrinking import describe_cause, shrink
 
@@ -23,72 +22,88 @@ _HANG_SECONDS: Final = 12.0
 """With the usual time of a test, the limit for repeating its hang."""
 _PATIENCE: Final = 5
 """A run without faults gets this multiple of the timeout: the test may be slow, and not hang."""
-NOT_CHAOS: Final = "not caused by chaos"
 
 Rerun = Callable[[Sequence[str], float, bool], Run]
 """Runs the test with named faults and a timeout; the flag also ends its shared fixtures."""
 
 
 class Diagnosis(NamedTuple):
-    """The cause of a failure, for the test's report."""
+    """The cause of a failure."""
 
-    verdict: ChaosVerdict
-    details: str
+    text: str
+    smallest: Run | None = None
+    """A run that has repeated the failure, between two runs that have passed without faults."""
 
 
 class Investigation:
     """The further runs of one failed test."""
 
-    def __init__(self, first: Run, rerun: Rerun, seconds: float) -> None:
-        """`seconds` is the time for shrinking."""
+    def __init__(self, first: Run, rerun: Rerun, seconds: float, *, must_repeat: bool) -> None:
+        """`seconds` is the time for shrinking; `must_repeat` adds one attempt after that time."""
         self._first = self._smallest = first
         self._rerun = rerun
         self._seconds = seconds
+        self._must_repeat = must_repeat
         self._clock = RealClock()
-        self._end_ms = self._clock.now_ms() + 1000 * seconds
+        self._end_ms = 0.0
         self._timeout_s = first.timeout_s and _PATIENCE * first.timeout_s + _duration_s(first)
         self._ends_fixtures = False
         self._is_cut_short = False
-        self._usual_ends: set[tuple[str, str]] = set()
-        """Errors and places with which threads also end without faults."""
 
-    def diagnose(self, accepted: Mapping[str, str], *, is_strict: bool) -> Diagnosis:
-        """Return the verdict. `accepted` maps kinds of faults to the reasons of the test's mark."""
-        first = self._first
-        is_certain = not first.ends and not self._verdict(accepted).is_excuse
-        if not self._seconds and (is_strict or is_certain):
-            return Diagnosis(self._verdict(accepted), "")  # only an excuse needs a passed run
-        plain = self._run([])
-        if plain.failed_reports and {*first.clusters} & {*plain.clusters}:
-            self._ends_fixtures = True  # a shared cluster has the data of the first run
+    def diagnose(self) -> Diagnosis:
+        """Return the cause. Shared fixtures are ended only if the first search has no result."""
+        if self._first.was_debugged or not (self._seconds or self._must_repeat):
+            return Diagnosis("not shrunk")
+        found = self._search()
+        if found.smallest is None and self._cluster_survives():
+            self._ends_fixtures = True
             self._run([])
-            plain = self._run([])
-        if plain.failed_reports:
-            return Diagnosis(ChaosVerdict(NOT_CHAOS, "the test also fails without faults"), "")
-        self._usual_ends = {(each.error, each.place) for each in plain.ends}
-        if first.failure is not None and first.failure.form == "hang" and first.timeout_s:
+            if self._cluster_survives():
+                return Diagnosis(
+                    "not shrunk: a shared cluster keeps the data of each run; start it in a fixture"
+                )
+            found = self._search()
+        if found.smallest is None and self._first.has_used_cluster:
+            return Diagnosis(
+                "not shrunk: the test may need the data of earlier tests in its shared cluster\n"
+                f"alone on a new cluster: {found.text}"
+            )
+        return found
+
+    def _cluster_survives(self) -> bool:
+        return any(each.owner in running.clusters for each in self._first.clusters)
+
+    def _search(self) -> Diagnosis:
+        first = self._first
+        self._end_ms = self._clock.now_ms() + 1000 * self._seconds
+        if (plain := self._run([])).failed_reports:
+            return Diagnosis("not caused by chaos: the test also fails without faults")
+        if first.has_hung:
             self._timeout_s = _HANG_SECONDS + 2 * _duration_s(plain)
             is_slow = _duration_s(plain) > first.timeout_s / 2
             if is_slow and not self._run(first.faults).failed_reports:
-                cause = "the test is slow, and passes with more time; raise --duolog-chaos-timeout"
-                return Diagnosis(ChaosVerdict(ACCEPTED, cause), "")
+                return Diagnosis("the test passes with more time; raise --duolog-chaos-timeout")
         needed = shrink(first.faults, self._fails_with, self._has_time)
-        # Among many runs, a flaky test fails with some fault.
-        if needed and self._clock.now_ms() < self._end_ms and self._run([]).failed_reports:
-            return Diagnosis(
-                ChaosVerdict(NOT_CHAOS, "the test also fails in some runs without faults"), ""
-            )
-        return Diagnosis(self._verdict(accepted), self._details(needed))
+        more_time = f"shrinking ended after {self._seconds:g} s; raise --duolog-chaos-shrink"
+        if not (needed or self._is_cut_short):
+            return Diagnosis("the failure did not repeat with these faults")
+        if not (needed or (self._must_repeat and self._fails_with(first.faults))):
+            return Diagnosis(f"the test passes without faults, but was not shrunk: {more_time}")
+        if self._run([]).failed_reports:  # among many runs, a flaky test fails with some fault
+            return Diagnosis("not caused by chaos: the test also fails in some runs without faults")
+        text = describe_cause(needed or first.faults, len(first.faults), first.repeat)
+        if self._is_cut_short:
+            text += f"\nfewer faults may suffice: {more_time}"
+        return Diagnosis(text, self._smallest)
 
     def _run(self, faults: Sequence[Injected]) -> Run:
         return self._rerun([each.name for each in faults], self._timeout_s, self._ends_fixtures)
 
     def _fails_with(self, faults: Sequence[Injected]) -> bool:
-        run, wanted = self._run(faults), self._first.failure
+        run, first = self._run(faults), self._first
         # Another failure has another cause.
-        if not (run.faults and run.failed_reports and run.failure and wanted):
-            return False
-        if run.failure[:3] != wanted[:3] and not run.failure.form == wanted.form == "hang":
+        is_same = run.failure == first.failure and (first.harm < Harm.LOSS or run.harm is Harm.LOSS)
+        if not (run.faults and run.failed_reports and is_same):
             return False
         self._smallest = run
         return True
@@ -96,29 +111,6 @@ class Investigation:
     def _has_time(self) -> bool:
         self._is_cut_short = self._clock.now_ms() >= self._end_ms
         return not self._is_cut_short
-
-    def _verdict(self, accepted: Mapping[str, str]) -> ChaosVerdict:
-        run = self._smallest
-        for kind, reason in accepted.items():
-            if chosen_kinds(kind) & {each.kind for each in run.faults}:
-                return ChaosVerdict(ACCEPTED, f"{reason} ({kind})")
-        if run.failure is None:
-            return ChaosVerdict(UNKNOWN, "the test has failed without an exception")
-        # The end of the program is the cause, and the test's failure only its consequence.
-        ends = [each for each in run.ends if (each.error, each.place) not in self._usual_ends]
-        return judge(ends[0] if ends else run.failure, run.faults, run.effects)
-
-    def _details(self, needed: Sequence[Injected] | None) -> str:
-        first = self._first
-        more_time = f"shrinking ended after {self._seconds:g} s; raise --duolog-chaos-shrink"
-        if needed:
-            found = describe_cause(needed, len(first.faults), first.repeat)
-            return found + (
-                f"\nfewer faults may suffice: {more_time}" if self._is_cut_short else ""
-            )
-        if self._is_cut_short:
-            return f"the test passes without faults, but was not shrunk: {more_time}"
-        return "the failure did not repeat with these faults: it also depends on timing"
 
 
 def _duration_s(run: Run) -> float:

@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import threading
 from _thread import allocate_lock
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from math import inf
+from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, Final
 
 import pytest
 
 from duolog_protocol.errors import Error
 
-from ..chaos.verdicts import Effects, Failure
+from .. import running
+from ..chaos.evidence import Effect, Harm
 from ..running import RunningCluster
-from .comparisons import lacks_records
-from .failures import describe_end, describe_failure, errors_of_tasks
 from .hangs import Watchdog
 
 if TYPE_CHECKING:
@@ -24,6 +23,7 @@ if TYPE_CHECKING:
 
 _NOTICE_SECONDS: Final = 0.1
 """Time for the brokers to notice the connections that a failed test has closed."""
+_RETRY_POLLS_COUNT: Final = 30
 
 
 class Run:
@@ -39,22 +39,45 @@ class Run:
         self.clusters: list[RunningCluster] = []
         """All that have had a seed."""
         self._seeded: list[RunningCluster] = []
+        self._with_unstored: list[RunningCluster] = []
+        self._older = list(running.clusters.values())
+        self.arguments: dict[str, Any] = {}
+        """Those of the test's marks and of its clusters' fixtures."""
+        self.was_debugged = False
         self.is_in_call = False
         self.is_in_body = False
         self.watchdog: Watchdog | None = None
         self.faults: list[Injected] = []
-        self.effects = Effects()
-        self.failure: Failure | None = None
-        self.ends: list[Failure] = []
-        """The exceptions that have ended threads and tasks of the program."""
-        self.compared_lacks = False
-        """Whether one side of the last failed comparison was a part of the other."""
+        self.effects: set[Effect] = set()
+        self.requests_count = 0
+        self.failure: tuple[str, int] | None = None
+        """The type of the first exception and its line in the test, to recognize a repetition."""
         self.reports: list[pytest.TestReport] = []
 
     @property
     def failed_reports(self) -> list[pytest.TestReport]:
         """The reports of the phases that have failed."""
         return [each for each in self.reports if each.failed]
+
+    @property
+    def kinds(self) -> frozenset[str]:
+        """The kinds of the injected faults."""
+        return frozenset(each.kind for each in self.faults)
+
+    @property
+    def harm(self) -> Harm:
+        """The harm of the worst effect."""
+        return max((each.harm for each in self.effects), default=Harm.NONE)
+
+    @property
+    def has_hung(self) -> bool:
+        """Whether the watchdog has interrupted the test."""
+        return self.watchdog is not None and self.watchdog.first is not None
+
+    @property
+    def has_used_cluster(self) -> bool:
+        """Whether a cluster of the test was running before the test's setup."""
+        return any(each in self._older for each in self.clusters)
 
     def add(self, cluster: RunningCluster, seed: int, **options: Any) -> None:
         """Start chaos in a cluster; outside the body, it is paused."""
@@ -76,8 +99,7 @@ class Run:
         if error is not None and self.clusters:
             self.note_failure(error)
             if self._seeded:
-                (pause := allocate_lock()).acquire()
-                pause.acquire(timeout=_NOTICE_SECONDS)
+                _pause()
         for each in list(self._seeded):
             self.remove(each)
 
@@ -93,48 +115,46 @@ class Run:
             raise
         self.end_body(None)
 
-    @contextmanager
-    def watching_threads(self) -> Iterator[None]:
-        """Keep the exceptions that end threads during a block."""
-        former = threading.excepthook
-
-        def on_end(event: threading.ExceptHookArgs) -> None:
-            if self.is_in_body and event.exc_value is not None:
-                self._note_end(event.exc_value)
-            former(event)
-
-        threading.excepthook = on_end
-        try:
-            yield
-        finally:
-            if threading.excepthook is on_end:
-                threading.excepthook = former
-
-    def _note_end(self, error: BaseException) -> None:
-        if (found := describe_end(error, self.item)) is not None:
-            self.ends.append(found)
-
     def remove(self, cluster: RunningCluster) -> None:
         """End chaos in a cluster, and keep its faults and their effects. Idempotent."""
         if cluster not in self._seeded:
             return
         self._seeded.remove(cluster)
         with suppress(Error):  # the process of the cluster has ended
-            self.effects = self.effects.joined(cluster.call("_chaos_effects"))
+            effects = cluster.call("_chaos_effects")
+            self.effects |= effects.seen
+            self.requests_count += effects.requests_count
+            if Effect.UNSTORED in effects.seen:
+                self._with_unstored.append(cluster)
             if cluster.call("worker_failures"):
-                self.effects = self.effects.joined(Effects(frozenset({"worker_ended"})))
+                self.effects.add(Effect.WORKER_ENDED)
             cluster.call("pause_chaos" if cluster.is_blocking else "_suspend_chaos")
             self.faults += cluster.call("chaos_log")
             cluster.call("set_chaos", None)
 
+    def check_unstored(self, cluster: RunningCluster) -> None:
+        """Count records as lost if no retry has stored them by the end of the teardown."""
+        if cluster not in self._with_unstored:
+            return
+        self._with_unstored.remove(cluster)
+        with suppress(Error):
+            for _ in range(_RETRY_POLLS_COUNT if self.failure else 1):
+                if not cluster.call("_chaos_effects").seen & {Effect.UNSTORED, Effect.ABANDONED}:
+                    return
+                _pause()
+        self.effects = self.effects - {Effect.UNSTORED} | {Effect.ABANDONED}
+
     def note_failure(self, error: BaseException) -> None:
         """Keep the first exception. A hang comes before the exceptions of its cleanup."""
-        if self.failure is None:
-            hang = self.watchdog and self.watchdog.first
-            found = describe_failure(hang or error, self.item)
-            self.failure = found._replace(lacks_records=lacks_records(error, self.compared_lacks))
-            for each in errors_of_tasks(error):
-                self._note_end(each)
+        if self.failure is not None:
+            return
+        path = getattr(getattr(self.item, "module", None), "__file__", "")
+        if hang := self.watchdog and self.watchdog.first:
+            hang.note_tasks_in(path)
+            self.failure = "a hang", 0
+        else:
+            lines = (n for x, n in walk_tb(error.__traceback__) if x.f_code.co_filename == path)
+            self.failure = type(error).__qualname__, next(lines, 0)
 
     def faults_so_far(self) -> list[Injected]:
         """Return the faults, from any thread."""
@@ -145,8 +165,15 @@ class Run:
 
         It is infinite for a first run without a fault: chaos has no part in its duration.
         """
+        if self.was_debugged:
+            return inf
         age_s = inf
         with suppress(Error):
             ages = [each.call("_chaos_effects").fault_age_s for each in list(self._seeded)]
             age_s = min(ages, default=inf)
         return self.timeout_s if age_s == inf and (self.faults or self.only is not None) else age_s
+
+
+def _pause() -> None:
+    (lock := allocate_lock()).acquire()  # the test may have patched `time.sleep`
+    lock.acquire(timeout=_NOTICE_SECONDS)

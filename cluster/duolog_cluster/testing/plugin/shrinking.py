@@ -44,7 +44,7 @@ def describe_cause(needed: Sequence[Injected], count: int, repeat: str) -> str:
     size = "1 fault" if len(needed) == 1 else f"{len(needed)} faults"
     lines = [f"shrunk to {size} of {count}, without which the test passes:"]
     for each in needed:
-        lines += [f"  {each.text}", f"    effect: {KINDS[each.kind].consequence}"]
+        lines += [f"  {each.text}", f"    meaning: {KINDS[each.kind].consequence}"]
     names = ",".join(each.name for each in needed)
     joint = " " if repeat.startswith("-") else " and "
     return "\n".join([*lines, f"repeat with {repeat}{joint}--duolog-chaos-only={names}"])

@@ -1,6 +1,6 @@
 """Prints the summary of chaos mode at the end of a pytest run: failures, client mistakes, faults.
 
-Failures with the same cause share one entry; with `-v`, all are listed.
+The failures with the worst effects come first; with `-v`, all are listed.
 """
 
 from __future__ import annotations
@@ -8,31 +8,38 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-_DETAILED_COUNT: Final = 2
-"""Number of failures whose faults are listed; the reports of the tests have all."""
 _SHOWN_COUNT: Final = 6
+"""Number of failures in the summary; the report of each test has its cause too."""
 
 
-def print_summary(terminal: Any) -> None:
-    """Print the findings, the verdicts and the number of faults."""
+def print_summary(terminal: Any, of_baseline: Sequence[str]) -> None:
+    """Print the findings, the failures, the lines on the baseline and the number of faults."""
     reports = [each for found in terminal.stats.values() for each in found]
     is_verbose = terminal.config.option.verbose > 0
     _print_findings(terminal, reports, is_verbose)
     counts = [x.duolog_counts for x in reports if hasattr(x, "duolog_counts")]
-    if terminal.config.option.collectonly or not (counts or terminal.config.option.duolog_chaos):
+    options = terminal.config.option
+    is_wanted = options.duolog_chaos or options.duolog_chaos_write_baseline
+    if options.collectonly or not (counts or is_wanted):
         return
     terminal.section("duolog: chaos")
-    _print_verdicts(terminal, [x for x in reports if hasattr(x, "duolog_verdict")], is_verbose)
+    _print_failures(terminal, [x for x in reports if hasattr(x, "duolog_failure")], is_verbose)
+    if accepted_count := sum(hasattr(each, "duolog_accepted") for each in reports):
+        terminal.line(f"accepted failures: {accepted_count}; -rx lists them", yellow=True)
+    for line in of_baseline:
+        terminal.line(line, yellow=True)
     if once_count := sum(getattr(each, "duolog_lacks_seeds", False) for each in reports):
         terminal.line(f"warning: {once_count} tests met only the first seed: run each seed alone")
     if hits := [faults_count for faults_count, _ in counts if faults_count]:
         terminal.line(f"faults: {sum(hits)}, in {len(hits)} of {len(counts)} tests with a cluster")
     else:
-        reason = _reason_for_no_faults(terminal.config.option, counts)
+        reason = _reason_for_no_faults(options, counts)
         terminal.line(f"WARNING: chaos injected no faults{reason}", red=True, bold=True)
 
 
 def _reason_for_no_faults(options: Any, counts: Sequence[Sequence[int]]) -> str:
+    if not (counts or options.duolog_chaos):
+        return ": add --duolog-chaos=1-5"
     if not counts:
         return (
             ": no test ran with a cluster of this process, except with the mark chaos=False.\n"
@@ -66,29 +73,14 @@ def _print_findings(terminal: Any, reports: Sequence[Any], is_verbose: bool) -> 
             terminal.line(f"{text}\n  test: {next(iter(tests))}{_and_more(len(tests))}")
 
 
-def _print_verdicts(terminal: Any, reports: Sequence[Any], is_verbose: bool) -> None:
-    failed: dict[str, list[Any]] = {}
-    excused: dict[str, list[Any]] = {}
-    for each in reports:
-        verdict, _, _, is_excused = each.duolog_verdict
-        key = f"{verdict} {each.nodeid}" if is_verbose else verdict
-        (excused if is_excused else failed).setdefault(key, []).append(each)
-    for at, same in enumerate(failed.values()):
-        verdict, details, repeat, _ = same[0].duolog_verdict
+def _print_failures(terminal: Any, reports: Sequence[Any], is_verbose: bool) -> None:
+    for at, each in enumerate(sorted(reports, key=lambda x: (-x.duolog_failure[0], x.nodeid))):
         if at == _SHOWN_COUNT and not is_verbose:
-            terminal.line(f"and {len(failed) - at} more causes; -v lists all")
+            terminal.line(f"and {len(reports) - at} more; -v lists all")
             break
-        terminal.line(f"{same[0].nodeid}{_and_more(len(same))}: {verdict}", red=True)
-        is_detailed = details and (is_verbose or at < _DETAILED_COUNT)
-        for line in details.splitlines() if is_detailed else [f"repeat with {repeat}"]:
+        _, seen, details = each.duolog_failure
+        terminal.line(f"{each.nodeid}: {seen}", red=True)
+        for line in details.splitlines():
             terminal.line(f"  {line}")
-    if excused:
-        count = sum(map(len, excused.values()))
-        runs = "1 run counts" if count == 1 else f"{count} runs count"
-        terminal.line(f"{runs} as passed despite a failure; --duolog-chaos-strict shows them:")
-    for same in sorted(excused.values(), key=len, reverse=True):
-        verdict, details, _, _ = same[0].duolog_verdict
-        name = same[0].nodeid if is_verbose else same[0].nodeid.rpartition("::")[2]
-        terminal.line(f"  {verdict} ({name}{_and_more(len(same))})", yellow=True)
-        for line in details.splitlines() if is_verbose else ():
-            terminal.line(f"    {line}")
+    if reports and not terminal.config.option.duolog_chaos_write_baseline:
+        terminal.line("to accept failures that are no bugs, add --duolog-chaos-write-baseline")
