@@ -1,11 +1,11 @@
-"""`make reference`: writes the pages of docs/reference that are derived from the source."""
+"""`make reference`: writes the generated pages of docs/reference, and the messages in WIRE.md."""
 
 from __future__ import annotations
 
 from pathlib import Path
 from typing import Final
 
-from . import commands, metrics, python_api, settings
+from . import commands, metrics, python_api, settings, wire
 from .markdown import NOTICE
 
 FOLDER: Final = Path(__file__).resolve().parents[1] / "reference"
@@ -33,6 +33,9 @@ def main() -> None:
             (FOLDER / name).parent.mkdir(exist_ok=True)
             (FOLDER / name).write_text(text, "utf-8")
             print(f"wrote docs/reference/{name}")
+    if (text := wire.current_text()) != wire.PATH.read_text("utf-8"):
+        wire.PATH.write_text(text, "utf-8")
+        print("wrote protocol/WIRE.md")
 
 
 if __name__ == "__main__":

@@ -96,7 +96,7 @@ class Api(Generic[Q, R]):
 
     def decode_request(self, values: tuple[Any, ...], version: int, cursor: Cursor) -> Q:
         """Decode the request from all values of its header, including the envelope."""
-        return self.request.decode(values[3:], version, cursor)
+        return self.request.decode_request(values, version, cursor)
 
     def encode_response(
         self, correlation_id: int, context: int, message: R, version: int

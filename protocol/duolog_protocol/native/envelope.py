@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 
 from ..errors import DecodeError
-from .decoding import MAX_ARRAY_COUNT, MAX_ARRAY_COUNT_UNKNOWN_PEER, unpack_header
+from .decoding import MAX_ARRAY_COUNT, MAX_ARRAY_COUNT_UNKNOWN_PEER, shown, unpack_header
 
 CORRELATION_ID_LAST: Final = (1 << 32) - 1
 _new_tuple: Final[Any] = tuple.__new__
@@ -47,9 +47,9 @@ def read_request(frame: Any, *, known_peer: object = True) -> RequestHeader:
         raise DecodeError(f"request header has {len(values)} values, at least 3 are needed")
     key, version, correlation_id = values[0], values[1], values[2]
     if type(key) is not int or type(version) is not int:
-        raise DecodeError(f"api key {key!r} and version {version!r} must be integers")
+        raise DecodeError(f"api key {shown(key)} and version {shown(version)} must be integers")
     if type(correlation_id) is not int or not 0 < correlation_id <= CORRELATION_ID_LAST:
-        raise DecodeError(f"correlation id {correlation_id!r} must be in [1, 2^32)")
+        raise DecodeError(f"correlation id {shown(correlation_id)} must be in [1, 2^32)")
     found: RequestHeader = _new_tuple(RequestHeader, (key, version, correlation_id, values))
     return found
 
@@ -62,7 +62,8 @@ def read_response(frame: Any) -> ResponseHeader:
         raise DecodeError(f"response header has {len(values)} values, at least 3 are needed")
     correlation_id, error_code, context = values[0], values[1], values[2]
     if type(correlation_id) is not int or type(error_code) is not int or type(context) is not int:
-        raise DecodeError(f"response envelope {values[:3]!r} must consist of integers")
+        envelope = ", ".join([shown(each) for each in values[:3]])
+        raise DecodeError(f"response envelope ({envelope}) must consist of integers")
     found: ResponseHeader = _new_tuple(
         ResponseHeader, (correlation_id, error_code, context, values)
     )

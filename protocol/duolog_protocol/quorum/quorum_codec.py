@@ -28,6 +28,7 @@ from ..apis import EVENT_CORRELATION_ID, encode_event
 from ..codec import MAX_ARRAY_COUNT, MAX_ARRAY_COUNT_UNKNOWN_PEER, Piece, cursor_of, unpack_header
 from ..errors import DecodeError, LocalProtocolError
 from ..frames import MAX_HEADER_BYTES, Frame
+from ..native.decoding import shown
 from ..stream_decoder import LENGTH_BYTES
 from ..types import epoch_of
 from ..zk.txns import MAX_LEVEL_1_TXN_BYTES, MAX_TXN_BYTES, zxid_of
@@ -133,12 +134,12 @@ def decode_message(
         raise DecodeError(f"peer header has {len(values)} values, at least 3 are needed")
     correlation_id, key, context = values[:3]
     if type(correlation_id) is not int or correlation_id != EVENT_CORRELATION_ID:
-        raise DecodeError(f"correlation id {correlation_id!r} must be 0 between servers")
+        raise DecodeError(f"correlation id {shown(correlation_id)} must be 0 between servers")
     known = PEER_MESSAGES_BY_KEY.get(key) if type(key) is int else None
     if known is None:
-        raise DecodeError(f"message key {key!r} is unknown")
+        raise DecodeError(f"message key {shown(key)} is unknown")
     if type(context) is not int or not 0 <= context <= CONTEXT_LAST:
-        raise DecodeError(f"context {context!r} is not a zxid")
+        raise DecodeError(f"context {shown(context)} is not a zxid")
     message: Any = known.schema.decode(values[3:], version, cursor_of(frame))
     if type(message) is Proposal:
         _check_proposal(message)

@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from docs.tools import wire
+
 from duolog_protocol.apis import encode_error, encode_event
 from duolog_protocol.preamble import PREAMBLE
 from duolog_protocol.quorum.quorum_codec import (
@@ -74,23 +76,21 @@ def test_the_byte_examples_of_the_specification_are_correct() -> None:
         assert bytes.fromhex(written) == actual[name], name
 
 
-def test_the_specification_lists_every_api_with_its_fields() -> None:
+def test_the_specification_has_the_fields_of_the_schemas() -> None:
     text = WIRE.read_text()
-    for api in ALL_APIS:
-        row = re.search(rf"^\| {api.key} \| {api.name} \| (.*?) \| (.*?) \|", text, re.MULTILINE)
-        assert row is not None, f"{api.name} is missing in WIRE.md"
-        for schema, cell in ((api.request, row[1]), (api.response, row[2])):
-            fields = [] if cell == "–" else [part.split(":")[0] for part in cell.split(", ")]
-            assert fields == list(schema.cls._fields), (api.name, schema.cls.__name__)
+    is_current = text == wire.current_text()
+    assert is_current, "run `make reference`"
+    assert (
+        "Delete: key 1002, version 0\nrequest\n  path: text(2147483647)\n  version: i32\n" in text
+    )
+    assert re.search(r"\n  topic_ids: list.*; since version 1\n", text)
 
 
-def test_the_specification_lists_every_message_between_servers_with_its_fields() -> None:
+def test_the_specification_names_the_durability_of_every_message() -> None:
     text = WIRE.read_text()
-    for cls, (key, _) in PEER_MESSAGES.items():
-        row = re.search(rf"^\| {key} \| {cls.__name__} \| (.*?) \|", text, re.MULTILINE)
-        assert row is not None, f"{cls.__name__} is missing in WIRE.md"
-        fields = [] if row[1] == "–" else row[1].split(", ")
-        assert fields == list(cls._fields), cls.__name__
+    rows = [f"| {api.key} | {api.name} |" for api in ALL_APIS]
+    rows += [f"| {key} | {cls.__name__} |" for cls, (key, _) in PEER_MESSAGES.items()]
+    assert [each for each in rows if each not in text] == []
     for bound in (MAX_PEER_FRAME_BYTES, MAX_SMALL_FRAME_BYTES, MAX_PROPOSAL_BYTES):
         assert f"{bound:,}" in text, bound
 
