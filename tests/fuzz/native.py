@@ -11,7 +11,6 @@ from __future__ import annotations
 import argparse
 import random
 import resource
-import socket
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

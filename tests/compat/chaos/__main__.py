@@ -1,7 +1,7 @@
 """Check that chaos finds usual bugs and accepts their corrections: `make chaos-examples`.
 
-Each program must pass without chaos, fail within five seeds, and pass 20 seeds once corrected,
-both in the strict mode. The arguments go to pytest. It needs npm, for kafkajs.
+Each program must pass without chaos, fail within five seeds, and pass 20 seeds once corrected.
+The arguments go to pytest. It needs npm, for kafkajs.
 """
 
 import os
@@ -11,11 +11,12 @@ import sys
 from collections import defaultdict
 from pathlib import Path
 
+from tests.harness.pytest_runs import run_pytest
+
 ROOT = Path(__file__).resolve().parents[3]
 NODE = ROOT / ".kafka-clients/chaos"
 PROGRAMS_COUNT = 14
 SEEDS_COUNT = 20
-STRICT = "--duolog-chaos-strict"
 
 
 def outcomes(*options, **variables):
@@ -38,11 +39,22 @@ def outcomes(*options, **variables):
     return found
 
 
+def works_beside_reruns():
+    """Return whether pytest-rerunfailures repeats a flaky test, and hides no failure of chaos."""
+    install = ["install", "-qU", "--no-deps", f"--target={NODE}/python", "pytest-rerunfailures"]
+    subprocess.run([sys.executable, "-m", "pip", *install], check=True)
+    options = "--reruns=2", "-n2", "--duolog-chaos=1", "--duolog-chaos-only=gap@batch.1.1"
+    tests = Path(__file__).with_name("flaky.py")
+    printed = run_pytest(tests, f"--rootdir={ROOT}", *options, PYTHONPATH=f"{NODE}/python")
+    print(f"beside pytest-rerunfailures: {printed.splitlines()[-1].strip('= ')}")
+    return bool(re.search("FAILED .*test_with_a_fault.*\n.*1 failed, 1 passed,.* 1 rerun", printed))
+
+
 def main():
     NODE.mkdir(parents=True, exist_ok=True)
     subprocess.run(["npm", "install", "-s", "--prefix", NODE, "kafkajs@2.2.4"], check=True)
-    plain, buggy = outcomes(), outcomes("--duolog-chaos=1-5", "--duolog-chaos-shrink=0", STRICT)
-    fixed = outcomes(f"--duolog-chaos=1-{SEEDS_COUNT}", STRICT, FIXED="1")
+    plain, buggy = outcomes(), outcomes("--duolog-chaos=1-5", "--duolog-chaos-shrink=0")
+    fixed = outcomes(f"--duolog-chaos=1-{SEEDS_COUNT}", FIXED="1")
     right_count = 0
     for name in sorted(plain):
         failing = sorted(seed for seed, has_passed in buggy[name].items() if not has_passed)
@@ -52,7 +64,7 @@ def main():
         corrected = f"corrected: {passed_count} of {SEEDS_COUNT}"
         print(f"{name}: {without}; fails with seeds {failing}; {corrected}")
     print(f"{right_count} of {PROGRAMS_COUNT} right")
-    return right_count != PROGRAMS_COUNT
+    return not works_beside_reruns() or right_count != PROGRAMS_COUNT
 
 
 if __name__ == "__main__":

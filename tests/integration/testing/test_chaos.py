@@ -11,6 +11,7 @@ from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, Topi
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from duolog_cluster.testing import BlockingCluster, Cluster
+from duolog_cluster.testing.chaos.evidence import Effect
 from duolog_cluster.testing.observation.remedies import idempotence
 from duolog_protocol.broker.group_messages import PartitionResult
 from duolog_protocol.error_codes import KafkaErrorCode
@@ -372,9 +373,9 @@ def test_odd_records_precede_the_records_of_a_test(cluster):
 @pytest.mark.parametrize(
     ("fault", "settings", "expected"),
     [
-        ("lost-connection", {"retries": 0}, {"abandoned"}),
+        ("lost-connection", {"retries": 0}, {Effect.ABANDONED}),
         ("lost-connection", {}, set()),
-        ("lost-response", {}, {"duplicates"}),
+        ("lost-response", {}, {Effect.DUPLICATES}),
         ("lost-response", {"enable.idempotence": True}, set()),
     ],
 )
@@ -383,6 +384,30 @@ def test_the_effects_of_a_fault_are_evidence(cluster, fault, settings, expected)
     send(cluster, "a", **settings, **{"linger.ms": 0})
     send(cluster, "b", **{"linger.ms": 0})
     assert cluster._backend.call("_chaos_effects").seen == expected
+
+
+@pytest.mark.parametrize("then", ["nothing", "returns", "was deleted"])
+async def test_a_jump_is_a_loss_only_if_records_stay_unread(cluster, then):
+    cluster.set_chaos(1, only=[])
+    cluster.produce("t", "a")
+    settings = {"group_id": "g", "auto_offset_reset": "earliest", "fetch_max_wait_ms": 10}
+    settings |= cluster.client_settings()
+    async with AIOKafkaConsumer("t", **settings) as consumer:
+        await consumer.getone()
+        consumer.pause(*(own := consumer.assignment()))
+        await consumer.end_offsets(own)  # its response follows that of the last fetch
+        cluster.produce("t", "b")
+        if then == "was deleted":
+            admin = AdminClient(cluster.confluent_settings())
+            admin.delete_records([TopicPartition("t", 0, 2)]).popitem()[1].result()
+        consumer.seek(*own, *(await consumer.end_offsets(own)).values())
+        cluster.produce("t", "c")
+        consumer.resume(*own)
+        assert (await consumer.getone()).value == b"c"
+        if then == "returns":
+            consumer.seek(*own, 1)
+            assert (await consumer.getone()).value == b"b"
+    assert (Effect.SKIPPED in cluster._backend.call("_chaos_effects").seen) == (then == "nothing")
 
 
 def test_a_reader_that_leaves_is_told_from_one_that_waits(cluster):
@@ -394,5 +419,5 @@ def test_a_reader_that_leaves_is_told_from_one_that_waits(cluster):
 
     with new_consumer(cluster) as consumer:
         consumer.assign([TopicPartition("t", 0, 0)])
-        poll(lambda: has_seen("waiting"))
-    poll(lambda: has_seen("reader_left"), 2)
+        poll(lambda: has_seen(Effect.WAITING))
+    poll(lambda: has_seen(Effect.READER_LEFT), 2)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
 import sys
@@ -10,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.harness.pytest_runs import run_pytest
+
 ROOT = Path(__file__).resolve().parents[3]
-STRICT = "--duolog-chaos-strict"
 
 TESTS = """
 import sys
@@ -83,7 +83,7 @@ def test_the_fixtures_start_clusters_and_report_their_state(tmp_path: Path) -> N
     [
         ("test-your-program.md", "replace-your-kafka-container.md"),
         pytest.param(["faults.md"], marks=pytest.mark.long),
-        pytest.param(["chaos.md"], marks=pytest.mark.long),
+        pytest.param(["chaos.md", "../reference/chaos.md"], marks=pytest.mark.long),
     ],
 )
 def test_the_examples_of_the_guides_run(tmp_path, guides):
@@ -100,13 +100,6 @@ def test_the_examples_of_the_guides_run(tmp_path, guides):
         timeout=120,
     )
     assert f"{text.count('def test_')} passed" in done.stdout, done.stdout + done.stderr
-
-
-def run_pytest(*words, **variables):
-    command = [sys.executable, "-m", "pytest", "-c", os.devnull, "-p", "no:asyncio"]
-    options = {"capture_output": True, "text": True, "timeout": 120, "env": os.environ | variables}
-    done = subprocess.run([*command, "-p", "no:cacheprovider", *words], check=False, **options)
-    return done.stdout + done.stderr
 
 
 MARKS = """
@@ -206,9 +199,9 @@ def test_range(duolog_module_cluster):
 def test_a_failure_is_shrunk_and_fixtures_are_spared(tmp_path):
     (tmp_path / "test_suite.py").write_text(SUITE)
     only = "--duolog-chaos-only=lost-response@produce.1.1,lost-response@produce.2.1"
-    printed = run_pytest(tmp_path, "--duolog-chaos=1", only, "-knot test_range", STRICT)
+    printed = run_pytest(tmp_path, "--duolog-chaos=1", only, "-knot test_range")
     assert "2 failed, 1 passed" in printed, printed
-    assert "test_broken: not caused by chaos: the test also fails without faults" in printed
+    assert re.search("test_broken: .*\n  not caused by chaos: .* fails without faults", printed)
     assert re.search("test_shrunk: .* stored records twice.*\n  shrunk to 1 fault of 2", printed)
     assert "--duolog-chaos=1 --duolog-chaos-only=lost-response@produce.2.1\n" in printed
 
@@ -259,17 +252,14 @@ def test_next_shared(shared):
 @pytest.mark.long
 def test_shrinking_follows_the_mark_and_blames_no_fault_for_other_causes(tmp_path):
     (tmp_path / "test_suite.py").write_text(MARKED_SUITE)
-    printed = run_pytest(tmp_path, "-k", "not shared and not slow", STRICT)
+    printed = run_pytest(tmp_path, "-k", "not shared and not slow")
     assert re.search("test_marked: .*\n  shrunk to 1 fault of 1", printed), printed
-    assert (
-        "test_flaky: not caused by chaos: the test also fails in some runs without faults"
-        in printed
-    )
+    assert re.search("test_flaky: .*\n  not caused by chaos: .* in some runs without", printed)
     printed = run_pytest(
-        tmp_path, "-kshared", "--duolog-chaos=1", "--duolog-chaos-only=gap@batch.1.1", STRICT
+        tmp_path, "-kshared", "--duolog-chaos=1", "--duolog-chaos-only=gap@batch.1.1"
     )
     assert re.search("test_shared: .*\n  shrunk to 1 fault of 1", printed), printed
-    printed = run_pytest(tmp_path, "-ktest_slow", "--duolog-chaos-shrink=1", STRICT)
+    printed = run_pytest(tmp_path, "-ktest_slow", "--duolog-chaos-shrink=1")
     assert "passes without faults, but was not shrunk: shrinking ended after" in printed, printed
 
 
@@ -343,10 +333,10 @@ def test_chaos_reaches_every_cluster_with_every_seed(tmp_path):
     (tmp_path / "test_b.py").write_text(REACH)
     printed = run_pytest(tmp_path, "--duolog-chaos=1-2", "--duolog-chaos-only=gap@batch.1.1", "-v")
     assert "9 passed" in printed and "faults: 6, in 6 of 8 tests" in printed, printed
-    assert "test_own_runner[chaos2] PASSED" in printed and "despite" not in printed
+    assert "test_own_runner[chaos2] PASSED" in printed
 
 
-VERDICTS = """
+FAILURES = """
 import asyncio
 import json
 
@@ -395,70 +385,34 @@ def test_hangs(duolog_cluster):
 
 
 @pytest.mark.parametrize("jobs", ["-n0", pytest.param("-n2", marks=pytest.mark.long)])
-def test_each_failure_gets_a_verdict(tmp_path, jobs):
-    (tmp_path / "test_suite.py").write_text(VERDICTS)
-    printed = run_pytest(tmp_path, jobs, "--duolog-chaos-timeout=1", "--duolog-chaos-shrink=0")
+def test_each_failure_fails_unless_its_mark_accepts_it(tmp_path, jobs):
+    (tmp_path / "test_suite.py").write_text(FAILURES)
+    options = "--duolog-chaos-timeout=1", "--duolog-chaos-shrink=0", "-rfEx"
+    printed = run_pytest(tmp_path, jobs, *options, COLUMNS="200")
     failed = set(re.findall(r"^(?:FAILED|ERROR) \S*::test_(\w+)", printed, re.MULTILINE))
-    assert failed == {"strict", "broken", "bug", "hangs"}, printed
-    for line in (
-        "too much: it takes offsets for consecutive; compare the records (test_assumes)",
-        "accepted: no transactions here (gap) (test_accepted)",
-        "test_bug: the program is wrong: KeyError at test_suite.py:15",
-        "test_broken: not caused by chaos",
-        "test_hangs: not known: the test hangs at test_suite.py:43",
-    ):
-        assert line in printed, printed
+    assert failed == {"assumes", "strict", "broken", "bug", "hangs"}, printed
+    assert "test_accepted - chaos (gap): no transactions here" in printed, printed
+    assert re.search("A task waits here:\n.* line 43, in wait_for_offset", printed), printed
 
 
-BACKGROUND = """
-import asyncio
-from threading import Thread
+GUEST = """
+import sys
 
-import pytest
-
-pytestmark = pytest.mark.duolog(topics=["a"], chaos=2, chaos_kinds="gap")
-
-
-def program(cluster, done):
-    done.append({1: "second"}[[cluster.produce("a", "x").offset for _ in range(2)][1]])
-
-
-async def task(cluster, done):
-    program(cluster, done)
-
-
-def always_ends():
-    raise OSError
-
-
-def test_thread(duolog_cluster):
-    (thread := Thread(target=program, args=(duolog_cluster, done := []))).start()
-    thread.join()
-    assert done
-
-
-def test_task(duolog_cluster):
-    async def main():
-        running = asyncio.create_task(task(duolog_cluster, done := []))
-        await asyncio.wait([running])
-        assert done
-
-    asyncio.run(main())
-
-
-def test_usual_end(duolog_cluster):
-    (thread := Thread(target=always_ends)).start()
-    thread.join()
-    assert [duolog_cluster.produce("a", "x").offset for _ in range(2)] == [0, 1]
+def test_first(duolog_session_cluster, request):
+    assert request.node.was_asked
+    assert "@pytest_ar" not in vars(sys.modules["duolog_cluster.testing.plugin.chaos_runs"])
 """
 
 
-def test_the_end_of_a_thread_or_a_task_is_not_excused(tmp_path):
-    (tmp_path / "test_suite.py").write_text(BACKGROUND)
-    printed = run_pytest(tmp_path, "--duolog-chaos-shrink=0")
-    failed = set(re.findall(r"^(?:FAILED|ERROR) \S*::test_(\w+)", printed, re.MULTILINE))
-    assert failed == {"thread", "task"}, printed
-    assert "and 1 more: the program is wrong: KeyError at test_suite.py:11" in printed, printed
+@pytest.mark.long
+def test_without_chaos_other_plugins_run_the_tests_and_the_plugin_is_not_rewritten(tmp_path):
+    (tmp_path / "other.py").write_text(
+        "import pytest\npytest.register_assert_rewrite('duolog_cluster')\n"
+        "def pytest_runtest_protocol(item): item.was_asked = True"
+    )
+    (tmp_path / "test_suite.py").write_text(GUEST)
+    printed = run_pytest(tmp_path, "-p", "other", PYTHONPATH=str(tmp_path))
+    assert "1 passed" in printed, printed
 
 
 @pytest.mark.long
@@ -474,5 +428,5 @@ def test_a_run_without_faults_says_why(tmp_path, fixture, reason):
 
 @pytest.mark.long
 def test_an_accepted_failure_needs_a_reason(tmp_path):
-    (tmp_path / "test_suite.py").write_text(VERDICTS.replace("no transactions here", ""))
+    (tmp_path / "test_suite.py").write_text(FAILURES.replace("no transactions here", ""))
     assert "chaos_accept must map kinds of faults to reasons" in run_pytest(tmp_path)

@@ -5,7 +5,13 @@ from queue import Queue
 
 import pytest
 from kazoo.client import KazooClient
-from kazoo.exceptions import ConnectionLoss, NoAuthError
+from kazoo.exceptions import (
+    BadVersionError,
+    ConnectionLoss,
+    NoAuthError,
+    NodeExistsError,
+    NoNodeError,
+)
 from kazoo.retry import KazooRetry
 
 from duolog_cluster.testing import BlockingCluster
@@ -28,6 +34,21 @@ def connected(cluster):
 
 def taken(states, count):
     return [states.get(timeout=30) for _ in range(count)]
+
+
+def test_chaos_spends_no_fault_on_a_request_that_fails_anyway():
+    with BlockingCluster(brokers=0) as cluster, connected(cluster) as (zk, _):
+        zk.create("/taken")
+        cluster.set_chaos(1, only="lost-response@znode-write.1.1")
+        with pytest.raises(NodeExistsError):
+            zk.create("/taken", b"x")
+        with pytest.raises(BadVersionError):
+            zk.set("/taken", b"x", version=7)
+        with pytest.raises(NoNodeError):
+            zk.delete("/missing")
+        with pytest.raises(ConnectionLoss):
+            zk.create("/names/web", b"anna", makepath=True)
+        assert cluster.znode("/names/web") == b"anna"
 
 
 def test_faults_of_requests_select_operations_and_paths(new_cluster):

@@ -51,10 +51,10 @@ def test_kinds_are_added_removed_or_replaced():
         names(1, [], only="rebalance")
 
 
-def test_each_default_kind_has_a_moment_and_the_guide_has_all():
+def test_each_default_kind_has_a_moment_and_the_reference_has_all():
     used = {kind for each in OUTCOMES.values() for kind in " ".join(each).split()}
     assert used == chosen_kinds(None)
-    section = (ROOT / "docs/test/chaos.md").read_text().split("## Kinds")[1].split("\n## ")[0]
+    section = (ROOT / "docs/reference/chaos.md").read_text().split("## Kinds")[1].split("\n## ")[0]
     cells = " ".join(re.findall(r"^\| (`.*?) \|", section, re.MULTILINE))
     assert set(re.findall(r"`(.*?)`", cells)) == KINDS.keys()
 

@@ -178,7 +178,7 @@ class EffectWatcher:
         now_s = self._plan.seconds()
         fault_s = max((each.seconds for each in self._plan.injected), default=-inf)
         with self._lock:
-            found = self._counts.copy() - self._counts_before
+            found = {each.split()[0] for each in self._counts.copy() - self._counts_before}
             seen = self._seen | {each for each in Effect if each.name.lower() in found}
             for batch in self._unstored:
                 seen.add(Effect.ABANDONED if batch.is_abandoned(now_s) else Effect.UNSTORED)

@@ -59,10 +59,14 @@ class OffsetFindings:
         self._fetches: dict[Partition, deque[range]] = {}
         self._commits: dict[tuple[str, Partition], _Commits] = {}
         self._found: dict[tuple[str, str, str], Finding] = {}
+        self._jumps: dict[tuple[str, Partition, int], Finding] = {}
+        """By group, partition and first skipped offset, until the group reads that offset."""
 
     def found(self) -> list[Finding]:
         """Return the findings so far."""
         found = dict(self._found)
+        for (group, key, _), jump in self._jumps.items():
+            found.setdefault((jump.kind, group, key[0]), jump)
         right = {group for (group, _), each in self._commits.items() if each.has_reached_end}
         for (group, key), each in self._commits.items():
             fetches = self._fetches.get(key)
@@ -94,16 +98,20 @@ class OffsetFindings:
         member = self._members.reading(exchange.connection)
         for each in exchange.message.partitions:
             key, offset = each[:2], each.fetch_offset
-            fetched = self._read_ends.get(key, 0)
+            log = exchange.broker.broker.logs.logs.get(key)  # deleted records are not skipped
+            fetched = max(self._read_ends.get(key, 0), 0 if log is None else log.log_start_offset)
             is_reset = fetched < offset == self._looked_up.get(key)
             if is_reset and member and self._members.delivered_end(member, key) >= 0:
                 text = f"never received the offsets {fetched} to {offset - 1} of {key[0]}-{key[1]}"
                 remedy = "start at the earliest offset if nothing is committed (auto.offset.reset)"
-                self._add("skipped", member.group_id, key[0], text, remedy)
+                jump = member.group_id, key, fetched
+                self._jumps[jump] = Finding("skipped", f"group {member.group_id!r} {text}", remedy)
+                self._counts[f"skipped {jump}"] += 1
             self._raise_to(exchange, key, offset)
         exchange.on_sent.append(self._on_fetched)
 
     def _on_fetched(self, exchange: Exchange) -> None:
+        member = self._members.reading(exchange.connection)
         with self._lock, suppress(CorruptBatchError):
             for each in exchange.response.partitions:
                 for _, last in deque(iter_headers(each.records), maxlen=1):
@@ -112,6 +120,11 @@ class OffsetFindings:
                     self._read_ends[each[:2]] = max(known, last.next_offset)
             for key, offsets in exchange.fetched_ranges().items():
                 self._fetches.setdefault(key, deque(maxlen=_KEPT_FETCHES)).append(offsets)
+            for each in exchange.message.partitions:
+                for jump in list(self._jumps):
+                    is_own = member is not None and jump[:2] == (member.group_id, each[:2])
+                    if is_own and each.fetch_offset <= jump[2] < self._read_ends.get(jump[1], 0):
+                        del self._jumps[jump], self._counts[f"skipped {jump}"]
 
     def on_lookup(self, exchange: Exchange) -> None:
         """Take the offsets in a response: a program may commit them without a fetch."""

@@ -1,0 +1,61 @@
+"""The file of the baseline, and the rule by which a run matches it."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from duolog_cluster.testing.chaos.evidence import Harm
+from duolog_cluster.testing.plugin.baseline import AcceptedFailure, Baseline, matching
+
+ENTRY = '# ours\n[[accept]]\ntest = "t.py::t"\nfault = "Slow"\neffect = "none"\nreason = "später"'
+
+
+@pytest.mark.parametrize(
+    ("fault", "accepted", "met", "seen", "matches"),
+    [
+        ("slow", Harm.DUPLICATES, "slow gap", Harm.NONE, True),
+        ("slow", Harm.DUPLICATES, "slow", Harm.DUPLICATES, True),
+        ("slow", Harm.DUPLICATES, "slow", Harm.REORDERING, False),
+        ("slow", Harm.CRASH, "slow", Harm.LOSS, False),
+        ("slow", Harm.LOSS, "gap", Harm.NONE, False),
+        ("slow gap", Harm.NONE, "gap", Harm.NONE, False),
+        ("slow", Harm.LOSS, "slow", Harm.LOSS, True),
+        ("slow", Harm.LOSS, "slow stall", Harm.LOSS, False),
+    ],
+)
+def test_a_run_needs_the_fault_and_no_worse_effect(fault, accepted, met, seen, matches):
+    entry = AcceptedFailure("t", frozenset(fault.split()), accepted)
+    assert bool(matching([entry], frozenset(met.split()), seen)) == matches
+
+
+@pytest.mark.parametrize("text", [ENTRY, f"\ufeff{ENTRY}\n\n".replace("\n", "\r\n")])
+def test_writing_keeps_the_file_and_adds_each_entry_once(tmp_path, text):
+    (path := tmp_path / "b.toml").write_bytes(text.encode())
+    baseline = Baseline(path, tmp_path, is_written=True)
+    new = AcceptedFailure('t.py::t["\\\x7f😀]', frozenset({"gap", "slow"}), Harm.DUPLICATES)
+    known = AcceptedFailure("t.py::t", frozenset({"slow"}), Harm.NONE, "später")
+    for each in new, new._replace(harm=Harm.NONE), known._replace(reason=""):
+        baseline.pytest_runtest_logreport(SimpleNamespace(duolog_entry=str(each)))
+    baseline.pytest_sessionfinish(SimpleNamespace(config=None))
+    assert path.read_bytes().startswith(text.encode())
+    assert Baseline(path, tmp_path, is_written=False).entries == [known, new]
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        (ENTRY.encode("utf-16"), "UTF-8"),
+        (ENTRY.encode("latin-1"), "UTF-8"),
+        (b"<<<<<<< HEAD", "line 1"),
+        (b"accept = []", "begin an entry with"),
+        (b"[accept]", "begin an entry with"),
+        (ENTRY.replace("reason", "why").encode(), "must have the strings.*why"),
+        (ENTRY.replace("Slow", "fast").encode(), "'fast'; use one of"),
+        (ENTRY.replace("none", "any").encode(), "'any'; use one of"),
+        (ENTRY.replace("none", "loss").replace("später", " ").encode(), "write its reason"),
+    ],
+)
+def test_a_wrong_file_is_explained(tmp_path, content, message):
+    (path := tmp_path / "b.toml").write_bytes(content)
+    with pytest.raises(pytest.UsageError, match=f"b.toml: .*{message}"):
+        Baseline(path, tmp_path, is_written=False)
