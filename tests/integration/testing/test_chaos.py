@@ -399,7 +399,8 @@ async def test_a_jump_is_a_loss_only_if_records_stay_unread(cluster, then):
         cluster.produce("t", "b")
         if then == "was deleted":
             admin = AdminClient(cluster.confluent_settings())
-            admin.delete_records([TopicPartition("t", 0, 2)]).popitem()[1].result()
+            [deletion] = admin.delete_records([TopicPartition("t", 0, 2)]).values()
+            deletion.result(30)
         consumer.seek(*own, *(await consumer.end_offsets(own)).values())
         cluster.produce("t", "c")
         consumer.resume(*own)
