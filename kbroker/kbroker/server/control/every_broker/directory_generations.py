@@ -91,10 +91,11 @@ class GenerationTracker:
             if stored == REBUILT and version is not None:
                 await self._join_rebuilt(broker_id)
             loss_history, run = self.loss_history, self.loss_history.last_run.run
-            self.is_directory_replaced |= stored > run.generation
+            is_older = stored > run.generation
+            self.is_directory_replaced |= is_older
             if stored < run.confirmed:
                 await self._return_to(stored, broker_id)
-            elif stored > run.generation and not loss_history.is_new:
+            elif is_older and not loss_history.is_new:
                 self._log.warning("directory_outdated", directory=self._logs.directory)
                 await self.on_disk(loss_history.lose_directory)
 
