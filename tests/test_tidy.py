@@ -450,13 +450,6 @@ def test_tests_do_not_sleep() -> None:
             assert found is None, f"{path.relative_to(ROOT)}: {found and found[0]}"
 
 
-def test_the_document_of_the_tests_lists_all_their_targets() -> None:
-    rules = re.findall(r"^([a-z][a-z -]*):(?!=)", (ROOT / "Makefile").read_text(), re.MULTILINE)
-    targets = set(" ".join(rules).split()) - {"install", "run", "lock", "clean"}
-    text = (ROOT / "docs/internals/testing.md").read_text()
-    assert set(re.findall(r"`make ([a-z-]+)`", text)) == targets
-
-
 def test_broad_except_clauses_do_not_hide_errors() -> None:
     silent = re.compile(r"except( Exception| BaseException)?:\s*(#.*)?\n\s*pass\b")
     for package in PACKAGES:

@@ -1,6 +1,6 @@
 name: Release
 
-# A tag publishes the release. A manual run only builds and tests.
+# A pushed tag publishes the release if all tests pass. A manual run only builds and tests.
 on:
   push:
     tags: ["v[0-9]*", "[0-9]*"]
@@ -10,6 +10,20 @@ permissions:
   contents: read
 
 jobs:
+  tests:
+    uses: ./.github/workflows/ci.yml
+
+  checks:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # with the previous release
+      # The shell lines of the manual run in network namespaces.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+      - run: make release-check
+
   wheels:
     strategy:
       fail-fast: false
@@ -72,8 +86,8 @@ jobs:
           path: ${{ matrix.arch }}.tar
 
   publish:
-    if: github.ref_type == 'tag'
-    needs: [wheels, source, image]
+    if: github.event_name == 'push' && github.ref_type == 'tag'
+    needs: [tests, checks, wheels, source, image]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
@@ -84,6 +98,7 @@ jobs:
     steps:
       - uses: actions/download-artifact@v5
         with:
+          pattern: "{dist,image}-*"
           merge-multiple: true
       - run: |
           image="ghcr.io/${GITHUB_REPOSITORY,,}" version="${GITHUB_REF_NAME#v}"

@@ -186,7 +186,8 @@ class Session:
                     "reached": row.reached(),
                 }
             )
-        return int(any(row.reached() is False for row in self.rows))
+        is_short = any(row.reached() is False for row in self.rows)
+        return int(is_short and not self.arguments.no_claims)
 
     def _keep(self, line: dict[str, object]) -> None:
         RESULTS.mkdir(exist_ok=True)
@@ -244,6 +245,7 @@ def parser(doc: str | None) -> argparse.ArgumentParser:
         default=150,
         help="maximum warm-up of each Apache Kafka node for one load, in s (default %(default)s)",
     )
+    made.add_argument("--no-claims", action="store_true", help="succeed if a claim is not met")
     originals.add_options(made)
     return made
 

@@ -23,7 +23,7 @@ from tests.harness.originals import ApacheKafka
 from tests.harness.processes import kbroker, zkserver
 
 from ..common.session import Figures, Session, Wanted, claim, parser
-from .rdkafka import consumed_per_s, create_topic, delete_topic, produced_per_s
+from .rdkafka import consumed_per_s, create_topic, delete_topic, produced_per_s, wait_for_brokers
 
 NAMES: Final = ["kafka_libs", "rdkafka_performance"]
 LARGE: Final = 1000
@@ -65,6 +65,7 @@ def run(session: Session, arguments: argparse.Namespace) -> None:
     with ExitStack() as stack:
         coordinator = stack.enter_context(zkserver(session.directory / "zkserver"))
         broker = stack.enter_context(kbroker(session.directory / "kbroker", coordinator.port))
+        wait_for_brokers(broker.port, 1)
 
         def ours() -> Figures:
             found: Figures = {}

@@ -1,0 +1,231 @@
+"""The table of all checks. It gives the targets of `make`, the steps of CI and those of a release.
+
+This module needs only the standard library, because `make` reads it before `.venv` exists.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+NEEDS = {
+    "Linux": "test -d /proc/self",
+    "root": 'test "$(id -u)" = 0',
+    "a C compiler": "command -v cc",
+    "Java": "command -v javac && command -v mvn",
+    "Go": "command -v go",
+    "npm": "command -v npm",
+    "Chromium": "command -v chromium",
+    "Docker": "docker info",
+    "Kubernetes' programs": "command -v helm && command -v etcd && command -v kube-apiserver",
+    "Apache ZooKeeper": 'test -n "$DUOLOG_ZOOKEEPER_CLASSPATH" -o -f /usr/share/java/zookeeper.jar',
+    "DUOLOG_ZOOKEEPER_CLASSPATH": 'test -n "$DUOLOG_ZOOKEEPER_CLASSPATH"',
+    "DUOLOG_KAFKA_LIBS": 'test -d "$DUOLOG_KAFKA_LIBS"',
+    "DUOLOG_RDKAFKA_PERFORMANCE": 'test -x "$DUOLOG_RDKAFKA_PERFORMANCE"',
+}
+"""Things that a check can need, and the shell commands that succeed if they are there."""
+SERIES = ("faults", "comparisons", "computations", "alone")
+"""The first two mostly wait, and the third gets the CPU time that they leave. The last follows."""
+
+
+class Check(NamedTuple):
+    name: str
+    text: str
+    command: str
+    """A line of the shell. "$@" is the variable ARGS of `make`."""
+    series: str
+    seconds: int
+    """Duration of the smallest form on two cores, without downloads."""
+    smallest: tuple[str, ...] = ("",)
+    """The variables of `make` for each run of the smallest form."""
+    needs: tuple[str, ...] = ()
+    is_in_ci: bool = False
+    prepared_by: str = ""
+    """Further targets that `make` builds first."""
+
+
+def _module(words):
+    return f'$PY -m tests.{words} "$@"'
+
+
+# Many tests wait for other processes, so three workers use two cores best.
+_PYTEST = "$PY -m pytest -n ${JOBS:-3} --dist worksteal"
+_WORLDS = ("cluster", "disasters", "transactions", "shares", "programs")
+"""`test-sim` has enough seeds of the other simulations."""
+_UNDER_CHAOS = "tests/integration/documents/test_python_under_chaos.py"
+
+# fmt: off
+CHECKS = (
+    Check("check", "ruff and `mypy --strict`",
+          "$PY -m ruff check . && $PY -m ruff format --check . && $PY -m mypy",
+          "computations", 30, is_in_ci=True),
+    Check("test-long", "the long tests, the sweeps and the shell lines of the manual, interpreted",
+          f'DUOLOG_COMPILE=never {_PYTEST} -m long "$@"',
+          "alone", 360, (f"JOBS=6 ARGS='{_UNDER_CHAOS} -k 1]'",
+                         "ARGS=\"--ignore=tests/sim -m 'long and not sweep'\""), is_in_ci=True),
+    Check("test", "unit and integration tests, and some seeds of each simulation",
+          f"{_PYTEST} -m 'not long' \"$@\"",
+          "alone", 200, is_in_ci=True),
+    Check("test-sim", "the part of `test-long` that runs simulations",
+          f'DUOLOG_COMPILE=never {_PYTEST} -m long tests/sim "$@"',
+          "computations", 120, ("JOBS=2",), is_in_ci=True),
+    Check("sim", "all simulations, with `SEEDS=5000`",
+          _module("sim --seeds ${SEEDS:-5000} --jobs ${JOBS:-2}"),
+          "computations", 60, tuple(f"SEEDS=20 ARGS=--only={x}" for x in _WORLDS), is_in_ci=True),
+    Check("slips", "each slip of an operator",
+          _module("sim.cluster.slips --jobs ${JOBS:-2}"),
+          "computations", 30, ("JOBS=1 ARGS='--sample 40 --seed 1'",), is_in_ci=True),
+    Check("mutation", "each mutant of the decisions to delete, patch and commit fails a test",
+          "DUOLOG_COMPILE=never " + _module("mutation"),
+          "computations", 30, ("ARGS=patch",), prepared_by=".venv/mutation"),
+    Check("fuzz", "random input for the decoder of ZooKeeper's protocol",
+          _module("fuzz"),
+          "computations", 5, ("ARGS='--inputs 5000 --core'",)),
+    Check("chaos", "kills of single servers (`KILLS=200`), and faults of ensembles (`MINUTES=20`)",
+          _module("faults.chaos --kills ${KILLS:-200}")
+          + " && $PY -m tests.faults.zk_chaos --minutes ${MINUTES:-20}",
+          "faults", 70, ("KILLS=10 MINUTES=0.3",), is_in_ci=True),
+    Check("cluster-chaos", "faults of three brokers and three zkservers (`MINUTES=20`)",
+          _module("faults.cluster_chaos --minutes ${MINUTES:-20}"),
+          "faults", 40, ("MINUTES=0",), ("Linux",), is_in_ci=True),
+    Check("pipeline", "kills of brokers and transactional programs (`MINUTES=20`)",
+          _module("faults.pipeline --minutes ${MINUTES:-20}"),
+          "faults", 40, ("MINUTES=0.1 ARGS='--clients confluent native'",), ("Java",), True),
+    Check("run", "the demo: three brokers lose a leader and no record",
+          'exec $PY -m duolog_cluster.demo "$@"',
+          "faults", 15, ("ARGS=--exit",), is_in_ci=True),
+    Check("walkthrough", "the README and the tutorial, word for word in empty environments",
+          _module("first_use pages"),
+          "faults", 80, ("DUOLOG_COMPILE=never ARGS=--form=uv-wheel",), is_in_ci=True),
+    Check("kazoo", "kazoo's own test suite on zkserver",
+          _module("compat.zk.kazoo"),
+          "faults", 40, ("ARGS=--quick",), is_in_ci=True),
+    Check("large-repair", "the repair of four bytes in 2 GB needs at most two further segments",
+          _module("faults.large_repair"),
+          "faults", 15, ("ARGS=200",)),
+    Check("churn", "the brokers' memory becomes flat in an hour of changing topics and clients",
+          _module("faults.churn"),
+          "faults", 60, ("ARGS='--minutes 1 --brokers 1'",), ("Linux",)),
+    Check("upgrade", "a rolling upgrade from the previous release, or from `ARGS=CHECKOUT`",
+          '$PY -m tests.faults.rolling_upgrade "${1:-$($PY -m tests.harness.releases)}"',
+          "faults", 60),
+    Check("rolling-security", "the guide to securing a running cluster, under load",
+          _module("faults.rolling_security"),
+          "faults", 60),
+    Check("history", "the history of concurrent clients of zkserver",
+          _module("oracle.zk.recorder --prove"),
+          "faults", 15, ("ARGS='--operations 5000'",)),
+    Check("chaos-examples", "the fixtures' chaos finds usual bugs, and accepts their corrections",
+          _module("compat.chaos"),
+          "faults", 60, ("ARGS='-n 2 -k flush'",), ("npm",)),
+    Check("recipes", "the recipes for other languages pass, and leave nothing after a kill",
+          _module("compat.recipes"),
+          "faults", 20, ("ARGS=go",), ("Linux", "Java", "Go", "npm")),
+    Check("registry-check", "the registry with Go and Node, under kills, and from a wheel",
+          _module("compat.registry"),
+          "faults", 20, ("ARGS=kills",), ("Go", "npm")),
+    Check("lowest", "the demo with the lowest allowed version of each dependency",
+          _module("deploy.check_dependencies lowest"),
+          "faults", 40, ("DUOLOG_COMPILE=never",)),
+    Check("wheels", "the dependencies have wheels for macOS 13, glibc and musl",
+          _module("deploy.check_dependencies wheels"),
+          "faults", 20),
+    Check("differential-kafka", "random requests to kbroker and Apache Kafka (`REQUESTS=200000`)",
+          _module("oracle.kafka --requests ${REQUESTS:=200000}") + " && { [ $REQUESTS -le 1000 ] || "
+          + _module("oracle.kafka --requests $((REQUESTS / 4)) --acls") + "; }",
+          "comparisons", 70, ("REQUESTS=1000",), ("Java",), is_in_ci=True),
+    Check("originals", "the client, the commands and the registry on Apache's servers",
+          _module("compat.originals"),
+          "comparisons", 70, ("ARGS='--only short'",), ("Java",), is_in_ci=True),
+    Check("differential-properties", "generated properties files give Java's entries",
+          _module("oracle.properties"),
+          "comparisons", 5, needs=("Java",), is_in_ci=True),
+    Check("test-browser", "the console and the site in a browser",
+          '$PY -m pytest tests/browser/test_*.py "$@"',
+          "comparisons", 100, needs=("Chromium",), is_in_ci=True, prepared_by=".venv/browser docs"),
+    Check("differential-zk", "random programs on zkserver and ZooKeeper (`OPERATIONS=100000`)",
+          _module("oracle.zk.differential --operations ${OPERATIONS:-100000}"),
+          "comparisons", 15, ("OPERATIONS=2000",), ("Apache ZooKeeper",)),
+    Check("differential-avro", "the registry's verdicts are those of Apache Avro",
+          _module("oracle.avro"),
+          "comparisons", 10, ("ARGS='--pairs 100'",), ("Java",)),
+    Check("compat", "ZooKeeper's shells, commands and files, and the examples of its guide",
+          _module("compat.zk"),
+          "comparisons", 30, ("ARGS=guide",), ("Apache ZooKeeper", "Go", "npm")),
+    Check("curator", "the tests of Apache Curator's recipes on zkserver",
+          _module("compat.zk.curator"),
+          "comparisons", 20, ("ARGS=TestSharedCount",), ("Java",)),
+    Check("kafka-clients", "Kafka's clients and tools on kbroker; writes their table",
+          _module("compat.kafka"),
+          "comparisons", 20, ("ARGS='--quick --only aiokafka'",)),
+    Check("applications", "Flink, Kafka Streams and Patroni (with PostgreSQL) while leaders die",
+          _module("compat.applications"),
+          "comparisons", 60, ("ARGS=streams",), ("Java",)),
+    Check("connect", "MirrorMaker 2 and Kafka Connect, as the guides describe them",
+          _module("compat.connect"),
+          "comparisons", 50, ("ARGS='--only connect'",), ("Java",)),
+    Check("previous-release", "the previous release's examples and public tests on today's code",
+          _module("compat.previous_release"),
+          "alone", 150),
+    Check("first-use", "the installation, and the speed and the cleanup of the fixtures",
+          "for each in ${*:-speed leaks forms pages install}; do "
+          "$PY -m tests.first_use $each || exit; done",
+          "alone", 15, ("ARGS='speed leaks'",), ("a C compiler",)),
+    Check("console-scale", "the console with 2,000 partitions and 10 million records",
+          _module("browser.scale"),
+          "alone", 60, ("ARGS=0.01",), ("Linux", "Chromium"), prepared_by=".venv/browser"),
+    Check("compose-check", "the cluster of `docker-compose.yml`",
+          _module("deploy.check_compose"),
+          "alone", 300, needs=("Docker",)),
+    Check("testcontainers-check", "the image with Testcontainers in four languages",
+          _module("deploy.check_testcontainers"),
+          "alone", 60, ("ARGS='--only python'",), ("Docker", "Java", "Go", "npm")),
+    Check("chart-check", "the Helm chart with Kubernetes' control plane",
+          _module("deploy.check_chart"),
+          "alone", 300, needs=("Linux", "root", "Docker", "Kubernetes' programs")),
+    Check("bench", "each claim of speed",
+          '$PY -m bench "$@"',
+          "alone", 20, ("ARGS=selftest",), ("Linux", "a C compiler")),
+)
+# fmt: on
+
+_RDKAFKA = "DUOLOG_RDKAFKA_PERFORMANCE"
+BENCHMARKS = {
+    "zk_throughput": ("--seconds 0.1 --jvm-warmup 0",),
+    "zk_scale": ("--znodes 10000 --sessions 100",),
+    "zk_ensemble": ("--seconds 0.1 --starts 1 --jvm-warmup 0", "DUOLOG_ZOOKEEPER_CLASSPATH"),
+    "zk_outage": ("",),
+    "producer": ("--count 2000 --singles 50",),
+    "on_apache": ("--count 2000 --singles 50", "DUOLOG_KAFKA_LIBS"),
+    "python_clients": ("",),
+    "batches": ("--count 2000",),
+    "kafka_clients": ("--count 20000 --singles 50", _RDKAFKA),
+    "shapes": ("single --seconds 0.1",),
+    "security": ("--count 20000", _RDKAFKA),
+    "compaction": ("--keys 50000",),
+    "group_assignment": ("",),
+    "group_join": ("--members 3 --partitions 12",),
+    "transactions": ("--seconds 0.2",),
+    "shares": ("--records 5000",),
+    "replication": ("--only start", _RDKAFKA),
+    "access": ("--connections 20 --seconds 1",),
+    "failover": ("duolog --times 1",),
+    "scale": ("--topics 2 --partitions 10 --idle-seconds 1",),
+    "growth": ("--partitions 1000",),
+    "stalls": ("--scale 0.02",),
+    "fixture": ("",),
+    "startup": ("--starts 1 --idle-seconds 1",),
+}
+"""The arguments of each benchmark's smallest form, followed by what it needs."""
+
+
+def release_checks():
+    """Return the checks, and the benchmarks in forms whose figures mean nothing."""
+    common = "--pairs 1 --max-warm 0 --no-claims"
+    return CHECKS + tuple(
+        CHECKS[-1]._replace(
+            series=SERIES[at % 2],
+            smallest=(f"ARGS='{name} {words} {common}'",),
+            needs=(*CHECKS[-1].needs, *needs),
+        )
+        for at, (name, (words, *needs)) in enumerate(BENCHMARKS.items())
+    )

@@ -1,0 +1,37 @@
+"""The table of the checks gives the targets, and a release hides no failed or skipped check."""
+
+import re
+import subprocess
+
+import pytest
+
+from tests.__main__ import run_all
+from tests.checks import BENCHMARKS, CHECKS, NEEDS, SERIES, Check, release_checks
+from tests.harness import ROOT
+
+
+def test_each_check_is_a_target():
+    names = [each.name for each in CHECKS]
+    printed = subprocess.check_output(["make", "-n", *names, "ARGS="], cwd=ROOT, text=True)
+    assert re.findall(r"-m tests (\S+)", printed) == names
+    for each in release_checks():
+        assert each.series in SERIES and {*each.needs} <= NEEDS.keys(), each.name
+
+
+def test_each_benchmark_has_a_smallest_form():
+    listed = re.findall(r'"(\w+)": \w+\.main', (ROOT / "bench/__main__.py").read_text())
+    assert {*listed} == BENCHMARKS.keys()
+
+
+@pytest.mark.parametrize("series", SERIES)
+def test_a_failed_form_fails_the_run(series, capsys):
+    check = Check("exit", "", "", series, 0, ("3", "0"))
+    assert run_all([check], may_skip=True, make="""sh -c '"$0" $1'""") == 1
+    assert capsys.readouterr().out.endswith("FAILED: make exit 3\n1 passed, 1 failed, 0 skipped\n")
+
+
+def test_a_release_names_a_skipped_check_and_ci_skips_none(capsys, monkeypatch):
+    monkeypatch.setitem(NEEDS, "Docker", "false")
+    checks = [Check("compose-check", "", "", "alone", 0, needs=("Docker",))]
+    assert (run_all(checks, may_skip=True), run_all(checks, may_skip=False)) == (0, 1)
+    assert "skipped for lack of Docker: make compose-check" in capsys.readouterr().out
