@@ -104,7 +104,7 @@ CHECKS = (
           "faults", 15, ("ARGS=200",)),
     Check("churn", "the brokers' memory becomes flat in an hour of changing topics and clients",
           _module("faults.churn"),
-          "faults", 60, ("ARGS='--minutes 1 --brokers 1'",), ("Linux",)),
+          "faults", 240, ("ARGS='--minutes 4 --brokers 1'",), ("Linux",)),
     Check("upgrade", "a rolling upgrade from the previous release, or from `ARGS=CHECKOUT`",
           '$PY -m tests.faults.rolling_upgrade "${1:-$($PY -m tests.harness.releases)}"',
           "faults", 60),
@@ -116,7 +116,7 @@ CHECKS = (
           "faults", 15, ("ARGS='--operations 5000'",)),
     Check("chaos-examples", "the fixtures' chaos finds usual bugs, and accepts their corrections",
           _module("compat.chaos"),
-          "faults", 60, ("ARGS='-n 2 -k flush'",), ("npm",)),
+          "faults", 60, ("ARGS='-n 2 -k aiokafka'",), ("npm",)),
     Check("recipes", "the recipes for other languages pass, and leave nothing after a kill",
           _module("compat.recipes"),
           "faults", 20, ("ARGS=go",), ("Linux", "Java", "Go", "npm")),
@@ -130,7 +130,8 @@ CHECKS = (
           _module("deploy.check_dependencies wheels"),
           "faults", 20),
     Check("differential-kafka", "random requests to kbroker and Apache Kafka (`REQUESTS=200000`)",
-          _module("oracle.kafka --requests ${REQUESTS:=200000}") + " && { [ $REQUESTS -le 1000 ] || "
+          _module("oracle.kafka --requests ${REQUESTS:=200000}")
+          + " && { [ $REQUESTS -le 1000 ] || "
           + _module("oracle.kafka --requests $((REQUESTS / 4)) --acls") + "; }",
           "comparisons", 70, ("REQUESTS=1000",), ("Java",), is_in_ci=True),
     Check("originals", "the client, the commands and the registry on Apache's servers",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from . import commands, metrics, python_api, settings, wire
+from . import checks, commands, metrics, python_api, settings, wire
 from .markdown import NOTICE
 
 FOLDER: Final = Path(__file__).resolve().parents[1] / "reference"
@@ -13,7 +13,9 @@ FOLDER: Final = Path(__file__).resolve().parents[1] / "reference"
 
 def current_pages() -> dict[str, str]:
     """Return the pages as the source requires them, by their paths below `FOLDER`."""
-    return commands.pages() | settings.pages() | metrics.pages() | python_api.pages()
+    return (
+        checks.pages() | commands.pages() | settings.pages() | metrics.pages() | python_api.pages()
+    )
 
 
 def stored_pages() -> dict[str, str]:

@@ -16,6 +16,7 @@ INSTALLATION_SECONDS = 1200
 INSTALLATION = re.compile(r"\bpip install\b")
 SERVER = re.compile(
     r"(duolog (up|server|console|registry)|zkserver|kbroker)\b(?!.*--(help|version))"
+    r"(?! (check|log|snapshot|import|export|set-aside) )"
 )
 NEW_CLUSTER = re.compile(r"duolog (up|server)|zkserver")
 DESCRIPTION = re.compile(r"duolog \w+ describe")
@@ -56,9 +57,10 @@ class Server:
         return self._log.read_text()
 
     def stop(self):
+        status = 130 if re.match("exec duolog (console|registry)", self._process.args[-1]) else 0
         try:
             self._process.send_signal(signal.SIGINT)
-            assert self._process.wait(SECONDS) == 0, self._log.read_text()
+            assert self._process.wait(SECONDS) == status, self._log.read_text()
         finally:
             self._process.kill()
 
@@ -67,9 +69,11 @@ class Reader:
     """Keeps the directory and the variables of its shell from one command to the next.
 
     `network` is from `free_default_ports`. Installations run outside it, to reach the index.
+    With `is_strict`, no command may fail. $SERVER_LOG names the output of the last server.
     """
 
-    def __init__(self, directory, environment, network):
+    def __init__(self, directory, environment, network, *, is_strict=False):
+        self._is_strict = is_strict
         self._environment = {**environment, "PWD": str(directory)}
         self._network = network
         self._scratch = tempfile.TemporaryDirectory()
@@ -93,9 +97,10 @@ class Reader:
         deadline = time.monotonic() + (CATCH_UP_SECONDS if DESCRIPTION.match(line) else 0)
         while True:
             done = self._run(line)
-            if has_lines(done.stdout, shown) if shown.strip() else done.returncode == 0:
+            may_fail = shown.strip() and not self._is_strict
+            if has_lines(done.stdout, shown) and (may_fail or done.returncode == 0):
                 return
-            report = f"status {done.returncode}; shown:\n{shown}\nprinted:\n{done.stdout}"
+            report = f"{line}: status {done.returncode}; shown:\n{shown}\nprinted:\n{done.stdout}"
             assert time.monotonic() < deadline, report
 
     def _run(self, line):
@@ -124,7 +129,11 @@ class Reader:
         log = Path(self._scratch.name, f"server-{len(self._servers)}")
         words = [*self._network, "bash", "-c", f"exec {line}"]
         self._servers.append(Server(words, self._environment, log))
-        ready = "Ctrl-C stops ..." if line.startswith("duolog up") else "...127.0.0.1..."
+        self._environment["SERVER_LOG"] = str(log)
+        is_text = re.match("duolog (up|console|registry)(?!.*--json)", line)
+        ready = "Ctrl-C stops ..." if is_text else '{"service": "...", "host": "...", "port"...'
+        if "--json" in line:
+            ready = "{...}"
         self._servers[-1].wait_for(ready)
         self._read_server(shown)
 

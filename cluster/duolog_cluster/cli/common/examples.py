@@ -1,4 +1,4 @@
-"""The examples at the end of each `--help`. A test parses them all."""
+"""The examples at the end of each `--help`. A test runs them all."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ duolog fault rebalance billing
 duolog fault evict billing
 duolog fault redeliver billing --count 5
 duolog fault advance-time 3600
-duolog fault expire-session 72057594037927937
+duolog fault expire-session /app/leader
 duolog fault move-zk-leader
 duolog fault pause-chaos
 duolog fault resume-chaos
