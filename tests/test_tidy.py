@@ -30,7 +30,7 @@ PACKAGES = {
     ),
     "duolog_console": (
         "console",
-        {"duolog_protocol", "duolog", "duolog_registry", "duolog_cluster"},
+        {"duolog_protocol", "duolog_runtime", "duolog", "duolog_registry", "duolog_cluster"},
     ),
 }
 IMPURE = {

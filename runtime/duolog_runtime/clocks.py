@@ -11,13 +11,9 @@ patch, or through the C library, which time-machine does not patch.
 from __future__ import annotations
 
 import sys
-import time
-from collections.abc import Callable
-from functools import cache
-from typing import Final, Protocol
+from typing import Protocol
 
-_MONOTONIC: Final[int] = getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)
-"""The clock of `time.monotonic`, on macOS and elsewhere."""
+from .system import MONOTONIC, REALTIME, c_clock, read_clock_ns
 
 
 class Clock(Protocol):
@@ -41,27 +37,12 @@ class RealClock:
     __slots__ = ()
 
     def now_ms(self) -> int:
-        read = _c_clock() if "time_machine" in sys.modules else time.clock_gettime_ns
-        return read(_MONOTONIC) // 1_000_000
+        read = c_clock() if "time_machine" in sys.modules else read_clock_ns
+        return read(MONOTONIC) // 1_000_000
 
     def wall_ms(self) -> int:
-        read = _c_clock() if "time_machine" in sys.modules else time.clock_gettime_ns
-        return read(time.CLOCK_REALTIME) // 1_000_000
-
-
-@cache
-def _c_clock() -> Callable[[int], int]:
-    """Return `clock_gettime` of the C library, with a result in ns."""
-    import ctypes
-
-    clock_gettime, timespec = ctypes.PyDLL(None).clock_gettime, ctypes.c_long * 2
-
-    def read(clock_id: int) -> int:
-        found = timespec()
-        clock_gettime(clock_id, found)
-        return int(found[0] * 1_000_000_000 + found[1])
-
-    return read
+        read = c_clock() if "time_machine" in sys.modules else read_clock_ns
+        return read(REALTIME) // 1_000_000
 
 
 class ManualClock:

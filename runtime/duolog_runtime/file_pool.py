@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import errno
 import os
-import resource
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -24,6 +23,7 @@ from typing import Final, TypeVar
 
 from .descriptors import NO_DESCRIPTOR
 from .files import Buffer, File, Files
+from .system import UNLIMITED_FILES, descriptor_limit
 
 T = TypeVar("T")
 NO_SPACE: Final = (errno.ENOSPC, errno.EDQUOT)
@@ -33,8 +33,8 @@ FREED_BYTES: Final = 8 * 1024 * 1024
 
 def default_pool_size() -> int:
     """Return an eighth of the process's limit, which connections and other servers share."""
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    return 65_536 if limit == resource.RLIM_INFINITY else max(limit // 8, 8)
+    limit = descriptor_limit()
+    return 65_536 if limit == UNLIMITED_FILES else max(limit // 8, 8)
 
 
 class _Descriptor:

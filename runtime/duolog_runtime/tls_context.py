@@ -15,8 +15,7 @@ from __future__ import annotations
 
 import os
 import ssl
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable
 from typing import Final, Generic, Literal, TypeVar
 
 from duolog_protocol.errors import ConfigError
@@ -27,6 +26,7 @@ from .clocks import Clock
 from .given import HIDDEN
 from .logs import Logger
 from .problems import Problems
+from .system import HAS_FILE_MODES, as_file
 
 ClientAuth = Literal["none", "want", "need"]
 """Certificate of a client: "none": not requested; "want": requested; "need": required."""
@@ -275,7 +275,7 @@ def _load_own(context: ssl.SSLContext, files: TlsFiles) -> bytes:
             if secrets.keystore_key
             else keystores.identity_of_store(content, secrets.keystore_password, password)
         )
-        with _as_file(identity.pem) as path:
+        with as_file(identity.pem) as path:
             context.load_cert_chain(path, password=identity.password)
     except UnicodeError:
         raise ConfigError(field, value, "has a password that is not UTF-8") from None
@@ -288,23 +288,6 @@ def _load_own(context: ssl.SSLContext, files: TlsFiles) -> bytes:
     except ImportError:
         raise ConfigError(field, value, _NEEDS_LIBRARY) from None
     return identity.pem
-
-
-@contextmanager
-def _as_file(content: bytes) -> Iterator[str]:
-    """Yield a path, because the ssl module loads keys only from files. Prefers memory."""
-    with ExitStack() as stack:
-        if hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
-            descriptor = os.memfd_create("identity")
-            stack.callback(os.close, descriptor)
-            path = f"/proc/self/fd/{descriptor}"
-        else:
-            from tempfile import TemporaryDirectory
-
-            path = os.path.join(stack.enter_context(TemporaryDirectory()), "identity")
-        with open(path, "wb") as file:
-            file.write(content)
-        yield path
 
 
 def _load_pem_files(context: ssl.SSLContext, files: TlsFiles, secret: str) -> None:
@@ -406,7 +389,7 @@ def _read(field: str, path: str, *, private: bool = False) -> bytes:
     try:
         with open(path, "rb") as file:
             content = file.read(MAX_FILE_BYTES + 1)
-            if private and os.fstat(file.fileno()).st_mode & 0o007:
+            if private and HAS_FILE_MODES and os.fstat(file.fileno()).st_mode & 0o007:
                 rule = "is accessible for all users of this machine: run chmod o= on it"
                 raise ConfigError(field, path, rule)
     except OSError as error:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import sys
 from pathlib import Path
 
 import pytest
@@ -25,7 +24,7 @@ def test_an_ensemble_loses_no_acknowledged_write_under_faults(tmp_path: Path) ->
     assert chaos.totals["writes"] > 100
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="the proxies need /proc of Linux")
+@pytest.mark.linux("/proc")
 @pytest.mark.long
 def test_every_server_can_be_isolated_after_a_restart(tmp_path: Path) -> None:
     plan = Plan("isolation", voters=3, purges=False, small_disks=False)

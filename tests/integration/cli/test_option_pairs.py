@@ -122,7 +122,7 @@ def test_variables_and_stored_ids_count_in_each_form(tmp_path):
         assert printed.splitlines()[-1].split()[:3] == [str(last_id), "num.partitions", "5"]
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reads the listening sockets from /proc")
+@pytest.mark.linux("/proc")
 @pytest.mark.parametrize(
     ("verb", "chosen"),
     [

@@ -155,7 +155,7 @@ def test_a_cluster_that_is_not_running_says_so() -> None:
 def test_clusters_leave_no_thread_file_or_directory_behind() -> None:
     def used() -> tuple[int, int]:
         gc.collect()
-        return threading.active_count(), len(os.listdir("/proc/self/fd"))
+        return threading.active_count(), len(os.listdir("/dev/fd"))
 
     with BlockingCluster():
         pass

@@ -204,7 +204,7 @@ def test_begin_sync_advises_the_system_and_ignores_errors(
     file.pwrite(b"abc", 0)
     file.begin_sync(0, 3)
     assert asked == [(0, 3)]
-    monkeypatch.setattr(files_module, "_BEGIN_WRITE_BACK", None)
+    monkeypatch.setattr(files_module, "BEGIN_WRITE_BACK", None)
     file.begin_sync(0, 3)
     assert asked == [(0, 3)]
 
@@ -335,13 +335,13 @@ def test_a_durable_write_is_one_call_if_the_system_supports_it(
     monkeypatch.setattr(os, "fdatasync", sync)
     refuses = False
     file.pwritev_durably([b"ab", b"cd"], 1)
-    if files_module._WRITE_THROUGH is not None:
+    if files_module.WRITE_THROUGH is not None:
         assert calls == ["through"]
     refuses = True
     calls.clear()
     file.pwritev_durably([b"ef"], 5)
     assert calls[-2:] == ["write", "sync"]
-    monkeypatch.setattr(files_module, "_WRITE_THROUGH", None)
+    monkeypatch.setattr(files_module, "WRITE_THROUGH", None)
     calls.clear()
     file.pwritev_durably([b"gh"], 7)
     assert calls == ["write", "sync"]
@@ -377,8 +377,10 @@ def test_a_failed_durable_write_raises(file: RealFile, monkeypatch: pytest.Monke
 
 def test_macos_uses_fsync_only_if_the_volume_has_no_full_sync(file, monkeypatch):
     errors = [OSError(errno.ENOTSUP, "unsupported"), OSError(errno.EIO, "failed")]
-    monkeypatch.setattr(files_module, "sys", Mock(platform="darwin"))
-    monkeypatch.setattr(files_module, "fcntl", Mock(fcntl=Mock(side_effect=errors)))
+    monkeypatch.setattr("duolog_runtime.system.sys", Mock(platform="darwin"))
+    monkeypatch.setattr(files_module, "HAS_FDATASYNC", False)
+    monkeypatch.setattr("fcntl.F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr("fcntl.fcntl", Mock(side_effect=errors))
     monkeypatch.setattr(os, "fsync", fsync := Mock())
     file.sync()
     with pytest.raises(OSError, match="failed"):

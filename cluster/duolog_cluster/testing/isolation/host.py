@@ -19,7 +19,8 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
-from duolog_runtime.tasks import loop_factory, raise_file_limit
+from duolog_runtime.system import raise_file_limit
+from duolog_runtime.tasks import loop_factory
 
 from ...security.tokens import TokenIssuer
 from ..cluster import Cluster

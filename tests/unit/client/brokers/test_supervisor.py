@@ -269,6 +269,7 @@ async def test_groups_and_transactions_need_no_batched_look_ups() -> None:
 
 
 @pytest.mark.parametrize("kind", ["kafka", "zookeeper"])
+@pytest.mark.linux("the address 127.0.0.2")
 async def test_each_address_of_a_name_is_tried(kind, monkeypatch) -> None:
     real = socket.getaddrinfo
 

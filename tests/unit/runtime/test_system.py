@@ -1,0 +1,102 @@
+"""The differences of macOS and Windows, imitated by replacing or removing their calls."""
+
+import asyncio
+import resource
+import socket
+import subprocess
+import sys
+from unittest.mock import Mock
+
+import pytest
+
+from duolog import ConfigError
+from duolog_cluster.testing import BlockingCluster
+from duolog_runtime import system
+from duolog_runtime.files import RealFiles
+from duolog_runtime.listening import listen
+
+WINDOWS = """
+import asyncio, concurrent.futures.thread, os, random, select, signal, socket, sys, time
+for module, names in {
+    os: "fork register_at_fork sysconf geteuid uname fdatasync O_CLOEXEC O_DIRECTORY pwritev",
+    time: " ".join(each for each in dir(time) if each.lower().startswith("clock_")),
+    select: "poll", signal: "SIGHUP SIGUSR1 SIGKILL", socket: "TCP_USER_TIMEOUT",
+}.items():
+    for name in names.split():
+        vars(module).pop(name, None)
+sys.modules.update(dict.fromkeys(["fcntl", "resource", "uvloop", "termios", "posix"]))
+"""
+
+
+def python(program):
+    return subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, check=False
+    )
+
+
+def test_the_client_needs_no_posix():
+    with BlockingCluster() as cluster:
+        done = python(f"""{WINDOWS}
+from duolog import *
+brokers = {cluster.client_settings()}
+with BlockingProducer(**brokers) as producer, BlockingZkClient("{cluster.zookeeper}") as zk:
+    producer.send_and_wait("t", b"tea")
+    with BlockingConsumer("t", group_id="g", auto_offset_reset="earliest", **brokers) as consumer:
+        print(consumer.getone().value, zk.get_children("/brokers/ids"))
+""")
+    assert done.stdout == "b'tea' ['1001']\n", done.stderr
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "from duolog_cluster.testing import pytest_plugin, BlockingCluster",
+        "from duolog_cluster.__main__ import main; main(['up'])",
+        "from kbroker.__main__ import main; main([])",
+        "from zkserver.__main__ import main; main()",
+    ],
+)
+def test_the_servers_name_their_alternatives_on_windows(line):
+    assert "use WSL" in python(WINDOWS + line).stderr.splitlines()[-1]
+
+
+def test_a_test_cluster_raises_a_low_limit_of_open_files():
+    done = python("""
+from resource import *
+from duolog_cluster.testing import BlockingCluster
+setrlimit(RLIMIT_NOFILE, (256, 1000))
+with BlockingCluster(brokers=0):
+    print(getrlimit(RLIMIT_NOFILE))
+""")
+    assert done.stdout == "(1000, 1000)\n", done.stderr
+
+
+def test_the_limit_rises_although_macos_hides_its_maximum(monkeypatch):
+    limits = [256, resource.RLIM_INFINITY]
+
+    def set_limit(_, new):
+        if new[0] > 24_576:
+            raise ValueError("current limit exceeds maximum limit")
+        limits[:] = new
+
+    monkeypatch.setattr(resource, "getrlimit", lambda _: limits)
+    monkeypatch.setattr(resource, "setrlimit", set_limit)
+    system.raise_file_limit()
+    assert limits == [24_576, resource.RLIM_INFINITY]
+
+
+def test_macos_syncs_a_directory_to_the_drive(monkeypatch, tmp_path):
+    monkeypatch.setattr(system, "sys", Mock(platform="darwin"))
+    monkeypatch.setattr("fcntl.F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr("fcntl.fcntl", control := Mock())
+    RealFiles().sync_dir(str(tmp_path))
+    assert control.call_args.args[1] == 51
+
+
+async def test_macos_takes_no_port_that_another_program_serves(monkeypatch):
+    monkeypatch.setattr(system, "sys", Mock(platform="darwin"))
+    with (
+        socket.create_server(("127.0.0.1", 0)) as other,
+        pytest.raises(ConfigError, match="in use"),
+    ):
+        await listen(Mock(), asyncio.Protocol, *other.getsockname(), "port")
