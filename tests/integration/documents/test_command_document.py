@@ -9,19 +9,20 @@ from tests.harness import ROOT
 
 from .machine import Machine
 
-DOCUMENT = ROOT / "docs/use/command.md"
-
 
 @pytest.mark.long
-def test_the_commands(tmp_path):
+@pytest.mark.parametrize(
+    ("page", "count"), [("use/command.md", 7), ("reference/command-formats.md", 10)]
+)
+def test_the_commands(tmp_path, page, count):
     settings = {"log_retention_ms": -1}
     with (
         BlockingCluster(broker_settings=settings) as cluster,
-        closing(Machine(tmp_path, DOCUMENT, ())) as machine,
+        closing(Machine(tmp_path, ROOT / "docs" / page, ())) as machine,
     ):
         machine.set("DUOLOG_BOOTSTRAP_SERVERS", cluster.bootstrap_servers)
         machine.set("XDG_CONFIG_HOME", str(tmp_path))
-        assert machine.run_examples() == 13
+        assert machine.run_examples() == count
 
 
 @pytest.mark.long
