@@ -49,7 +49,7 @@ def _module(words):
 
 # Many tests wait for other processes, so three workers use two cores best.
 _PYTEST = "$PY -m pytest -n ${JOBS:-3} --dist worksteal"
-_WORLDS = ("cluster", "disasters", "transactions", "shares", "programs")
+_WORLDS = ("cluster", "disasters", "transactions", "shares", "programs", "handlers")
 """`test-sim` has enough seeds of the other simulations."""
 _UNDER_CHAOS = "tests/integration/documents/test_python_under_chaos.py"
 
@@ -76,10 +76,13 @@ CHECKS = (
           "computations", 30, ("JOBS=1 ARGS='--sample 40 --seed 1'",), is_in_ci=True),
     Check("mutation", "each mutant of the decisions to delete, patch and commit fails a test",
           "DUOLOG_COMPILE=never " + _module("mutation"),
-          "computations", 30, ("ARGS=patch",), prepared_by=".venv/mutation"),
+          "computations", 30, ("ARGS=patching",), prepared_by=".venv/mutation"),
     Check("fuzz", "random input for the decoder of ZooKeeper's protocol",
           _module("fuzz"),
           "computations", 5, ("ARGS='--inputs 5000 --core'",)),
+    Check("fuzz-native", "malformed native requests up to the maximum size, under a memory cap",
+          _module("fuzz.native"),
+          "computations", 10, ("ARGS='--requests 12 --max-mb 6'",), ("Linux",)),
     Check("chaos", "kills of single servers (`KILLS=200`), and faults of ensembles (`MINUTES=20`)",
           _module("faults.chaos --kills ${KILLS:-200}")
           + " && $PY -m tests.faults.zk_chaos --minutes ${MINUTES:-20}",
@@ -198,6 +201,7 @@ BENCHMARKS = {
     "producer": ("--count 2000 --singles 50",),
     "on_apache": ("--count 2000 --singles 50", "DUOLOG_KAFKA_LIBS"),
     "python_clients": ("",),
+    "python_programs": ("--records 20000 --backlog 50000",),
     "batches": ("--count 2000",),
     "kafka_clients": ("--count 20000 --singles 50", _RDKAFKA),
     "shapes": ("single --seconds 0.1",),

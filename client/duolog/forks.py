@@ -11,6 +11,7 @@ from typing import Final, Protocol
 from weakref import WeakSet
 
 from duolog_runtime.name_lookup import is_simulated
+from duolog_runtime.system import register_at_fork
 
 from .errors import ConnectionClosedError
 
@@ -38,5 +39,4 @@ def _end_all() -> None:
         RUNNING.pop().on_fork(ConnectionClosedError(text))
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_end_all)
+register_at_fork(after_in_child=_end_all)

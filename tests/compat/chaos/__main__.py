@@ -63,8 +63,9 @@ def main():
         without = "passes" if plain[name][1] else "FAILS"
         corrected = f"corrected: {passed_count} of {SEEDS_COUNT}"
         print(f"{name}: {without}; fails with seeds {failing}; {corrected}")
-    print(f"{right_count} of {PROGRAMS_COUNT} right")
-    return not works_beside_reruns() or right_count != PROGRAMS_COUNT
+    count = max(len(plain), 1) if "-k" in sys.argv else PROGRAMS_COUNT
+    print(f"{right_count} of {count} right")
+    return not works_beside_reruns() or right_count != count
 
 
 if __name__ == "__main__":

@@ -55,12 +55,14 @@ NOT_RUN = {
     r"^(zkserver|kbroker)\b.* \.\.\.": "flags to add to one's own: `make rolling-security`",
     r"aside (restore|read|delete) |DIR/FOLDER": "needs lost data: tests of recovery run it",
     r"web_service|:8000/": "test_web_service runs the service on a free port",
+    r"celery_worker|django_service": "test_blocking_services runs them, on a free port",
     r"^pytest --duolog-chaos": "needs the reader's tests: `make walkthrough` runs ours",
 }
 FLAGS_IN = {
     "duolog up": "integration/cli/test_option_pairs.py",
     "duolog run": "integration/cli/test_option_pairs.py",
     "zkserver import": "unit/zkserver/tools/test_zookeeper_import.py",
+    "duolog cluster rebuild": "faults/test_lost_metadata.py",
     "duolog aside restore": "integration/cli/test_aside_command.py",
 }
 """The tests that execute those flags of a command that no session has."""

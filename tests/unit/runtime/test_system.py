@@ -16,7 +16,7 @@ from duolog_runtime.files import RealFiles
 from duolog_runtime.listening import listen
 
 WINDOWS = """
-import asyncio, concurrent.futures.thread, os, random, select, signal, socket, sys, time
+import asyncio, concurrent.futures.thread, os, random, select, shutil, signal, socket, sys, time
 for module, names in {
     os: "fork register_at_fork sysconf geteuid uname fdatasync O_CLOEXEC O_DIRECTORY pwritev",
     time: " ".join(each for each in dir(time) if each.lower().startswith("clock_")),
