@@ -8,7 +8,7 @@ from unittest.mock import ANY
 
 import pytest
 
-from duolog import NewTopic, TopicPartition
+from duolog import NewTopic, RecordExpiredError, TopicPartition
 from duolog_protocol.errors import RequestTimeoutError
 
 from . import by_hand
@@ -237,7 +237,7 @@ def test_the_ways_out_of_a_full_disk(full, remedy):
             async with story.cluster.producer(
                 acks=1, delivery_timeout_ms=2_000, **CONNECTION
             ) as producer:
-                with suppress(RequestTimeoutError):  # if the disk of the leader is full
+                with suppress(RequestTimeoutError, RecordExpiredError):  # if the leader is full
                     await producer.send_and_wait("bulk", bytes(15_000))
             await story.until("ClusterRecovers", lambda: story.marks["disk_full"] < 1)
             if remedy == "delete a topic":
