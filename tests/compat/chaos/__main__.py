@@ -45,7 +45,7 @@ def works_beside_reruns():
     subprocess.run([sys.executable, "-m", "pip", *install], check=True)
     options = "--reruns=2", "-n2", "--duolog-chaos=1", "--duolog-chaos-only=gap@batch.1.1"
     tests = Path(__file__).with_name("flaky.py")
-    printed = run_pytest(tests, f"--rootdir={ROOT}", *options, PYTHONPATH=f"{NODE}/python")
+    printed = run_pytest(tests, "--noconftest", *options, PYTHONPATH=f"{NODE}/python")
     print(f"beside pytest-rerunfailures: {printed.splitlines()[-1].strip('= ')}")
     return bool(re.search("FAILED .*test_with_a_fault.*\n.*1 failed, 1 passed,.* 1 rerun", printed))
 
