@@ -128,7 +128,7 @@ CHECKS = (
           "faults", 20, ("ARGS=kills",), ("Go", "npm")),
     Check("lowest", "the demo with the lowest allowed version of each dependency",
           _module("deploy.check_dependencies lowest"),
-          "faults", 40, ("DUOLOG_COMPILE=never",)),
+          "faults", 90, ("DUOLOG_COMPILE=never PIP_COMPILE=false",)),
     Check("wheels", "the dependencies have wheels for macOS 13, glibc and musl",
           _module("deploy.check_dependencies wheels"),
           "faults", 20),

@@ -167,7 +167,7 @@ def test_each_option_has_its_effect(verb, chosen, tmp_path):
     assert ('"level": "info"' in errors.replace('":"', '": "')) == ("--verbose" in chosen)
     assert (tmp_path / "kept").exists() == ("--data" in chosen)
     faults = re.findall("duolog: chaos: (.*)", errors)
-    assert bool(faults) == ("--chaos" in chosen and "--chaos-budget" not in chosen), errors
+    assert bool(faults) == ("--chaos" in chosen and "--chaos-budget" not in chosen), faults
     if chosen & OF_CHAOS:
         assert all("response" in each for each in faults)
 

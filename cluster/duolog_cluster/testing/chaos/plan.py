@@ -155,7 +155,9 @@ class Plan:
             state = known.setdefault(subject, _Subject(len(known) + 1))
             state.count += 1
             place = f"{moment}.{state.rank}.{state.count}"
-            if self._only is None:
+            if self._budget is not None and self._chosen_count >= self._budget:
+                kinds = []
+            elif self._only is None:
                 kinds = [x for x in self._outcome(moment, state) if x in self._kinds]
             else:
                 kinds = [self._only.get(place, "")]
@@ -168,8 +170,6 @@ class Plan:
             return Choice(kind, f"{kind}@{place}", state.count)
 
     def _outcome(self, moment: str, state: _Subject) -> list[str]:
-        if self._budget is not None and self._chosen_count >= self._budget:
-            return []
         if moment in KINDS:
             return [moment] if state.count == 2 - self.seed % 2 else []
         outcomes = [each.split() for each in OUTCOMES[moment]]
