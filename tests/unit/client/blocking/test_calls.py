@@ -165,3 +165,24 @@ def test_a_watch_may_call_its_client(cluster):
         with zk.transaction() as transaction:
             transaction.create("/a", b"1")
         assert seen.get(timeout=30) == b"1" and next(events).path == "/a"
+
+
+@pytest.mark.parametrize("has_named_frame", [False, True])
+def test_a_stop_in_a_signal_handler_does_not_finish_the_interrupted_record(
+    cluster, topic, interrupt, has_named_frame
+):
+    def leave(*_):
+        consumer.stop()
+        raise SystemExit
+
+    fill(cluster, topic, 5)
+    signal.signal(signal.SIGINT, (lambda number, frame: leave()) if has_named_frame else leave)
+    with pytest.raises(SystemExit), member(cluster, topic) as consumer:
+        for record in consumer:
+            if record.offset == 2:
+                interrupt()
+    assert committed(cluster, topic) == 2
+    consumer = member(cluster, topic)
+    consumer.getone()
+    consumer.stop()
+    assert committed(cluster, topic) == 3
