@@ -51,6 +51,13 @@ class Progress:
             for each in self._in_progress:
                 each.start = max(each.start, offset)
 
+    def on_returned_again(self, span: Span, start: int, end: int) -> None:
+        """Remove the first records from a span if a newer span, `start` to `end`, has them too."""
+        if start <= span.start < end:
+            span.start = end
+            if end >= span.end:
+                self.on_finished(span)
+
     def on_abandoned(self, span: Span) -> None:
         """Record that the program will not finish these records, unless it has done so."""
         if span in self._in_progress:

@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 
-from duolog import Consumer, ConsumerRebalanceListener, TopicPartition
+from duolog import CommitFailedError, Consumer, ConsumerRebalanceListener, TopicPartition
 
 from ..sim_support import T0, drain, simulated
 from .group_support import QUICK, committed, fill, member
@@ -225,3 +225,91 @@ def test_an_assigned_consumer_can_be_copied() -> None:
     consumer.pause(T0)
     for copied in (copy.deepcopy(consumer), pickle.loads(pickle.dumps(consumer))):
         assert copied.paused() == {T0} and copied._assigned[T0].position == 7
+
+
+@simulated(**QUICK)
+async def test_records_that_come_again_belong_to_their_new_reader(scene) -> None:
+    async def read(count: int) -> None:
+        for _ in range(count):
+            await consumer.getone()
+        await scene.world.sleep(6)
+
+    await fill(scene, "t", 9)
+    async with member(scene) as consumer:
+        await consumer.getmany(timeout_ms=1_000, max_records=5)
+        await consumer.seek_to_beginning()
+        await asyncio.create_task(read(3))
+        assert await committed(scene) == {T0: 2}
+        await asyncio.create_task(read(6))
+        assert await committed(scene) == {T0: 8}
+
+
+@simulated(**QUICK)
+async def test_a_new_reader_repeats_the_record_of_one_that_is_being_cancelled(scene) -> None:
+    async def read() -> None:
+        try:
+            await consumer.getone()
+            await scene.world.sleep(60)
+        finally:
+            await scene.world.sleep(0.1)
+
+    await scene.write("abc")
+    async with member(scene) as consumer:
+        reading = asyncio.create_task(read())
+        await scene.world.sleep(1)
+        reading.cancel()
+        assert await drain(consumer) == "abc"
+    assert await committed(scene) == {T0: 3}
+
+
+@simulated(**QUICK)
+async def test_run_in_another_task_finishes_the_records_of_its_caller(scene) -> None:
+    await fill(scene, "t", 3)
+    async with member(scene) as consumer:
+        await consumer.getone()
+        running = asyncio.create_task(consumer.run(mock.AsyncMock()))
+        await scene.world.sleep(6)
+        assert await committed(scene) == {T0: 3}
+    await running
+
+
+def test_a_seek_before_the_start_only_warns(caplog) -> None:
+    asyncio.run(Consumer("t").seek_to_beginning())
+    asyncio.run(Consumer("t", group_id="g").seek_to_end())
+    assert caplog.text.count("a seek has no effect") == 2
+
+
+@simulated(**QUICK)
+async def test_a_listener_can_wait_for_the_seek_of_another_task(scene) -> None:
+    class Waiting(ConsumerRebalanceListener):
+        async def on_partitions_assigned(self, assigned) -> None:
+            is_assigned.set()
+            await is_placed.wait()
+
+    is_assigned, is_placed = asyncio.Event(), asyncio.Event()
+    await scene.write("ab")
+    async with scene.cluster.consumer(group_id="g") as consumer:
+        consumer.subscribe("t", listener=Waiting())
+        await is_assigned.wait()
+        await consumer.seek_to_beginning()
+        is_placed.set()
+        assert await drain(consumer) == "ab"
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer"])
+@pytest.mark.parametrize("has_offsets", [False, True])
+def test_batches_shrink_until_a_manual_commit_is_in_time(protocol, has_offsets) -> None:
+    @simulated(**QUICK)
+    async def story(scene) -> None:
+        await fill(scene, "t", 8)
+        settings = {"enable_auto_commit": False, "max_poll_interval_ms": 7_000}
+        async with member(scene, group_protocol=protocol, **settings) as consumer:
+            for first, end in [(0, 8), (0, 8), (0, 4), (0, 2), (2, 4), (4, 6), (6, 8)]:
+                records = (await consumer.getmany(timeout_ms=20_000))[T0]
+                assert [each.offset for each in records] == list(range(first, end))
+                await scene.world.sleep(3 * len(records))
+                with contextlib.suppress(CommitFailedError):
+                    await consumer.commit({T0: end} if has_offsets else None)
+        assert await committed(scene) == {T0: 8}
+
+    story()
