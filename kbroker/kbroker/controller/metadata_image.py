@@ -110,6 +110,8 @@ class BrokerInfo(NamedTuple):
     """Broker epochs of the brokers that it watches and cannot reach."""
     is_unreachable: bool = False
     """Set by `with_reachability`: followers could not fetch from this broker."""
+    former_ends: Mapping[tuple[str, int], int] = MappingProxyType({})
+    """For the logs in `log_ends` that have lost their last records: their end before the loss."""
 
     def shared_address(self, other: BrokerInfo) -> str | None:
         """Return an address that both advertise. Each machine has its own loopback interface."""

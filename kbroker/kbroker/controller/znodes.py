@@ -167,6 +167,7 @@ def encode_broker(
     answers: bool = False,
     cleanup_defaults: Mapping[str, str] | None = None,
     unreached: tuple[int, ...] = (),
+    former_ends: Mapping[tuple[str, int], int] | None = None,
 ) -> bytes:
     """Encode a broker's registration, version 5.
 
@@ -218,6 +219,8 @@ def encode_broker(
         value["opening"] = True
     if answers:
         value["answers"] = True
+    if former_ends:
+        value["former_ends"] = [(*key, end) for key, end in former_ends.items()]
     optional = {"cleanup": cleanup_defaults, "unreached": unreached}
     return _encode(value | {name: each for name, each in optional.items() if each})
 
@@ -272,6 +275,10 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
         cleanup_defaults={name: str(text) for name, text in cleanup.items()},
         clock_offset_ms=int(written) - stat.mtime if written.isdecimal() else 0,
         unreached=tuple(_field(path, value, "unreached", list)) if "unreached" in value else (),
+        former_ends={
+            (topic_id, number): end
+            for topic_id, number, end in _partition_rows(path, value, "former_ends", 1)
+        },
     )
 
 

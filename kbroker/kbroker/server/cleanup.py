@@ -13,6 +13,7 @@ from typing import Final
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import Clock
 
+from ..config import TOPIC_DEFAULTS
 from ..controller.cleanup_rules import (
     KEEP_ALL,
     MAX_SKEW_MS,
@@ -71,7 +72,9 @@ class Cleanup:
     @property
     def is_paused(self) -> bool:
         """Whether an operator has yet to confirm the settings of the topics."""
-        return self._settings.value(PAUSED).strip().lower() == "true"
+        # A restore pauses all brokers, also those whose own setting in the backup says otherwise.
+        texts = self._settings.value(PAUSED), self._settings.dynamic_default.get(PAUSED, "")
+        return any(each.strip().lower() == "true" for each in texts)
 
     @property
     def held(self) -> set[TopicPartition]:
@@ -102,9 +105,10 @@ class Cleanup:
         if others:
             self._last_seen = others
         elif any(x.replicas != (me,) for t in image.topics.values() for x in t.partitions.values()):
-            # A broker that is down will have the dynamic defaults when it returns.
+            # A broker that is down will have the shared dynamic defaults when it returns.
+            shared = {k for k in dynamic if TOPIC_DEFAULTS[k] not in self._settings.dynamic}
             others = {
-                n: {k: x for k, x in each.items() if k not in dynamic}
+                n: {k: x for k, x in each.items() if k not in shared}
                 for n, each in self._last_seen.items()
             }
         self.other_defaults = {

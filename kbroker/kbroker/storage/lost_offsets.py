@@ -41,6 +41,10 @@ class LostOffsets:
             self._ends[key] = end_offset
             self._file.stage(key, end_offset)
 
+    def former_end(self, topic_id: str, partition: int) -> int:
+        """Return the highest noted offset of a log; 0 if there is none."""
+        return self._ends.get(TopicPartition(topic_id, partition), 0)
+
     def write(self) -> None:
         """Make the noted offsets durable; blocking. Raises OSError."""
         self._file.write()
@@ -52,7 +56,7 @@ class LostOffsets:
 
         Raises DiskFullError, LogOfflineError.
         """
-        start, end = log.log_end_offset, self._ends.get(TopicPartition(topic_id, partition), 0)
+        start, end = log.log_end_offset, self.former_end(topic_id, partition)
         for offset in range(start, end if end - start < _MAX_GAP else 0, _MAX_BATCH_OFFSETS):
             batch = encode_batch_header(
                 b"",

@@ -327,7 +327,7 @@ _mutant(
     "full_disk_keeps_leading",
     "A broker does not report its full disk.",
     disk_scenarios.leader_disk_is_full,
-    Edit(running_broker, "report_disk", "is_full=space.is_full", "is_full=False"),
+    Edit(running_broker, "report_disk", "is_full=logs.space.is_full", "is_full=False"),
 )
 _mutant(
     "damaged_batch_is_served",

@@ -163,3 +163,31 @@ def test_retention_waits_until_the_operator_has_confirmed_the_settings():
         assert [story.replica(each, KEY).log.size_bytes for each in ALL] == [0, 0, 0]
 
     story.tell(history)
+
+
+def test_a_broker_without_replicas_can_start_after_the_rebuild():
+    story = Lost((1, 2))
+
+    async def history():
+        await story.lose_metadata([1, 2])
+        await story.rebuild()
+        assert await story.outcome() == WHOLE
+
+    story.tell(history)
+
+
+def test_the_plan_shows_the_dynamic_settings_of_the_brokers():
+    story = Lost()
+
+    async def history():
+        async with story.cluster.admin(**CONNECTION) as admin:
+            await admin.alter_broker_configs(
+                {None: {"log.retention.ms": 90_000}, 2: {"log.retention.bytes": 5_000}}
+            )
+        await story.stop_all()
+        await story.lose_metadata()
+        lines = (await story.rebuild()).splitlines()
+        assert "settings of all brokers: log.retention.ms=90000" in lines
+        assert "settings of broker 2: log.retention.bytes=5000" in lines
+
+    story.tell(history)

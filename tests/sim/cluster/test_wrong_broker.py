@@ -1,10 +1,13 @@
 """One broker has a wrong setting, clock, address, file or volume."""
 
+import re
+
 import pytest
 
 from duolog import TopicPartition
-from duolog_cluster.operations.throttles import remove_throttle, set_throttle
+from duolog_cluster.operations.throttles import set_throttle
 from duolog_protocol.errors import ConfigError
+from kbroker.controller.cleanup_rules import PAUSED
 
 from .clients import CONNECTION
 from .disaster_world import TOPIC
@@ -126,7 +129,8 @@ def test_health_names_a_forgotten_throttle_and_an_empty_volume():
         async with story.cluster.admin(**CONNECTION) as admin:
             await set_throttle(admin, [TOPIC], 1_000)
             assert "broker 1 throttles the replication of orders" in await story.health()
-            await remove_throttle(admin, [TOPIC])
+            advised = re.findall(r" -d ([\w.]+)", await story.health())
+            await admin.alter_configs({TOPIC: dict.fromkeys(advised)})
             await admin.delete_records({KEY: 7})
         assert await story.health() == ""
         await story.stop_all([1])
@@ -134,5 +138,64 @@ def test_health_names_a_forgotten_throttle_and_an_empty_volume():
         await story.start_all()
         assert "orders-0 without earlier records: its directory /data" in await story.health()
         assert await story.next_offset() == 7
+
+    story.tell(history)
+
+
+def test_a_dynamic_default_of_one_broker_deletes_nothing_while_the_others_are_down():
+    story = Story()
+
+    async def history():
+        async with story.cluster.admin(**CONNECTION) as admin:
+            await admin.alter_broker_configs(
+                {None: {"log.retention.ms": -1}, 1: {"log.retention.ms": 1}}
+            )
+        await story.stop_all()
+        story.brokers[1].settings.update(log_retention_check_interval_ms=200)
+        await story.start_all([1])
+        assert story.replica(1, KEY).log.log_start_offset == 0
+
+    story.tell(history)
+
+
+def test_a_setting_of_one_broker_does_not_end_the_pause_of_all():
+    story = Story((1,), **{"retention.ms": 1})
+
+    async def history():
+        async with story.cluster.admin(**CONNECTION) as admin:
+            await admin.alter_broker_configs({1: {PAUSED: "false"}, None: {PAUSED: "true"}})
+        await story.stop_all([1])
+        story.brokers[1].settings.update(log_retention_check_interval_ms=200)
+        await story.start_all([1])
+        assert story.replica(1, KEY).log.log_start_offset == 0
+
+    story.tell(history)
+
+
+def test_a_lagging_replica_that_is_elected_skips_the_offsets_of_the_damaged_ones():
+    story = Story()
+
+    async def history():
+        await story.stop_all([3])
+        await story.write(3)
+        await story.stop_all([2, 1])
+        story.harm(lambda disk, *_: remove(disk, f"{DIRECTORY}/{3:020d}.log"), {1: None, 2: None})
+        assert await story.outcome() == (12, 3, {"unclean election", "save and delete"})
+        assert await story.next_offset() == 15
+
+    story.tell(history)
+
+
+def test_replicas_that_are_all_empty_continue_after_the_last_deletion():
+    story = Story((1, 2))
+
+    async def history():
+        async with story.cluster.admin(**CONNECTION) as admin:
+            await admin.delete_records({KEY: 7})
+        await story.stop_all()
+        with story.custody.fault():
+            for each in (1, 2):
+                story.cluster.replace_disk(story.brokers[each])
+        assert ((await story.outcome())[0], await story.next_offset()) == (0, 7)
 
     story.tell(history)

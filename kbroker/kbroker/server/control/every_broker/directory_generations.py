@@ -99,6 +99,14 @@ class GenerationTracker:
                 self._log.warning("directory_outdated", directory=self._logs.directory)
                 await self.on_disk(loss_history.lose_directory)
 
+    async def add_to_rebuilt(self, broker_id: int) -> None:
+        """Admit a broker without logs to rebuilt metadata: the rebuild has not waited for it."""
+        has_run = self.loss_history.last_run.run.confirmed != NO_GENERATION
+        if has_run and not await self.on_disk(self._logs.partitions_on_disk):
+            data = znodes.encode_rebuilt_generation(NO_GENERATION, "")
+            with suppress(NodeExistsError):
+                await self._zk.create(znodes.run_path(broker_id), data)
+
     async def _join_rebuilt(self, broker_id: int) -> None:
         """Forget the epochs of the lost zkserver. Only logs that the rebuild saw are complete."""
         if self._is_recovered:

@@ -7,14 +7,19 @@ the ISR because of a fetch that the replica had sent before the loss (KIP-903).
 
 from __future__ import annotations
 
+from typing import Final
+
 from ...control_plane import FaultyReplicas
-from ...logs.space import DiskSpace
+from ...logs.log_manager import LogManager
 from ..controller_link import ControllerLink
 from .directory_generations import GenerationTracker
 
+_MAX_FORMER_ENDS: Final = 5_000
+"""The registration must fit into a znode. The others follow after the elections of these."""
+
 
 async def report_disk(
-    link: ControllerLink, generations: GenerationTracker, faults: FaultyReplicas, space: DiskSpace
+    link: ControllerLink, generations: GenerationTracker, faults: FaultyReplicas, logs: LogManager
 ) -> None:
     """Bring the registration up to date, at the end of a round of the control task."""
     loss_history = generations.loss_history
@@ -28,9 +33,15 @@ async def report_disk(
     if loss_history.is_ahead and faults.is_settled():
         await generations.on_disk(loss_history.on_settled)
     ends, reports = faults.log_reports()
+    former_ends = [
+        (key, former)
+        for key, (_, end) in ends.items()
+        if (former := logs.lost_offsets.former_end(*key)) > max(end.end_offset, 0)
+    ]
     await link.registrar.update(
-        is_full=space.is_full,
+        is_full=logs.space.is_full,
         is_opening=False,
         log_ends=ends or None,
         defect_reports=reports or None,
+        former_ends=dict(former_ends[:_MAX_FORMER_ENDS]) or None,
     )

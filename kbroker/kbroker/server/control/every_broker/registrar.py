@@ -92,6 +92,8 @@ class Registrar:
         await self._make_parents()
         await self._join_cluster()
         if self.generations is not None:
+            if self.rebuilds_count:
+                await self.generations.add_to_rebuilt(self.broker_id)
             await self.generations.compare(self.broker_id)
         me = self._registration
         path = znodes.broker_path(me.broker_id)

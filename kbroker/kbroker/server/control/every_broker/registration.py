@@ -34,6 +34,7 @@ class Registration(NamedTuple):
     user: str | None = None
     cleanup_defaults: Mapping[str, str] | None = None
     unreached: tuple[int, ...] = ()
+    former_ends: Mapping[tuple[str, int], int] | None = None
     initial_cluster_id: str = ""
     """Id of a cluster that this broker founds. It is not part of the znode."""
 
@@ -62,4 +63,5 @@ class Registration(NamedTuple):
             answers=True,
             cleanup_defaults=self.cleanup_defaults,
             unreached=self.unreached,
+            former_ends=self.former_ends,
         )
