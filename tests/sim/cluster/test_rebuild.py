@@ -1,10 +1,11 @@
 """`duolog cluster rebuild` after zkserver has lost its disk."""
 
+import asyncio
 from unittest.mock import Mock
 
 import pytest
 
-from duolog import Error, NewTopic, TopicPartition
+from duolog import AclBinding, Error, NewTopic, TopicPartition
 from duolog_cluster.operations.rebuild import rebuild
 
 from .clients import CONNECTION
@@ -14,6 +15,10 @@ from .story import ALL, Story
 
 KEY = TopicPartition(TOPIC, 0)
 WHOLE = (12, 0, {"resume retention"})
+OPEN_WITHOUT_ACLS = {
+    "authorizer_class_name": "kafka.security.authorizer.AclAuthorizer",
+    "allow_everyone_if_no_acl_found": True,
+}
 
 
 class Lost(Story):
@@ -189,5 +194,49 @@ def test_the_plan_shows_the_dynamic_settings_of_the_brokers():
         lines = (await story.rebuild()).splitlines()
         assert "settings of all brokers: log.retention.ms=90000" in lines
         assert "settings of broker 2: log.retention.bytes=5000" in lines
+
+    story.tell(history)
+
+
+def test_a_running_broker_takes_no_acls_from_an_empty_zkserver(monkeypatch):
+    story = Lost()
+    story.cluster.broker_settings.update(OPEN_WITHOUT_ACLS)
+
+    async def history():
+        async with story.cluster.admin(**CONNECTION) as admin:
+            await admin.create_acls([AclBinding("bob", "READ", "TOPIC", "secret")])
+        broker, (zk,) = story.brokers[1].server, story.cluster.zk_servers
+        await story.stop_all([3, 2])
+        await story.world.sleep(1)
+        session, acls = broker.control.link.zk.client_id, broker.connections.security.rules.acls
+        # The broker is slow to notice the loss, which would stop it.
+        monkeypatch.setattr(broker.control.link.registrar, "register", asyncio.Event().wait)
+        story.cluster.replace_disk(zk)
+        story.start(zk)
+        async with story.cluster.zk_client() as other:
+            for number in range(300):  # zkserver refuses the broker until it has reached its zxid
+                await other.create(f"/{number}")
+        await story.world.sleep(3)
+        assert broker.control.link.zk.client_id not in (None, session)
+        assert acls.count == 1 and not story.marks["remedy: accept older metadata"]
+
+    story.tell(history)
+
+
+def test_a_broker_follows_the_acls_again_in_a_new_session():
+    story = Story()
+    story.cluster.broker_settings.update(OPEN_WITHOUT_ACLS)
+
+    async def history():
+        broker = story.brokers[1].server
+        session = broker.control.link.zk.client_id
+        async with story.cluster.zk_client(client_id=session):
+            pass  # closes the broker's session
+        await story.world.sleep(3)
+        async with story.cluster.admin(**CONNECTION) as admin:
+            await admin.create_acls([AclBinding("bob", "READ", "TOPIC", "secret")])
+        await story.world.sleep(0.1)
+        assert broker.control.link.zk.client_id != session
+        assert broker.connections.security.rules.acls.count == 1
 
     story.tell(history)

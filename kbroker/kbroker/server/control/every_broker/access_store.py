@@ -1,7 +1,8 @@
 """Keeps the ACLs, credentials and quotas of this broker equal to their znodes, and changes them.
 
 Any broker can change these znodes. Each write checks the version of the znode. While zkserver is
-unreachable, the broker keeps enforcing what it has last read.
+unreachable, the broker keeps enforcing what it has last read. It does so in a new session too,
+until the registrar has verified that zkserver is neither empty nor an older copy.
 
 Invalid znodes grant nothing: if the ACLs of a resource pattern are invalid, all access to the
 matching resources is denied. A user whose znode is invalid cannot log in.
@@ -18,7 +19,13 @@ from typing import Final
 from duolog.zk import WatchStream, ZkClient
 from duolog_protocol.broker.acl_types import AclOperation
 from duolog_protocol.broker.security_messages import AclEntry
-from duolog_protocol.errors import BadVersionError, Error, NodeExistsError, NoNodeError
+from duolog_protocol.errors import (
+    BadVersionError,
+    ConnectionLostError,
+    Error,
+    NodeExistsError,
+    NoNodeError,
+)
 from duolog_protocol.types import EventType
 from duolog_runtime.logs import Logger
 
@@ -28,6 +35,7 @@ from ....access.quotas import USER
 from ....access.rules import Rules
 from ....access.users import HASHES, MIN_ITERATIONS, Credential
 from ..znode_reader import in_parallel
+from .registrar import Registrar, session_id_of
 
 _RETRY_SECONDS: Final = 0.5
 _MAX_ROUNDS: Final = 100
@@ -41,13 +49,20 @@ class AccessStore:
     """Reads and writes the znodes. The methods raise the errors of `ZkClient`, except `run`."""
 
     def __init__(
-        self, zk: ZkClient, rules: Rules, log: Logger, on_changed: Callable[[], None]
+        self,
+        zk: ZkClient,
+        rules: Rules,
+        log: Logger,
+        on_changed: Callable[[], None],
+        registrar: Registrar,
     ) -> None:
         """`on_changed` is first called when all rules are loaded."""
         self._zk = zk
         self._rules = rules
         self._log = log
         self._on_changed = on_changed
+        self._registrar = registrar
+        self._first_session_id = 0
         self._roots = [*znodes.ENTITY_ROOTS, *(znodes.ACL_ROOTS.values() if rules.acls else ())]
         self._existing: set[str] = set()
         self._changed: set[str] = set()
@@ -118,6 +133,7 @@ class AccessStore:
                     taken.update(wanted)
                     for each in await in_parallel(wanted, partial(self._read, is_recursive)):
                         updates += each
+                self._check_session()
             except BaseException:
                 self._changed |= taken
                 self._wake.set()
@@ -126,6 +142,12 @@ class AccessStore:
                 update()
             if updates or is_recursive:
                 self._on_changed()
+
+    def _check_session(self) -> None:
+        session_id = session_id_of(self._zk)
+        self._first_session_id = self._first_session_id or session_id
+        if session_id not in (self._first_session_id, self._registrar.verified_session_id):
+            raise ConnectionLostError("the broker has not yet verified its new zkserver session")
 
     async def _read(self, is_recursive: bool, path: str) -> _Updates:
         try:

@@ -73,6 +73,8 @@ class Registrar:
         """The time of day of zkserver, minus the monotonic time of this process."""
         self.cluster_id = known_cluster_id
         self.rebuilds_count = 0
+        self.verified_session_id = 0
+        """The last session in which zkserver had the current metadata of this cluster."""
 
     @property
     def clock_offset_ms(self) -> int:
@@ -90,11 +92,13 @@ class Registrar:
         Raises ConfigError if another broker has the same id.
         """
         await self._make_parents()
+        session_id = session_id_of(self._zk)
         await self._join_cluster()
         if self.generations is not None:
             if self.rebuilds_count:
                 await self.generations.add_to_rebuilt(self.broker_id)
             await self.generations.compare(self.broker_id)
+        self.verified_session_id = session_id
         me = self._registration
         path = znodes.broker_path(me.broker_id)
         if (session := self._zk.client_id) and session not in self._sessions:
