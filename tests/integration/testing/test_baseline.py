@@ -151,3 +151,36 @@ def test_a_shared_cluster_is_replaced_or_named_as_the_obstacle(suite):
     _, printed = outcomes(suite)
     assert re.search("test_of_fixture: .*\n  shrunk to 1 fault", printed), printed
     assert re.search("test_global: .*\n  not shrunk: a shared cluster keeps", printed), printed
+
+
+SUBTESTS = """
+import unittest
+
+import pytest
+from duolog_cluster.testing import BlockingCluster
+
+def test_fixture(subtests):
+    with BlockingCluster(topics=["a"]) as cluster, subtests.test():
+        assert [cluster.produce("a", "x").offset for _ in "ab"] == [0, 1]
+
+class Case(unittest.TestCase):
+    def test_method(self):
+        with BlockingCluster(topics=["a"]) as cluster:
+            offsets = [cluster.produce("a", "x").offset for _ in "ab"]
+            with self.subTest():
+                assert offsets == [0, 1]
+        assert offsets == [0, 1]
+"""
+
+
+@pytest.mark.parametrize("jobs", ["-n0", pytest.param("-n1", marks=pytest.mark.long)])
+def test_a_failed_subtest_fails_its_test_for_each_seed_and_shows_its_faults(tmp_path, jobs):
+    (tmp_path / "test_it.py").write_text(SUBTESTS)
+    options = "--duolog-chaos=1-2", "--duolog-chaos-only=gap@batch.1.1", f"--rootdir={tmp_path}"
+    printed = run_pytest(tmp_path, jobs, WRITE, "-rA", *options)
+    shown = re.findall(r"^(PASSED|FAILED|SUBFAILED|XFAIL)", printed, re.MULTILINE)
+    assert sorted(shown) == 4 * ["FAILED"] + 4 * ["SUBFAILED"], printed
+    assert "injected no fault" not in printed
+    assert "faults: 4, in 4 of 4 tests" in printed
+    assert re.search(r"test_fixture\[chaos2]: the brokers saw: .*\n  not shrunk", printed), printed
+    assert "[[accept]]" not in (tmp_path / "duolog-chaos-baseline.toml").read_text()

@@ -13,9 +13,16 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from duolog_cluster.testing import BlockingCluster, Cluster
 from duolog_cluster.testing.chaos.evidence import Effect
 from duolog_cluster.testing.observation.remedies import idempotence
-from duolog_protocol.broker.group_messages import PartitionResult
+from duolog_protocol.broker.broker_messages import PRODUCE, ProducePartition, ProduceRequest
+from duolog_protocol.broker.group_messages import (
+    OFFSET_COMMIT,
+    OffsetCommitPartition,
+    OffsetCommitRequest,
+    PartitionResult,
+)
 from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.server.coordinators.transaction_markers import MarkerWriter
+from tests.harness.native import Batch, NativeClient
 from tests.harness.waits import poll
 
 FAST = {"log_level": 0, "reconnect.backoff.ms": 10, "retry.backoff.ms": 10}
@@ -207,6 +214,39 @@ def test_records_are_rejected_or_lost_only_on_request(cluster):
     assert [(x.kind, "acks=all" in x.remedy) for x in cluster.findings()] == [
         ("lost_records", True)
     ]
+    assert cluster._backend.call("_chaos_effects").seen == {Effect.LOST_RECORDS}
+
+
+def test_a_batch_for_another_leader_is_spared():
+    request = ProduceRequest(None, -1, 30_000, (ProducePartition("t", 0, Batch(1, 10).bytes),))
+    with BlockingCluster(brokers=2, topics={"t": 1}) as cluster:
+        cluster.produce("t", "a")
+        results = set()
+        for address in cluster.bootstrap_servers.split(","):
+            cluster.set_chaos(1, only="reorder@produce.1.1")
+            client = NativeClient(int(address.rpartition(":")[2]))
+            with client.socket:
+                codes = [client.call(PRODUCE, request).partitions[0].error_code for _ in "ab"]
+            results.add((*codes, len(cluster.chaos_faults())))
+    refused = KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+    assert results == {(refused, refused, 0), (refused, 0, 1)}
+
+
+def test_a_commit_of_an_unknown_member_is_spared(cluster):
+    offsets = (OffsetCommitPartition("t", 0, 0, -1, None),)
+    with new_consumer(cluster) as consumer:  # its commit creates the group
+        consumer.commit(offsets=[TopicPartition("t", 0, 0)], asynchronous=False)
+    cluster.set_chaos(1, only="slow@commit.1.1")
+    client = NativeClient(int(cluster.bootstrap_servers.rpartition(":")[2]))
+    with client.socket:
+
+        def commit(generation, member_id):
+            request = OffsetCommitRequest("g", generation, member_id, None, -1, offsets)
+            code = client.call(OFFSET_COMMIT, request).partitions[0].error_code
+            return code, len(cluster.chaos_faults())
+
+        assert commit(1, "stranger") == (KafkaErrorCode.UNKNOWN_MEMBER_ID, 0)
+        assert commit(-1, "") == (0, 1)
 
 
 @pytest.mark.parametrize(

@@ -395,6 +395,39 @@ def test_each_failure_fails_unless_its_mark_accepts_it(tmp_path, jobs):
     assert re.search("A task waits here:\n.* line 43, in wait_for_offset", printed), printed
 
 
+PAUSED = """
+import pytest
+from threading import Event
+
+@pytest.mark.duolog(topics=["a"], chaos=2, chaos_kinds="gap")
+def test_paused(duolog_cluster):
+    {}
+    duolog_cluster.produce("a", "x")
+    Event().wait(3)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("statement", "options", "expected"),
+    [
+        ("", [], "Hang: no end 1 s after the last fault"),
+        ("breakpoint()", [], "1 passed"),
+        ("", ["--pdb"], "1 passed"),
+        ("", ["--trace"], "1 passed"),
+        ("", ["-p", "pydevd"], "1 passed"),
+    ],
+)
+def test_a_pause_in_a_debugger_is_no_hang(tmp_path, statement, options, expected):
+    (tmp_path / "test_suite.py").write_text(PAUSED.format(statement))
+    (tmp_path / "pydevd.py").touch()
+    (tmp_path / ".pdbrc").write_text("continue\n")
+    limits = "--duolog-chaos-timeout=1", "--duolog-chaos-shrink=0"
+    printed = run_pytest(tmp_path, *limits, *options, HOME=str(tmp_path), PYTHONPATH=str(tmp_path))
+    assert expected in printed, printed
+    assert "faults: 1," in printed, printed
+
+
 GUEST = """
 import sys
 

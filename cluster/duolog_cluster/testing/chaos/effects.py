@@ -98,7 +98,8 @@ class EffectWatcher:
 
     def _on_produce(self, exchange: Exchange) -> None:
         now_s = self._plan.seconds()
-        is_refused = exchange.connection.link.closed or exchange.check.response is not None
+        response = exchange.check.response
+        is_refused = exchange.connection.link.closed or response is not None
         is_held = exchange.may_start is not None
         batches = [  # the broker releases the buffers of a request before it answers
             _ProducedBatch(exchange, each[:2], bytes(each.records), now_s)
@@ -108,6 +109,8 @@ class EffectWatcher:
         with self._lock:
             for each in batches:  # a retry replaces the earlier attempt
                 self._remove(each)
+            if response is not None and not any(each.error_code for each in response.partitions):
+                return  # the fault `unreplicated` reports its loss as a finding
             if is_refused or is_held:
                 self._unstored += map(copy, batches)
             else:  # a broker stores a batch even if its connection closes before the response

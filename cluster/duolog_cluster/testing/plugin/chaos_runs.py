@@ -233,12 +233,17 @@ class ChaosRuns:
             vars(report)["duolog_findings"], self._findings = self._findings, []
         if run is None or not run.clusters:
             return
-        if report.when == "call":
+        if run.is_in_call:  # the report of a subtest
+            run.has_failed_subtest |= report.failed
+        elif report.when == "call":
+            if run.has_failed_subtest and report.passed:  # pytest misses an id with a seed
+                report.outcome, report.longrepr = "failed", "contains a failed subtest"
             vars(report)["duolog_counts"] = len(run.faults), run.requests_count
             is_repeated = isinstance(run.item, pytest.Function)
             vars(report)["duolog_lacks_seeds"] = len(self._seeds) > 1 and not is_repeated
         if report.failed:
-            report.sections.append(("duolog chaos", describe_faults(run.faults, run.repeat)))
+            faults = describe_faults(run.faults_so_far(), run.repeat)
+            report.sections.append(("duolog chaos", faults))
 
     # ---- the runs of a test --------------------------------------------------------------------
 

@@ -52,6 +52,8 @@ class Investigation:
 
     def diagnose(self) -> Diagnosis:
         """Return the cause. Shared fixtures are ended only if the first search has no result."""
+        if self._first.has_failed_subtest:  # pytest would log the subtests of each further run
+            return Diagnosis("not shrunk: to shrink or accept a subtest, make it a test of its own")
         if self._first.was_debugged or not (self._seconds or self._must_repeat):
             return Diagnosis("not shrunk")
         found = self._search()

@@ -44,6 +44,7 @@ class Run:
         self.arguments: dict[str, Any] = {}
         """Those of the test's marks and of its clusters' fixtures."""
         self.was_debugged = False
+        self.has_failed_subtest = False
         self.is_in_call = False
         self.is_in_body = False
         self.watchdog: Watchdog | None = None
@@ -158,7 +159,11 @@ class Run:
 
     def faults_so_far(self) -> list[Injected]:
         """Return the faults, from any thread."""
-        return self.faults + [x for each in list(self._seeded) for x in each.call("chaos_log")]
+        faults = list(self.faults)
+        for each in list(self._seeded):
+            with suppress(Error):  # the process of the cluster has ended
+                faults += each.call("chaos_log")
+        return faults
 
     def fault_age_s(self) -> float:
         """Return the time since the last fault, from any thread, which has waited for the timeout.
