@@ -426,6 +426,15 @@ def test_the_effects_of_a_fault_are_evidence(cluster, fault, settings, expected)
     assert cluster._backend.call("_chaos_effects").seen == expected
 
 
+def test_an_equal_record_under_the_next_seed_is_no_duplicate(cluster):
+    cluster.set_chaos(1, only="lost-response@produce.1.1")
+    send(cluster, "a", retries=0)
+    cluster.set_chaos(1, only="")
+    send(cluster, "a")
+    assert stored(cluster) == [(0, b"a"), (1, b"a")]
+    assert not cluster._backend.call("_chaos_effects").seen
+
+
 @pytest.mark.parametrize("then", ["nothing", "returns", "was deleted"])
 async def test_a_jump_is_a_loss_only_if_records_stay_unread(cluster, then):
     cluster.set_chaos(1, only=[])

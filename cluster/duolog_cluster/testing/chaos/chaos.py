@@ -89,6 +89,7 @@ class Chaos:
         if seed is not None:
             now_ms = RealClock().now_ms
             plan = Plan(seed, now_ms, kinds=kinds, budget=budget, only=only, on_fault=on_fault)
+            self._findings.on_seed()
             self._watcher = EffectWatcher(plan, self._members, self._findings.counts)
         context.plan, context.is_paused, context.term = plan, False, context.term + 1
 

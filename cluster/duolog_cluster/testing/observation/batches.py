@@ -59,6 +59,11 @@ class BatchFindings:
             found.append(Finding("duplicates", text, remedy))
         return found + list(self._found.values())
 
+    def forget_attempts(self) -> None:
+        """Treat no later batch as the retry of an earlier one."""
+        for each in self._unconfirmed, self._refused, self._overtaken:
+            each.clear()
+
     def _add(self, kind: str, exchange: Exchange, topic: str, text: str, remedy: str) -> None:
         client_id = exchange.seen.client_id
         finding = Finding(kind, f"client {client_id!r} {text}", remedy)
