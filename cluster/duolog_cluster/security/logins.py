@@ -55,10 +55,7 @@ def broker_settings(flags: Source, stored: Source) -> dict[str, str]:
     from duolog.client_config import TOKEN_URL
     from duolog_runtime.text_files import read_secret
 
-    given, found = _overridden(*flags), _overridden(*stored)
-    if _has_certificate(given) and not _has_sasl_login(given):
-        found = _without(found, "sasl.")
-    found = _overridden(found, given)
+    found = _merged(flags, stored)
     if path := found.pop(_PASSWORD_FILE, ""):
         found[_PASSWORD] = read_secret("sasl_password_file", path)
     elif PASSWORD_VARIABLE in os.environ:
@@ -75,15 +72,34 @@ def broker_settings(flags: Source, stored: Source) -> dict[str, str]:
     return {_MECHANISM: "SCRAM-SHA-512", **found}
 
 
+def _merged(flags: Source, stored: Source) -> dict[str, str]:
+    """Merge both sources. Refuses a login with another identity than the named one."""
+    options = {name: value for name, value in flags.options.items() if value or name != _USER}
+    given, kept = _overridden(flags.file, options), _overridden(*stored)
+    if _has_certificate(given) and not _has_sasl_login(given):
+        kept = _without(kept, "sasl.")
+    found = _overridden(kept, given)
+    if flags.options.get(_USER) == "" and _has_sasl_login(found) and not _has_token(options):
+        raise ConfigError("--sasl-plain-username", "", "is empty: name a user, or omit the flag")
+    if _USER in options and _has_token(found):
+        rule = "cannot be combined with a token: give the user or the token"
+        raise ConfigError("--sasl-plain-username", options[_USER], rule)
+    if _USER in found and _TOKEN_FILE in found:
+        rule = "conflicts with the profile's token: set one of them to '' with `duolog profile set`"
+        raise ConfigError("--sasl-plain-username", found[_USER], rule)
+    if _has_sasl_login(found) and not found.get(_PROTOCOL, "SASL").upper().startswith("SASL"):
+        # Settings can turn off their own login, unless a stored certificate then takes its place.
+        layers = (options, flags.file, stored.options, stored.file)
+        first = next(each for each in layers if _PROTOCOL in each or _has_sasl_login(each))
+        has_stored_certificate = _has_certificate(kept) and not _has_certificate(given)
+        if _PROTOCOL not in first or (_has_sasl_login(given) and has_stored_certificate):
+            rule = "would ignore the given user or token: use --security-protocol SASL_SSL"
+            raise ConfigError(_PROTOCOL, found[_PROTOCOL], rule)
+    return found
+
+
 def _overridden(lower: Mapping[str, str], upper: Mapping[str, str]) -> dict[str, str]:
     """Merge two sets of settings, without the parts of a login that `upper` replaces."""
-    if _TOKEN_FILE in upper and _USER in upper:
-        rule = "cannot be combined with --sasl-token-file: give the user or the token"
-        raise ConfigError("--sasl-plain-username", upper[_USER], rule)
-    protocol = "SASL" if _PROTOCOL in upper else lower.get(_PROTOCOL, "SASL")
-    if _has_sasl_login(upper) and not protocol.upper().startswith("SASL"):
-        rule = "would ignore the given user or token: add --security-protocol SASL_SSL"
-        raise ConfigError(_PROTOCOL, protocol, rule)
     has_password = bool(upper.keys() & {_PASSWORD, _PASSWORD_FILE})
     if _has_token(upper):
         lower = _without(lower, _USER, _PASSWORD, _MECHANISM)

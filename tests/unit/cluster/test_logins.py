@@ -50,6 +50,10 @@ def login(stored, flags):
         ("--command-config=oauth", ANN, "SCRAM-SHA-512 ann tea"),
         ("--command-config=admin", ANN, "PLAIN ann tea"),
         ("--sasl-plain-username=ann", "--sasl-password-file=tea", "SCRAM-SHA-512 ann tea"),
+        (f"--command-config=tls {ANN}", "--security-protocol=SASL_SSL", "SCRAM-SHA-512 ann tea"),
+        (f"{ANN} {TOKEN}", "--command-config=ben", "SCRAM-SHA-512 ben milk"),
+        (ANN, f"--sasl-plain-username= {TOKEN}", "OAUTHBEARER - -"),
+        ("", "--sasl-plain-username=", "SCRAM-SHA-512 - -"),
     ],
 )
 def test_the_flags_decide_the_identity(stored, flags, expected):
@@ -62,6 +66,12 @@ def test_the_flags_decide_the_identity(stored, flags, expected):
         (ANN, "--sasl-plain-username=ben", "needs a password"),
         ("--command-config=tls", ANN, "would ignore the given user"),
         ("", f"{ANN} {TOKEN}", "the user or the token"),
+        (TOKEN, f"{ANN} --sasl-mechanism=OAUTHBEARER", "the user or the token"),
+        (f"{ANN} {TOKEN}", "", "duolog profile set"),
+        (f"--command-config=tls {ANN}", "", "would ignore the given user"),
+        ("--command-config=tls", f"{ANN} --security-protocol=SSL", "would ignore the given user"),
+        ("--command-config=admin", "--sasl-plain-username=", "is empty"),
+        (TOKEN, "--sasl-plain-username=", "is empty"),
     ],
 )
 def test_a_mixed_login_is_refused(stored, flags, problem):

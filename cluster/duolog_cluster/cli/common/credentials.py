@@ -108,10 +108,13 @@ class ConnectionOptions:
 
 def connection_of(given: Mapping[str, Any]) -> ConnectionOptions:
     """Collect the options that `add_bootstrap` or `add_credentials` has added to a parser."""
+    settings = {setting: given[name] for name, setting in _SETTINGS.items() if given.get(name)}
+    if (user := given.get("sasl_plain_username")) == "" and not isinstance(user, Inherited):
+        settings["sasl.username"] = ""  # an unset variable of a script must select no other user
     return ConnectionOptions(
         bootstrap_servers=given.get("bootstrap_servers") or "",
         command_config=given.get("command_config") or "",
         wire_protocol=given.get("wire_protocol") or "auto",
-        settings={setting: given[name] for name, setting in _SETTINGS.items() if given.get(name)},
+        settings=settings,
         auth=given.get("auth", ()),
     )
