@@ -82,3 +82,4 @@ async def test_a_subtree_is_copied(duolog: Shell) -> None:
     await duolog("zk", "cp", "/a", "/x/y", "--overwrite")
     assert await duolog("zk", "get", "/x/y/b/c") == "2"
     assert "inside the source" in (await duolog.try_("zk", "cp", "/a", "/a/b/d")).errors
+    assert "inside the source" in await duolog.fails("zk", "cp", "/a", "/a/b/d", *to)
