@@ -30,7 +30,8 @@ def without_unit(name: str, value: str) -> str:
     if not re.fullmatch(r"[0-9.]+ ?[a-zA-Z]+[0-9a-zA-Z]*", value):
         return value
     if name.endswith(".ms"):
-        return str(duration_ms(name, value))
+        shown = re.fullmatch(r"([0-9.]+) (d|h|min|s|ms)", value)  # the form of the console
+        return str(duration_ms(name, shown[1] + shown[2].removesuffix("in") if shown else value))
     if name.endswith(".bytes") and (number := whole_number(value, BYTE_UNITS)) is not None:
         return str(number)
     return value

@@ -11,6 +11,7 @@ from aiohttp import web
 from duolog import Error, NewTopic, TopicPartition
 from duolog.core.cluster_metadata import TopicInfo
 from duolog_cluster.operations.cluster_state import GROUP_OFFSETS, GROUPS, counted
+from duolog_cluster.units import without_unit
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError
 from duolog_registry.schemas import Json
@@ -108,12 +109,13 @@ async def _broker(call: Call) -> Any:
 
 async def _create(call: Call) -> None:
     counts = call.number("partitions", -1, INT32_MAX), call.number("replicas", -1, 2**15 - 1)
-    settings = dict(call.pairs("settings"))
+    settings = {name: without_unit(name, value) for name, value in call.pairs("settings")}
     await call.brokers.create_topics(NewTopic(call.text("name"), *counts, topic_configs=settings))
 
 
 async def _alter(call: Call) -> None:
-    change = {call.text("setting"): call.get("value", str).strip() or None}
+    setting = call.text("setting")
+    change = {setting: without_unit(setting, call.get("value", str).strip()) or None}
     await call.brokers.alter_configs({call.text("name"): change})
 
 

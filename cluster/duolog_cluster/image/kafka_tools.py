@@ -12,6 +12,7 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
+from contextvars import copy_context
 from importlib import import_module
 from typing import Final
 
@@ -19,17 +20,22 @@ from duolog import Admin, read_client_config
 from duolog_protocol.errors import Error
 
 from ..cli.common import run_async
-from ..cli.common.waiting import admin_of
+from ..cli.common.waiting import PATIENCE_S, admin_of
 from ..cli.main import main as duolog
 from ..cli.main import run_guarded
 from ..cli.output import error_text, guarded_terminal
 from ..extras import require
+from ..operations.zk_words import state_of
 from .scripts.arguments import ScriptParser
+from .scripts.zookeeper import run_shell
 
 SCRIPTS: Final = (
     *("kafka-topics", "kafka-console-producer", "kafka-console-consumer"),
     *("kafka-consumer-groups", "kafka-configs"),
 )
+SHELLS: Final = ("zkCli", "zookeeper-shell")
+WAIT_S: Final = 60.0
+"""Wait of `SCRIPTS` for a broker, on which init containers rely (`default.api.timeout.ms`)."""
 REPLACED: Final = {
     "kafka-acls": "acl",
     "kafka-cluster": "cluster describe",
@@ -40,8 +46,6 @@ REPLACED: Final = {
     "kafka-metadata-quorum": "cluster health",
     "kafka-reassign-partitions": "reassign",
     "kafka-transactions": "transaction",
-    "zkCli": "zk",
-    "zookeeper-shell": "zk",
 }
 """Scripts that the image lacks, and the commands that do their jobs."""
 
@@ -49,20 +53,25 @@ REPLACED: Final = {
 def main(words: Sequence[str]) -> int:
     """Run the script that the first word names, and return its exit status."""
     tool = words[0].removesuffix(".sh")
-    if tool in ("cub", "zkServer"):
+    if tool == "cub":
         return _wait(tool, words[1:])
     if tool in REPLACED:
         print(f"{tool} is not supported: use `duolog {REPLACED[tool]}`", file=sys.stderr)
         return 1
-    return run_guarded(lambda: _run(tool, words[1:]))
+    return run_guarded(lambda: copy_context().run(_run, tool, words[1:]))
 
 
 def _run(tool: str, words: Sequence[str]) -> int:
     try:
         with guarded_terminal():
+            if tool in SHELLS:
+                return run_shell(tool, words)
+            if tool == "zkServer":
+                return _print_mode(words)
             if tool not in SCRIPTS:
                 run_async(_print_brokers(ScriptParser(tool, "cluster describe").parse(words)))
                 return 0
+            PATIENCE_S.set(WAIT_S)
             name = tool.removeprefix("kafka-").replace("-", "_")
             status: int = import_module(f"duolog_cluster.image.scripts.{name}").run(words)
             return status
@@ -73,33 +82,38 @@ def _run(tool: str, words: Sequence[str]) -> int:
         return 1
 
 
+def _print_mode(words: Sequence[str]) -> int:
+    """Run `zkServer.sh status`, which asks only the server of this container."""
+    from zkserver.zoo_config import ZooSettings
+
+    from .settings import zookeeper_settings
+
+    if list(words) != ["status"]:
+        raise Error("only `status` is supported: `duolog server --image` starts the server")
+    fields = ZooSettings(zookeeper_settings(os.environ)).fields
+    host, port = fields["host"].replace("0.0.0.0", "127.0.0.1"), int(fields.get("port", 2181))
+    print(f"Client port found: {port}. Client address: {host}. Client SSL: false.")
+    role = run_async(state_of(host, port)).role
+    print(f"Mode: {role}" if role else "Error contacting service. It is probably not running.")
+    return 0 if role else 1
+
+
 def _wait(tool: str, words: Sequence[str]) -> int:
-    """Run `cub kafka-ready`, `cub zk-ready`, `cub sr-ready` or `zkServer.sh status`."""
+    """Run `cub kafka-ready`, `cub zk-ready` or `cub sr-ready`."""
     found = argparse.ArgumentParser(tool)
     verbs = found.add_subparsers(dest="verb", required=True)
-    if tool == "zkServer":
-        from zkserver.zoo_config import ZooSettings
-
-        from .settings import zookeeper_settings
-
-        zoo = ZooSettings(zookeeper_settings(os.environ))
-        host = zoo.fields["host"].replace("0.0.0.0", "127.0.0.1")
-        verbs.add_parser("status").set_defaults(
-            address=f"{host}:{zoo.fields.get('port', 2181)}", seconds=0
-        )
-    else:
-        kafka, zookeeper = verbs.add_parser("kafka-ready"), verbs.add_parser("zk-ready")
-        kafka.add_argument("brokers", type=int)
-        kafka.add_argument("-b", "--bootstrap_broker_list", dest="address", required=True)
-        kafka.add_argument("-c", "--config")
-        zookeeper.add_argument("address")
-        registry = verbs.add_parser("sr-ready")
-        registry.add_argument("host")
-        registry.add_argument("port", type=int)
-        for each in (kafka, zookeeper, registry):
-            each.add_argument("seconds", type=int)
+    kafka, zookeeper = verbs.add_parser("kafka-ready"), verbs.add_parser("zk-ready")
+    kafka.add_argument("brokers", type=int)
+    kafka.add_argument("-b", "--bootstrap_broker_list", dest="address", required=True)
+    kafka.add_argument("-c", "--config")
+    zookeeper.add_argument("address")
+    registry = verbs.add_parser("sr-ready")
+    registry.add_argument("host")
+    registry.add_argument("port", type=int)
+    for each in (kafka, zookeeper, registry):
+        each.add_argument("seconds", type=int)
     options = found.parse_args(words)
-    if options.verb in ("zk-ready", "status"):
+    if options.verb == "zk-ready":
         return duolog(["zk", "status", "-z", options.address, f"--wait={options.seconds}"])
     try:
         run_async(

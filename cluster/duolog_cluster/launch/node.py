@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from duolog_protocol.errors import ConfigError, Error
 from duolog_runtime.config import is_loopback, load_config, require
-from duolog_runtime.files import replace_durably
+from duolog_runtime.files import RealFiles, replace_durably
 from duolog_runtime.given import HIDDEN
 from duolog_runtime.logs import DaemonLogs, Logger
 from duolog_runtime.problems import Problems
@@ -93,7 +93,11 @@ class Node:
             if not (self.guesses and _is_open_in_kafka(settings, broker)):
                 settings.check_metadata_protection(broker)
             elif settings.is_secured(broker) and not broker.zookeeper_set_acl:
-                self._open_doors.append("as in Kafka, the controllers need no login")
+                self._open_doors.append(
+                    f"as in Kafka, the controllers need no login: restrict the network for the "
+                    f"ports of {VOTERS}, and for {broker.zookeeper} (with several voters, by "
+                    "default their ports + 1000)"
+                )
             return
         for name in unread_variables(environ):
             rule = "does not protect the zkserver of a broker: use the variables ZKSERVER_*"
@@ -178,7 +182,7 @@ class Node:
             )
             problems.require(self.broker.zookeeper_set_acl, "zookeeper.set.acl", False, rule)
             problems.check()
-        os.makedirs(zk.data_directory, exist_ok=True)
+        RealFiles().mkdir(zk.data_directory)
         os.chmod(zk.data_directory, 0o700)
         if self.broker.zookeeper_set_acl:
             return
@@ -205,7 +209,7 @@ class Node:
         started: asyncio.Future[ZkServer] = asyncio.get_running_loop().create_future()
         if not is_loopback(config.host) and not config.requires_authentication:
             reason = "clients need no login: restrict the network, or require certificates or SASL"
-            log.warning("zkserver_exposed", host=config.host, reason=reason)
+            log.warning("zkserver_exposed", host=config.host, port=config.port, reason=reason)
 
         async def run_zkserver() -> None:
             if await serve_zkserver(config, core, logs, stop, lambda **_: None, started.set_result):

@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import io
 import re
+import shlex
+import shutil
+import subprocess
 import sys
+from contextlib import ExitStack
 
 import pytest
 
+from duolog_cluster.cli.common import waiting
 from duolog_cluster.image import kafka_tools
+from duolog_cluster.image.settings import kafka_settings
 from duolog_cluster.testing.blocking import BlockingCluster
+from kbroker.settings.kafka_config import KafkaSettings
 from tests.harness import ROOT
 from tests.harness.kafka_scripts import recorded, replayed
+from tests.harness.ports import free_ports
 
 pytestmark = pytest.mark.one_loop
 
@@ -69,7 +78,13 @@ def test_a_large_quota_is_printed_as_in_java(run):
 @pytest.mark.parametrize(
     ("line", "remedy"),
     [
-        ("kafka-topics --zookeeper zk:2181 --list", "use --bootstrap-server"),
+        ("kafka-consumer-groups --zookeeper 127.0.0.1:1 --list", "use --bootstrap-server"),
+        ("kafka-topics B --zookeeper 127.0.0.1:1 --list", "only one"),
+        ("kafka-topics B --delete --topic a -topic=b", "only one"),
+        ("kafka-configs B --describe --user a --user secret", "only one"),
+        ("kafka-consumer-groups B --reset-offsets --to-offset 1 --to-offset 2", "only one"),
+        ("kafka-topics B --delete --topic .* --unavailable-partitions", "needs --describe"),
+        ("zkCli.sh addauth digest a:secret", "`duolog zk`"),
         ("kafka-topics B --alter --topic t --config a=b", "`duolog topic alter`"),
         ("kafka-console-consumer B --topic t --formatter my.Formatter", "`duolog consume`"),
         ("kafka-console-producer B --topic t --socket-buffer-size 1", "`duolog produce`"),
@@ -85,4 +100,102 @@ def test_a_refusal_names_the_remedy(run, line, remedy):
 
 def test_the_image_links_every_script():
     words = (ROOT / "Dockerfile").read_text().replace(";", " ").split()
-    assert {*kafka_tools.SCRIPTS, *kafka_tools.REPLACED} <= {*words}
+    assert {*kafka_tools.SCRIPTS, *kafka_tools.SHELLS, *kafka_tools.REPLACED} <= {*words}
+
+
+def test_values_that_kafka_takes(run):
+    with BlockingCluster() as cluster:
+
+        def output(line):
+            words = shlex.split(f"kafka-{line} --bootstrap-server {cluster.bootstrap_servers}")
+            status, text = run(words, b"tea\n")
+            assert status == 0, text + run.errors
+            return text
+
+        output("topics --create --topic -tea --partitions 1 --config 'retention.ms = 86400000'")
+        assert "retention.ms=86400000" in output("topics --describe --topic -tea")
+        reset = "consumer-groups --reset-offsets --group g --topic -tea --to-current --execute"
+        for flag in (
+            "batch-size=0",
+            "max-memory-bytes=20000",
+            "command-property delivery.timeout.ms=10000",
+        ):
+            output(f"console-producer --topic -tea --{flag}")
+            assert output(f"{reset} --export") == "-tea,0,1\n"
+        consume = "console-consumer --topic -tea --from-beginning --max-messages 1"
+        assert output(f"{consume} --command-property group.protocol=CONSUMER") == "tea\n"
+
+
+@pytest.mark.parametrize(("flag", "name"), [("bootstrap-server", "port"), ("zookeeper", "zk_port")])
+def test_a_script_waits_for_a_late_server(run, monkeypatch, flag, name):
+    (port,), clusters = free_ports(1), []
+    monkeypatch.setattr(waiting, "GIVE_UP_S", 0)
+    started = waiting._started
+
+    async def start_late(*arguments):
+        attempt = asyncio.ensure_future(started(*arguments))
+        if not clusters:
+            await asyncio.wait({attempt}, timeout=0.05)
+            clusters.append(
+                await asyncio.to_thread(stack.enter_context, BlockingCluster(**{name: port}))
+            )
+        await attempt
+
+    monkeypatch.setattr(waiting, "_started", start_late)
+    with ExitStack() as stack:
+        line = f"kafka-topics --{flag} 127.0.0.1:{port} --create --topic t"
+        assert run(line.split()) == (0, "Created topic t.\n"), run.errors
+    assert waiting.PATIENCE_S.get() is None
+
+
+def test_the_flag_zookeeper_does_not_avoid_a_login(run):
+    with BlockingCluster(security="SASL_PLAINTEXT", users={"ann": "secret"}) as cluster:
+        assert run(["kafka-topics", "--zookeeper", cluster.zookeeper, "--list"]) == (1, "")
+    assert "--command-config" in run.errors
+
+
+def test_the_scripts_of_zookeeper(run, monkeypatch):
+    with BlockingCluster(brokers=0) as cluster:
+        for line, *expected in [
+            ("create /a", 0, "", "Created /a\n"),
+            ("create /a", 1, "", "Node already exists: /a\n"),
+            ("get /a", 0, "null\n", ""),
+            ("set /a x", 0, "", ""),
+            ("set -v 9 /a z", 1, "", "version No is not valid : /a\n"),
+            ("get /a", 0, "x\n", ""),
+            ("create -s /a/b y", 0, "", "Created /a/b0000000000\n"),
+            ("ls /", 0, "[a, zookeeper]\n", ""),
+            ("delete /a", 1, "", "Node not empty: /a\n"),
+            ("deleteall /a", 0, "", ""),
+            ("deleteall /a", 1, "", "Node does not exist: /a\n"),
+        ]:
+            status, text = run(["zkCli.sh", "-server", cluster.zookeeper, *line.split()])
+            assert [status, text.partition("path:null\n")[2], run.errors] == expected
+        stat = ["zookeeper-shell", cluster.zookeeper, "stat", "/"]
+        assert run(stat)[1].endswith("dataLength = 0\nnumChildren = 1\n")
+        monkeypatch.setenv("ZOO_PORT", cluster.zookeeper.rpartition(":")[2])
+        assert run(["zkServer.sh", "status"])[1].endswith("\nMode: standalone\n")
+        monkeypatch.setattr(kafka_tools, "WAIT_S", 1)
+        assert run(["kafka-configs", "--zookeeper", cluster.zookeeper, "--describe"])[0] == 1
+        assert "needs a running broker" in run.errors
+        monkeypatch.setenv("CLIENT_JVMFLAGS", "-Dzookeeper.client.secure=true")
+        assert run(stat)[0] == 1 and "asks for TLS" in run.errors
+        monkeypatch.delenv("CLIENT_JVMFLAGS")
+    assert run(["zkServer.sh", "status"])[0] == 1
+
+
+@pytest.mark.parametrize(
+    ("file", "program"), [("kafka-tool", "python3"), ("kafka-start", "duolog")]
+)
+def test_a_script_finds_its_program_in_a_login_shell(tmp_path, file, program):
+    (own := tmp_path / "bin").mkdir()
+    (own / program).write_text("#!/bin/sh\necho own\n")
+    (own / program).chmod(0o755)
+    (link := tmp_path / "launch").symlink_to(shutil.copy(ROOT / "deploy" / file, own))
+    assert subprocess.check_output(["sh", link], env={"PATH": "/usr/bin:/bin"}) == b"own\n"
+
+
+def test_the_service_of_the_guide_has_valid_settings():
+    environ = dict(re.findall(r"(KAFKA_\w+): (.*)", (ROOT / "docs/use/docker.md").read_text()))
+    broker = KafkaSettings(kafka_settings(environ, {})).load(["--zookeeper=127.0.0.1:1"], {})
+    assert [each.port for each in broker.opened_listeners().values()] == [19092, 9092]

@@ -1,13 +1,16 @@
 """duolog prints each of its messages in `errors.md`, for the cause that the page gives."""
 
+import errno
 import re
 import socket
+from unittest.mock import Mock
 
 import pytest
 
 from duolog_cluster import extras
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import Error
+from duolog_runtime.files import RealFiles
 from tests.harness import ROOT
 from tests.harness.ports import free_ports
 from tests.integration.cli.shell_support import Shell
@@ -26,6 +29,12 @@ async def provoked(duolog, closed, monkeypatch):
         yield await failed_start(zk_port=taken.getsockname()[1])
     async with Cluster(brokers=0, data=str(duolog.scratch / "data")):
         yield await failed_start(data=str(duolog.scratch / "data"))
+    with monkeypatch.context() as patch, pytest.raises(PermissionError) as raised:
+        # No mode of a directory stops root, who may run this test.
+        denied = PermissionError(errno.EACCES, "Permission denied")
+        patch.setattr("duolog_runtime.files.os.makedirs", Mock(side_effect=denied))
+        RealFiles().mkdir(str(duolog.scratch / "closed"))
+    yield str(raised.value)
     with monkeypatch.context() as patch, pytest.raises(Error) as raised:
         patch.setattr(extras, "_MODULES", ["missing_package"])
         extras.require("console")

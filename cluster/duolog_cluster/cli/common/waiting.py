@@ -9,6 +9,7 @@ import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
+from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
 from duolog import Admin, Consumer, Error, Producer, TopicPartition, ZkClient
@@ -20,6 +21,8 @@ from .credentials import ConnectionOptions
 from .notices import NOTICE_S, notice, say
 
 GIVE_UP_S: Final = 4.0
+PATIENCE_S: Final[ContextVar[float | None]] = ContextVar("patience", default=None)
+"""Replaces GIVE_UP_S and a client's timeout of the start, where a server may start later."""
 _PROBE_S: Final = 1.0
 _REPEAT_S: Final = 4.0
 """Interval between two checks of an idle consumer."""
@@ -43,7 +46,7 @@ async def connected(
     """Start a client of the brokers, and stop it at the end. Raises Error."""
     advice = "start a broker with `duolog up`, or give the address of one with -b"
     with notice(f"waiting for {awaited} at {servers}"):
-        await _started(client.start(), broker_addresses(servers), servers, advice)
+        await _started(client.start(PATIENCE_S.get()), broker_addresses(servers), servers, advice)
     try:
         yield client
     finally:
@@ -55,7 +58,7 @@ async def zk_connected(client: ZkClient, hosts: str, *, as_json: bool) -> AsyncI
     """Open the session of a client, and close it at the end. Raises Error."""
     advice = "start a server with `duolog up`, or give the address of one with -z"
     with notice(f"waiting for a zkserver at {hosts}", as_json=as_json):
-        await _started(client.start(), parse_hosts(hosts).addresses, hosts, advice)
+        await _started(client.start(PATIENCE_S.get()), parse_hosts(hosts).addresses, hosts, advice)
     try:
         yield client
     finally:
@@ -103,7 +106,7 @@ async def _started(
     """Await the start of a client, but only for GIVE_UP_S if nothing listens at any address."""
     starting = asyncio.ensure_future(work)
     try:
-        await asyncio.wait({starting}, timeout=GIVE_UP_S)
+        await asyncio.wait({starting}, timeout=PATIENCE_S.get() or GIVE_UP_S)
         if not starting.done():
             problem = await problem_of(addresses)
             if problem is not None:

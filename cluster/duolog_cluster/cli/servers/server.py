@@ -107,7 +107,9 @@ def _run_controller(given: GivenSettings, flags: Sequence[str], environ: Mapping
     logs.logger(service="duolog").info("setting_assumed", assumption=guess)
     if not is_loopback(config.host) and not config.requires_authentication:
         reason = "as in Kafka, the controller needs no login: restrict the network"
-        logs.logger(service="duolog").warning("zkserver_exposed", host=config.host, reason=reason)
+        logs.logger(service="duolog").warning(
+            "zkserver_exposed", host=config.host, port=config.port, reason=reason
+        )
 
     def on_listening(**values: Any) -> None:
         announce(**values)

@@ -16,13 +16,32 @@ from duolog.client_config import read_properties
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.version import VERSION
 
+from ...cli.common import run_async
 from ...cli.common.credentials import ConnectionOptions, add_credentials, connection_of
 from ...cli.common.notices import say
-from ...cli.common.usage import unexpected
+from ...cli.common.usage import arguments_of, unexpected
 from ...cli.output import printable, without_logins
+from .zookeeper import registered_brokers
 
 _OF_SECURITY: Final = ("ssl.", "sasl.", "security.", "bootstrap.servers")
 _JAVA_CODE: Final = ("interceptor.classes", "partitioner.class")
+_IN_ANY_CASE: Final = ("group.protocol", "acks")
+
+
+class _OneValue(argparse.Action):
+    """Refuses a second value of an option, as Kafka does. Python would take the last one."""
+
+    def __call__(
+        self,
+        parser: argparse.ArgumentParser,
+        namespace: argparse.Namespace,
+        values: Any,
+        option_string: str | None = None,
+    ) -> None:
+        first = vars(namespace).setdefault("first_values", {}).setdefault(option_string, values)
+        if option_string and first != values:
+            parser.error(f"found multiple arguments for option {option_string}: give only one")
+        setattr(namespace, self.dest, values)
 
 
 class ScriptParser(argparse.ArgumentParser):
@@ -31,6 +50,7 @@ class ScriptParser(argparse.ArgumentParser):
     def __init__(self, tool: str, command: str, lacking: Mapping[str, str] | None = None) -> None:
         """`command` does the job in duolog. `lacking` maps flags of Kafka to their remedies."""
         super().__init__(tool, epilog=f"`duolog help {command}` has further operations.")
+        self.register("action", None, _OneValue)
         self._command = command
         self._lacking = {"--zookeeper": "use --bootstrap-server HOST:PORT", **(lacking or {})}
         self.add_argument(
@@ -39,6 +59,11 @@ class ScriptParser(argparse.ArgumentParser):
         self.add_argument("--version", action="version", version=f"{VERSION} (duolog)")
         self.add_argument("words", nargs="*", help=argparse.SUPPRESS)  # Kafka ignores them too
         add_credentials(self)
+
+    def add_zookeeper(self) -> None:
+        """Accept --zookeeper, as Kafka did before 3.0."""
+        del self._lacking["--zookeeper"]
+        self.add_argument("--zookeeper", metavar="HOST:PORT", help="find the brokers there")
 
     def add_flags(self, *flags: str) -> None:
         """Add options without a value."""
@@ -54,20 +79,38 @@ class ScriptParser(argparse.ArgumentParser):
 
     def parse(self, words: Sequence[str]) -> argparse.Namespace:
         """Return the options, or exit."""
-        # Kafka also takes long options with one dash.
-        words = [re.sub(r"^-(?=[a-z][a-z.-]+(=|$))", "--", each) for each in words]
+        words = self._with_usual_dashes(words)
         for flag in (each.partition("=")[0] for each in words):
             if flag in self._lacking:
                 self.exit(1, f"{self.prog}: {flag} is not supported: {self._lacking[flag]}\n")
         options, others = self.parse_known_intermixed_args(words)
         if others:
             self.error(unexpected(self, others))
-        if not options.bootstrap_servers:
+        zookeeper = vars(options).get("zookeeper")
+        if zookeeper and options.bootstrap_servers:
+            self.error("give only one of --bootstrap-server and --zookeeper")
+        if not (zookeeper or options.bootstrap_servers):
             self.error("--bootstrap-server is required")
         if "actions" in options and options.action is None:
             self.error(f"give one of {', '.join(options.actions)}")
-        options.connection = connection_of(vars(options))
+        options.connection = connection = connection_of(vars(options))
+        if zookeeper:
+            connection.bootstrap_servers = run_async(registered_brokers(zookeeper, connection))
+            del connection.client_arguments  # cached without the address
         return options
+
+    def _with_usual_dashes(self, words: Sequence[str]) -> list[str]:
+        """In Kafka, a word with one dash is the value of the option before it, or a long option."""
+        valued = {
+            x for each in arguments_of(self) if each.nargs is None for x in each.option_strings
+        }
+        found: list[str] = []
+        for each in words:
+            if found and found[-1] in valued and re.match("-[^-]", each):
+                found[-1] += f"={each}"
+            else:
+                found.append(re.sub(r"^-(?=[a-z][a-z.-]+(=|$))", "--", each))
+        return found
 
     def error(self, message: str) -> NoReturn:
         """Name the command of duolog, and exit."""
@@ -98,14 +141,15 @@ def arguments_for(client: Callable[..., Any], properties: Mapping[str, str]) -> 
     """Convert the properties that are not about security to arguments. Raises ConfigError."""
     known = inspect.signature(client).parameters
     found: dict[str, Any] = {}
-    for name, value in properties.items():
+    for name, text in properties.items():
+        value = text.strip().lower() if name in _IN_ANY_CASE else text.strip()
         argument = name.replace(".", "_")
         kinds = str(known[argument].annotation).split(" | ") if argument in known else []
         if name.startswith(_OF_SECURITY):
             continue
         if name in _JAVA_CODE:
             raise ConfigError(name, value, "is not supported, because it names Java code")
-        if "int" in kinds and re.fullmatch("-?[0-9]{1,18}", value):
+        if "int" in kinds and re.fullmatch("[-+]?[0-9]{1,18}", value):
             found[argument] = int(value)
         elif "bool" in kinds and value.lower() in ("true", "false"):
             found[argument] = value.lower() == "true"

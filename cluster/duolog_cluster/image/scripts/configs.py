@@ -43,6 +43,7 @@ def run(words: Sequence[str]) -> int:
         "--client-metrics": "kbroker collects no metrics of clients; `duolog top` shows traffic",
     }
     found = ScriptParser("kafka-configs", "cluster settings", lacking)
+    found.add_zookeeper()
     found.add_actions("--describe", "--alter")
     kinds = [f"{each}s" for each in _KINDS]
     found.add_argument("--entity-type", action="append", default=[], choices=kinds)

@@ -19,7 +19,7 @@ from typing import Any, Final
 from duolog import ConfigError, Consumer, ConsumerRecord, Error, TopicPartition
 
 from ...cli.common import run_async
-from ...cli.common.waiting import connected
+from ...cli.common.waiting import PATIENCE_S, connected
 from ...cli.output import printable_bytes
 from ...cli.records.consume import print_next
 from .arguments import (
@@ -39,6 +39,8 @@ _SUCCESSORS: Final = {
     "--property": "--formatter-property",
 }
 _DECODE: Final = "`duolog consume` has -f for other formats, and --decode for schemas"
+_SHORT_S: Final = 10
+"""A lower --timeout-ms does not limit the start, which includes the join of a group."""
 _TOPIC_CHECK_MS: Final = 5_000
 _MIN_SEEK_S: Final = 2.0
 """Time to find the first offset, even with a shorter --timeout-ms."""
@@ -131,6 +133,8 @@ async def _consume(
             count, end = count + len(records), clock() + idle_s
         return lines
 
+    if options.timeout_ms >= 0:
+        PATIENCE_S.set(None if idle_s < _SHORT_S else idle_s)
     async with connected(client, options.bootstrap_servers) as consumer:
         try:
             if options.partition is not None and not await _assign(consumer, options):

@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
 from duolog import Error, Producer
 
@@ -30,6 +30,9 @@ _PROPERTIES: Final = {
     "--metadata-expiry-ms": "metadata.max.age.ms",
 }
 """Flags that set a property of the producer."""
+# Defaults of Kafka's script. Those of `duolog produce` can exceed a limit that the user has set.
+_KAFKA_BATCH_BYTES: Final = 16_384
+_KAFKA_REQUEST_MS: Final = 1500
 _SUCCESSORS: Final = {
     "--producer.config": "--command-config",
     "--producer-property": "--command-property",
@@ -66,19 +69,21 @@ def run(words: Sequence[str]) -> int:
         properties["compression.type"] = options.compression_codec
     if properties.get("compression.type") == "none":
         del properties["compression.type"]
-    arguments = {}
+    arguments: dict[str, Any] = {}
     if properties.get("partitioner.class", "").endswith(".RoundRobinPartitioner"):
         del properties["partitioner.class"]
         turns = itertools.count()
         arguments["partitioner"] = lambda _key, every, _available: every[next(turns) % len(every)]
+    arguments |= arguments_for(Producer, properties)
+    if arguments.get("batch_size") == 0:  # both mean one record in each batch
+        arguments["batch_size"] = 1
+    if "buffer_memory" in arguments:
+        arguments.setdefault("batch_size", _KAFKA_BATCH_BYTES)
+    if "delivery_timeout_ms" in arguments:
+        arguments.setdefault("request_timeout_ms", _KAFKA_REQUEST_MS)
     reader = _Reader(pairs_of("--reader-property", options.property + options.reader_property))
     reader.prompt()
-    return produce.send_entries(
-        options.connection,
-        options.topic,
-        reader.entry,
-        arguments | arguments_for(Producer, properties),
-    )
+    return produce.send_entries(options.connection, options.topic, reader.entry, arguments)
 
 
 class _Reader:

@@ -18,7 +18,7 @@ from duolog.values import GroupDescription, GroupListing, GroupMember
 from duolog_protocol.errors import NonEmptyGroupError
 from kbroker.groups.hashing import partition_of
 
-from ...cli.admin.group_offsets import ResetTarget, partitions_of, reset, timestamp_of
+from ...cli.admin.group_offsets import Change, ResetTarget, partitions_of, reset, timestamp_of
 from ...cli.common import run_async
 from ...cli.common.waiting import admin_of
 from ...cli.output import print_line, printable
@@ -45,7 +45,7 @@ def run(words: Sequence[str]) -> int:
     where = found.add_mutually_exclusive_group()
     targets = [
         *[where.add_argument(x, action="store_true") for x in ("--to-earliest", "--to-latest")],
-        where.add_argument("--to-current", dest="shift_by", action="store_const", const=0),
+        where.add_argument("--to-current", action="store_true"),
         *[where.add_argument(x, type=int, metavar="N") for x in ("--to-offset", "--shift-by")],
         *[where.add_argument(x) for x in ("--to-datetime", "--by-duration", "--from-file")],
     ]
@@ -186,7 +186,10 @@ async def _reset(admin: Admin, options: argparse.Namespace, names: list[str]) ->
         if not (options.topics or options.from_file or await positions(admin, name)):
             continue  # --all-topics selects nothing, and the other groups must follow
         target = ResetTarget._make(getattr(options, each) for each in ResetTarget._fields)
-        changes = await reset(admin, name, target, timestamp_of(target))
+        if options.to_current:
+            changes = await _reset_to_current(admin, name, target)
+        else:
+            changes = await reset(admin, name, target, timestamp_of(target))
         rows += [(name, each.topic, each.partition, each.new) for each in changes]
     if options.export:
         for row in rows:
@@ -194,6 +197,18 @@ async def _reset(admin: Admin, options: argparse.Namespace, names: list[str]) ->
     else:
         print()
         print_table("GROUP,TOPIC,PARTITION,NEW-OFFSET", rows)
+
+
+async def _reset_to_current(admin: Admin, group: str, target: ResetTarget) -> list[Change]:
+    """Keep the committed offsets. As in Kafka, the other partitions get the ends of their logs."""
+    planned = await reset(admin, group, target._replace(execute=False), None)
+    changes: list[Change] = []
+    for shift_by in (0, None):
+        chosen = [each for each in planned if (each.committed is None) == (shift_by is None)]
+        if topics := [f"{each.topic}:{each.partition}" for each in chosen]:
+            part = target._replace(shift_by=shift_by, topics=topics)
+            changes += await reset(admin, group, part, None)
+    return sorted(changes)
 
 
 async def _delete(admin: Admin, _options: argparse.Namespace, names: list[str]) -> None:

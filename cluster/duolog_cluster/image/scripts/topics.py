@@ -42,6 +42,7 @@ def run(words: Sequence[str]) -> int:
         "--topic-id": "`duolog topic describe TOPIC` shows the id of a topic",
     }
     found = ScriptParser("kafka-topics", "topic", lacking)
+    found.add_zookeeper()
     found.add_actions("--list", "--create", "--describe", "--alter", "--delete")
     found.add_argument("--topic", help="a name; except with --create, a regular expression")
     found.add_argument("--partitions", type=int, default=-1)
@@ -51,6 +52,9 @@ def run(words: Sequence[str]) -> int:
     found.add_flags("--if-exists", "--if-not-exists", "--exclude-internal")
     found.add_flags("--topics-with-overrides", *_FILTERS)
     options = found.parse(words)
+    for flag in ("--topics-with-overrides", *_FILTERS):  # --delete would ignore the filter
+        if options.action != "describe" and getattr(options, flag[2:].replace("-", "_")):
+            found.error(f"{flag} needs --describe")
     if options.topic is None and options.action not in ("list", "describe"):
         found.error(f"--{options.action} needs --topic")
     if options.action == "alter" and (options.config or options.replication_factor != -1):
@@ -106,7 +110,7 @@ async def _create(admin: Admin, options: argparse.Namespace) -> None:
     if "." in name or "_" in name:
         print(_COLLISION)
     replicas = dict(enumerate(options.replica_assignment or ())) or None
-    configs = pairs_of("--config", options.config)
+    configs = {k.strip(): v.strip() for k, v in pairs_of("--config", options.config).items()}
     try:
         await admin.create_topics(NewTopic(name, options.partitions, factor, replicas, configs))
     except TopicAlreadyExistsError as error:
