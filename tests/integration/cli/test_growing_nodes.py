@@ -4,7 +4,7 @@ import asyncio
 import json
 import shutil
 from contextlib import asynccontextmanager
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -95,3 +95,13 @@ async def test_voters_report_that_they_cannot_join_or_vote(tmp_path, monkeypatch
             async with warnings_of(voter(2, 3)) as late:
                 await until(lambda: "voter_does_not_vote" in late())
     assert "voter_does_not_vote" not in first()
+
+
+async def test_the_warning_about_open_metadata_names_the_client_ports(tmp_path):
+    text = (
+        "process.roles=broker controller.quorum.voters=1@localhost:1,2@localhost:2 "
+        "authorizer.class.name=StandardAuthorizer super.users=User:ANONYMOUS"
+    )
+    logs = Mock()
+    await node_of(tmp_path, text).serve(Mock(), logs, AsyncMock())
+    assert "localhost:1001,localhost:1002" in logs.logger().warning.call_args.kwargs["advice"]
