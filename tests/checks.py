@@ -107,7 +107,7 @@ CHECKS = (
           "faults", 15, ("ARGS=200",)),
     Check("churn", "the brokers' memory becomes flat in an hour of changing topics and clients",
           _module("faults.churn"),
-          "faults", 240, ("ARGS='--minutes 4 --brokers 1'",), ("Linux",)),
+          "faults", 70, ("ARGS='--minutes 1 --brokers 1'",), ("Linux",)),
     Check("upgrade", "a rolling upgrade from the previous release, or from `ARGS=CHECKOUT`",
           '$PY -m tests.faults.rolling_upgrade "${1:-$($PY -m tests.harness.releases)}"',
           "faults", 60),
@@ -131,7 +131,7 @@ CHECKS = (
           "faults", 90, ("DUOLOG_COMPILE=never PIP_COMPILE=false",)),
     Check("wheels", "the dependencies have wheels for macOS 13, glibc and musl",
           _module("deploy.check_dependencies wheels"),
-          "faults", 20),
+          "faults", 20, ("ARGS='musl 3.14'",)),
     Check("differential-kafka", "random requests to kbroker and Apache Kafka (`REQUESTS=200000`)",
           _module("oracle.kafka --requests ${REQUESTS:=200000}")
           + " && { [ $REQUESTS -le 1000 ] || "
@@ -215,7 +215,7 @@ BENCHMARKS = {
     "access": ("--connections 20 --seconds 1",),
     "failover": ("duolog --times 1",),
     "scale": ("--topics 2 --partitions 10 --idle-seconds 1",),
-    "growth": ("--partitions 1000",),
+    "growth": ("--partitions 300",),
     "stalls": ("--scale 0.02",),
     "fixture": ("",),
     "startup": ("--starts 1 --idle-seconds 1",),

@@ -48,8 +48,11 @@ def lowest(folder):
 
 
 def wheels(folder):
+    """Further arguments select platforms and versions of Python."""
     failures = 0
     for name, version in itertools.product(PLATFORMS, ("3.11", "3.14")):
+        if not all(word in f"{name} {version}" for word in sys.argv[2:]):
+            continue
         system, machine, tags = PLATFORMS[name]
         extras = ["oauth", "registry"] + ([] if "musl" in name else ["native"])
         markers = {"platform_system": system, "platform_machine": machine}

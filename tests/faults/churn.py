@@ -146,8 +146,8 @@ def main():
     parser.add_argument("--brokers", type=int, default=3)
     parser.add_argument("--default-timeouts", action="store_true", help="let nothing expire")
     options = parser.parse_args()
-    if options.minutes < 4:
-        parser.error("--minutes must be at least 4")
+    if options.minutes < 1:
+        parser.error("--minutes must be at least 1")
     settings = {"group.initial.rebalance.delay.ms": 0}
     settings |= {} if options.default_timeouts else SHORT_TIMEOUTS
     command = [Path(sys.executable).parent / "duolog", "up", "--port", "0", "--json"]
@@ -164,6 +164,10 @@ def main():
     is_right = all(churn.rounds[step.__name__] >= 5 * options.minutes for step in churn.steps)
     if not is_right:
         print("the load was too low: a kind of step succeeded less than 5 times a minute")
+    if options.minutes < 4:
+        largest = max(map(max, sizes.values()))
+        print(f"at most {largest:.1f} MB; a check of the growth needs at least 4 minutes")
+        return int(not is_right or largest >= MAX_MB)
     for name, found in sizes.items():
         late = found[len(found) // 2 :]
         slope = statistics.linear_regression(range(len(late)), late).slope

@@ -33,8 +33,9 @@ from .follow import FORMS, follow, follow_installation
 USUAL_FORMS = ("pip-clone", "pip-wheel", "pip-sdist", "pip-git", "uv-wheel", "uv-git")
 COUNT = 100
 MAX_SECONDS = 10
-WARM_UP_COUNT = 20
-MAX_GROWTH = {"threads": 0, "descriptors": 0, "files": 0, "objects": COUNT, "resident KiB": 4096}
+WARM_UP_COUNT = 120
+"""The process grows by about 4 MB during its first hundred pairs, and then stays level."""
+MAX_GROWTH = {"threads": 0, "descriptors": 0, "files": 0, "objects": COUNT, "resident KiB": 2048}
 TESTS = f"""
 import asyncio
 
