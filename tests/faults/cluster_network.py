@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Sequence
-from functools import partial
+from functools import cache, partial
 from itertools import permutations, product
 from pathlib import Path
 from typing import Final
@@ -93,12 +93,22 @@ class ClusterNetwork(Network):
     def _owner(self, port: int, far_port: int) -> int | None:
         """Return the id of the server with a connection from `port` to `far_port`."""
         ends = f":{port:04X} 0100007F:{far_port:04X} "
-        lines = Path("/proc/net/tcp").read_text().splitlines()
+        asyncio.get_running_loop().call_soon(_sockets.cache_clear)
+        lines = _sockets()
         sockets = {f"socket:[{line.split()[9]}]" for line in lines if ends in line}
         for server in self.servers:
             if server.process is not None and sockets & _open_files(server.process.pid):
                 return server.server_id
         return None
+
+
+@cache
+def _sockets() -> list[str]:
+    """Read the system's sockets, once for all connections that one turn of the loop begins.
+
+    With thousands of closed sockets, a read for each connection would outlast the peers' timeout.
+    """
+    return Path("/proc/net/tcp").read_text().splitlines()
 
 
 def _proxy_of(place: Place) -> Place:
