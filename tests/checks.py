@@ -215,7 +215,7 @@ BENCHMARKS = {
     "access": ("--connections 20 --seconds 1",),
     "failover": ("duolog --times 1",),
     "scale": ("--topics 2 --partitions 10 --idle-seconds 1",),
-    "growth": ("--partitions 300",),
+    "growth": ("--partitions 1000",),
     "stalls": ("--scale 0.02",),
     "fixture": ("",),
     "startup": ("--starts 1 --idle-seconds 1",),
