@@ -93,7 +93,10 @@ class Clients:
         producer.flush(60)
 
     def read(self, group):
-        """Return the committed records after the group's offsets, and commit them."""
+        """Return the committed records after the group's offsets, and commit them.
+
+        While the load runs, this reads only some records of each topic.
+        """
         own = {"group.id": group, "auto.offset.reset": "earliest", "enable.partition.eof": True}
         consumer, found, ended = ck.Consumer(self.settings | own), {}, set()
         consumer.subscribe(list(TOPICS))
@@ -104,6 +107,8 @@ class Clients:
                 ended.add(message.topic())
             elif message.value() != b"replaced":
                 found[message.topic(), message.offset()] = message.value()
+                if not self.stop.is_set():  # under load, librdkafka may never report an end
+                    ended.add(message.topic())
         consumer.close()
         return found
 
