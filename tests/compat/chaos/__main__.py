@@ -47,7 +47,8 @@ def works_beside_reruns():
     tests = Path(__file__).with_name("flaky.py")
     printed = run_pytest(tests, "--noconftest", *options, PYTHONPATH=f"{NODE}/python")
     print(f"beside pytest-rerunfailures: {printed.splitlines()[-1].strip('= ')}")
-    return bool(re.search("FAILED .*test_with_a_fault.*\n.*1 failed, 1 passed,.* 1 rerun", printed))
+    wanted = ("FAILED .*test_with_a_fault", "1 failed, 1 passed,.* 1 rerun")
+    return all(re.search(each, printed) for each in wanted)
 
 
 def main():
