@@ -98,6 +98,7 @@ class Clients:
         While the load runs, this reads only some records of each topic.
         """
         own = {"group.id": group, "auto.offset.reset": "earliest", "enable.partition.eof": True}
+        own["enable.auto.commit"] = False  # commit exactly the records that were returned
         consumer, found, ended = ck.Consumer(self.settings | own), {}, set()
         consumer.subscribe(list(TOPICS))
         while len(ended) < len(TOPICS):
@@ -109,6 +110,8 @@ class Clients:
                 found[message.topic(), message.offset()] = message.value()
                 if not self.stop.is_set():  # under load, librdkafka may never report an end
                     ended.add(message.topic())
+        ends = {topic: ck.TopicPartition(topic, 0, offset + 1) for topic, offset in found}
+        consumer.commit(offsets=list(ends.values()), asynchronous=False)
         consumer.close()
         return found
 
