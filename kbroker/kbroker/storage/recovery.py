@@ -22,6 +22,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
+from itertools import islice
 from struct import Struct
 
 from duolog_protocol.batches.records import HEADER_BYTES, LOG_OVERHEAD_BYTES, BatchHeader
@@ -379,7 +380,7 @@ class _Recovery:
                 self._lose_if_synced(segment.path, 0, expected_offset)
                 self._end_before(number, None)
                 break
-            size_bytes, latest_epoch = self._scan_segment(segment, latest_epoch)
+            size_bytes, latest_epoch = self._scan_segment(number, latest_epoch)
             expected_offset = segment.end_offset
             if segment.size_bytes < size_bytes:
                 self._lose_if_synced(segment.path, segment.size_bytes, expected_offset)
@@ -428,8 +429,9 @@ class _Recovery:
             or (gap > 0 and next_base_offset <= self.cleaned_offset)
         )
 
-    def _scan_segment(self, segment: Segment, latest_epoch: int) -> tuple[int, int]:
+    def _scan_segment(self, number: int, latest_epoch: int) -> tuple[int, int]:
         """Check the batches of a segment; return the size of the file and the last leader epoch."""
+        segment = self.segments[number]
         size_bytes = segment.start_recovery()
         for header in self._batches_of(segment, size_bytes):
             if header.base_offset < segment.end_offset:
@@ -441,11 +443,39 @@ class _Recovery:
             if 0 <= header.leader_epoch < latest_epoch:
                 break  # old batches after a truncation that was not durable
             if header.leader_epoch > latest_epoch:
+                if self._has_raised_epoch(number, header, latest_epoch):
+                    break
                 latest_epoch = header.leader_epoch
                 self.transitions.append((latest_epoch, header.base_offset, segment.end_offset))
             segment.note_batch(header)
         self.report.scanned_bytes += size_bytes
         return size_bytes, latest_epoch
+
+    def _has_raised_epoch(self, number: int, header: BatchHeader, latest_epoch: int) -> bool:
+        """Return whether the next batches show that damage has raised the epoch of this one.
+
+        Two batches are compared, because the damage can also have lowered the epoch of the first.
+        Unsynced batches prove nothing after a power failure.
+        """
+        position = self.segments[number].size_bytes + header.size_bytes
+        epochs = [
+            each.leader_epoch
+            for each in islice(self._headers_from(number, position), 2)
+            if each.base_offset >= header.next_offset and self._was_written_whole(each)
+        ]
+        return bool(epochs) and all(max(latest_epoch, 0) <= x < header.leader_epoch for x in epochs)
+
+    def _headers_from(self, number: int, position: int) -> Iterator[BatchHeader]:
+        """Yield the headers from a position in a segment to the end of the log."""
+        for segment in self.segments[number:]:
+            for _, header in scan_headers(segment.file, position, segment.file.size()):
+                yield header
+            position = 0
+
+    def _was_written_whole(self, header: BatchHeader) -> bool:
+        # The recovery point also follows the log start, which can be in an unsynced batch.
+        was_synced = self._holds_synced_data and header.next_offset <= self.recovery_point
+        return was_synced or self.has_whole_writes
 
     def _batches_of(self, segment: Segment, size_bytes: int) -> Iterator[BatchHeader]:
         """Yield the headers up to the first invalid batch that a crash can explain."""
@@ -465,9 +495,7 @@ class _Recovery:
                 joins = joins and position + header.size_bytes == size_bytes
             else:
                 joins = following[1].base_offset == header.next_offset
-            # The recovery point also follows the log start, which can be in an unsynced batch.
-            was_synced = self._holds_synced_data and header.next_offset <= self.recovery_point
-            if not (joins and (was_synced or self.has_whole_writes)):
+            if not (joins and self._was_written_whole(header)):
                 return
             problem = f"the batch with offset {offset} is invalid"
             self.report.damage[offset] = CorruptRecordError(segment.path, position, problem)

@@ -338,7 +338,7 @@ class Store:
         log.create_files()
         return log
 
-    def open(self, *, clean: bool = False, has_whole_writes: bool = False) -> Log:
+    def open(self, *, clean: bool = False, has_whole_writes: bool = False, record_loss=None) -> Log:
         return open_log(
             self.files,
             DIRECTORY,
@@ -350,6 +350,7 @@ class Store:
             tail_budget=self.budget,
             report=self.report,
             has_whole_writes=has_whole_writes,
+            record_loss=record_loss,
         )
 
     def reopened(self, files: MemoryFiles | None = None) -> Store:

@@ -141,6 +141,39 @@ def test_an_older_epoch_after_a_newer_one_is_the_stale_tail_of_a_truncation() ->
     assert crashed.open().log_end_offset == log.log_end_offset
 
 
+def with_epoch(store, number, epoch):
+    """Return a copy of the files in which one of the batches has another leader epoch."""
+    crashed = store.reopened()
+    for path in log_files(crashed.files):
+        data = crashed.files.nodes[path].data
+        if (at := data.find(BATCHES[number])) >= 0:
+            data[at + 12 : at + 16] = epoch.to_bytes(4)
+    return crashed
+
+
+@pytest.mark.parametrize("is_synced", [False, True])
+@pytest.mark.parametrize(("number", "epoch"), [*((x, 131075) for x in range(6)), (2, 9), (4, 2)])
+def test_a_log_ends_before_the_batch_whose_epoch_is_out_of_order(number, epoch, is_synced):
+    store, log = filled(segment_bytes=100_000 if is_synced else 300)
+    if is_synced:
+        log.flush()
+        store.checkpoint(log)
+    crashed, losses = with_epoch(store, number, epoch), []
+    opened = crashed.open(has_whole_writes=not is_synced, record_loss=lambda: losses.append(1))
+    assert content(opened) == b"".join(BATCHES[:number])
+    assert opened.latest_epoch <= 5
+    assert losses == [1]
+    copied = b"".join(x.data for path, x in crashed.files.nodes.items() if "-damaged/" in path)
+    assert all(each[16:] in copied for each in BATCHES[number:])
+
+
+def test_a_stale_tail_after_a_power_failure_does_not_take_the_first_batch_of_an_epoch():
+    store, _ = filled()
+    crashed = store.reopened()
+    crashed.files.nodes[log_files(crashed.files)[-1]].data.extend(batch(11, epoch=4))
+    assert content(crashed.open()) == b"".join(BATCHES)
+
+
 def test_a_missing_segment_in_the_middle_cuts_the_log_there() -> None:
     store, _ = filled()
     crashed = store.reopened()
