@@ -452,9 +452,9 @@ class _Recovery:
         return size_bytes, latest_epoch
 
     def _has_raised_epoch(self, number: int, header: BatchHeader, latest_epoch: int) -> bool:
-        """Return whether the next batches show that damage has raised the epoch of this one.
+        """Return whether the next two batches show that damage has raised the epoch in `header`.
 
-        Two batches are compared, because the damage can also have lowered the epoch of the first.
+        A single batch with a lower epoch proves nothing, because it may be the damaged one.
         Unsynced batches prove nothing after a power failure.
         """
         position = self.segments[number].size_bytes + header.size_bytes
@@ -463,7 +463,7 @@ class _Recovery:
             for each in islice(self._headers_from(number, position), 2)
             if each.base_offset >= header.next_offset and self._was_written_whole(each)
         ]
-        return bool(epochs) and all(max(latest_epoch, 0) <= x < header.leader_epoch for x in epochs)
+        return sum(max(latest_epoch, 0) <= each < header.leader_epoch for each in epochs) == 2
 
     def _headers_from(self, number: int, position: int) -> Iterator[BatchHeader]:
         """Yield the headers from a position in a segment to the end of the log."""

@@ -152,7 +152,7 @@ def with_epoch(store, number, epoch):
 
 
 @pytest.mark.parametrize("is_synced", [False, True])
-@pytest.mark.parametrize(("number", "epoch"), [*((x, 131075) for x in range(6)), (2, 9), (4, 2)])
+@pytest.mark.parametrize(("number", "epoch"), [*((x, 131075) for x in range(5)), (2, 9), (4, 2)])
 def test_a_log_ends_before_the_batch_whose_epoch_is_out_of_order(number, epoch, is_synced):
     store, log = filled(segment_bytes=100_000 if is_synced else 300)
     if is_synced:
@@ -167,11 +167,13 @@ def test_a_log_ends_before_the_batch_whose_epoch_is_out_of_order(number, epoch, 
     assert all(each[16:] in copied for each in BATCHES[number:])
 
 
-def test_a_stale_tail_after_a_power_failure_does_not_take_the_first_batch_of_an_epoch():
+@pytest.mark.parametrize(("count", "has_whole_writes"), [(1, True), (2, False)])
+def test_in_doubt_the_first_batch_of_an_epoch_stays(count, has_whole_writes):
     store, _ = filled()
     crashed = store.reopened()
-    crashed.files.nodes[log_files(crashed.files)[-1]].data.extend(batch(11, epoch=4))
-    assert content(crashed.open()) == b"".join(BATCHES)
+    tail = b"".join(batch(11 + each, epoch=4) for each in range(count))
+    crashed.files.nodes[log_files(crashed.files)[-1]].data.extend(tail)
+    assert content(crashed.open(has_whole_writes=has_whole_writes)) == b"".join(BATCHES)
 
 
 def test_a_missing_segment_in_the_middle_cuts_the_log_there() -> None:
