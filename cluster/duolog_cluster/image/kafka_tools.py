@@ -25,6 +25,7 @@ from ..cli.main import main as duolog
 from ..cli.main import run_guarded
 from ..cli.output import error_text, guarded_terminal
 from ..extras import require
+from ..operations.samples import read_cluster
 from ..operations.zk_words import state_of
 from .scripts.arguments import ScriptParser
 from .scripts.zookeeper import run_shell
@@ -155,7 +156,7 @@ async def _wait_for_brokers(options: argparse.Namespace) -> None:
     admin = Admin(**settings | {"bootstrap_servers": options.address})
     try:
         await admin.start(options.seconds)
-        while (count := len((await admin.describe_cluster()).brokers)) < options.brokers:
+        while (count := len((await read_cluster(admin)).brokers)) < options.brokers:
             if clock() > end:
                 raise Error(f"only {count} of {options.brokers} brokers are running")
             await asyncio.sleep(0.2)

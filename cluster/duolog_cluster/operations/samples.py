@@ -23,6 +23,7 @@ from duolog.brokers.coordinator_calls import Coordinators, GroupResult
 from duolog.brokers.offset_lookup import request_offsets
 from duolog.core.cluster_metadata import TopicInfo
 from duolog.values import (
+    BrokerDescription,
     ClusterDescription,
     ConfigValue,
     GroupDescription,
@@ -107,12 +108,16 @@ def calls_of(admin: Admin) -> AdminCalls:
     return admin._calls
 
 
-async def read_cluster(admin: Admin, timeout: float) -> ClusterDescription:
-    """Return the brokers, sorted, and the controller. Raises Error."""
-    found = await admin.describe_cluster(timeout=timeout)
-    is_kraft = calls_of(admin).cluster().connections.is_kraft
-    controller_id = NO_BROKER_CONTROLS if is_kraft else found.controller_id
-    return ClusterDescription(found.cluster_id, controller_id, tuple(sorted(found.brokers)))
+async def read_cluster(admin: Admin, timeout: float | None = None) -> ClusterDescription:
+    """Return the brokers, sorted, and the controller. Raises Error.
+
+    Unlike `Admin.describe_cluster`, this does not wait for the first registration of a broker.
+    """
+    client, timeout_ms = calls_of(admin).cluster(), calls_of(admin).timeout_ms(timeout)
+    found = await client.until_fetched((), timeout_ms=timeout_ms, may_be_empty=True)
+    controller_id = NO_BROKER_CONTROLS if client.connections.is_kraft else found.controller_id
+    brokers = sorted(BrokerDescription(*each) for each in found.brokers)
+    return ClusterDescription(found.cluster_id, controller_id, tuple(brokers))
 
 
 async def read_problems(calls: AdminCalls, broker_id: int, timeout: float) -> Sequence[Problem]:

@@ -1,0 +1,48 @@
+"""A new client connects to a broker whose port is open, but which has not registered yet."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from duolog import BrokerNotAvailableError
+from duolog_cluster.operations.samples import read_cluster
+
+from ..sim_support import Scene, simulated
+
+
+async def restart_without_zkserver(scene: Scene) -> None:
+    cluster = scene.cluster
+    cluster.pause(cluster.zk_servers[0])
+    cluster.kill(cluster.brokers[0])
+    cluster.start(cluster.brokers[0])
+    await scene.world.sleep(1)
+
+
+@simulated()
+async def test_an_admin_waits_for_the_registration(scene: Scene) -> None:
+    await restart_without_zkserver(scene)
+    async with scene.cluster.admin() as admin:
+        calls = admin.describe_cluster(), admin.list_topics(), admin.describe_topics("t")
+        answers = asyncio.gather(*calls)
+        await scene.world.sleep(1)
+        scene.cluster.resume(scene.cluster.zk_servers[0])
+        cluster, names, (topic,) = await answers
+    assert [each.node_id for each in cluster.brokers] == [1]
+    assert (names, len(topic.partitions)) == (["t", "u"], 1)
+
+
+@simulated()
+async def test_the_error_after_the_timeout_names_the_cause(scene: Scene) -> None:
+    await restart_without_zkserver(scene)
+    async with scene.cluster.admin() as admin:
+        with pytest.raises(BrokerNotAvailableError, match="not registered in zkserver"):
+            await admin.list_topics(timeout=1)
+
+
+@simulated()
+async def test_a_health_check_sees_that_no_broker_is_registered(scene: Scene) -> None:
+    await restart_without_zkserver(scene)
+    async with scene.cluster.admin() as admin:
+        assert (await read_cluster(admin, 1)).brokers == ()
