@@ -16,7 +16,8 @@ import confluent_kafka as ck
 import pytest
 
 from duolog import Admin, NewTopic, TopicPartition, ZkClient
-from duolog_cluster.launch.processes import ProcessCluster
+from duolog_cluster.launch.processes import ProcessCluster, kbroker
+from duolog_cluster.ports import free_ports
 from tests.harness.waits import until, wait
 
 pytestmark = [pytest.mark.one_loop, pytest.mark.long]
@@ -199,3 +200,14 @@ async def test_a_secured_cluster_does_not_come_back_open(tmp_path):
         await duolog(f"acl add ann --producer --topic secret {ann}", status=1)
         await duolog(f"{re.search('`duolog (acl remove .*)`', plan)[1]} {admin}")
         assert "secret" in await duolog(f"topic list {ann}")
+
+
+async def test_a_broker_without_metadata_is_no_proof_that_nothing_is_set_aside(tmp_path):
+    flags = ["--zookeeper-connection-timeout-ms=120000"]
+    broker = kbroker(str(tmp_path), 0, f"127.0.0.1:{free_ports(1)[0]}", flags)
+    await broker.start()
+    try:
+        text = await duolog(f"aside list -b {broker.address}", status=1)
+    finally:
+        await broker.kill()
+    assert "no broker is registered" in text

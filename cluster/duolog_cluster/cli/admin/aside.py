@@ -84,6 +84,8 @@ def _parser() -> argparse.ArgumentParser:
 async def _list(options: argparse.Namespace) -> None:
     async with admin_of(options.connection) as admin:
         state = await read_state(admin, _TIMEOUT_SECONDS)
+        if not state.cluster.brokers:
+            raise Error("no broker is registered yet: see `duolog cluster health`")
         ids = sorted({each.node_id for each in state.cluster.brokers} - state.errors.keys())
         rows = [
             (broker_id, copy)

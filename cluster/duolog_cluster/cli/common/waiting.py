@@ -36,6 +36,8 @@ async def admin_of(connection: ConnectionOptions) -> AsyncIterator[Admin]:
     servers = connection.bootstrap_servers
     async with connected(Admin(**connection.client_arguments), servers) as admin:
         with notice(f"waiting for the answer of the brokers at {servers}"):
+            if patience_s := PATIENCE_S.get():  # a broker listens before it has registered
+                await admin.describe_cluster(timeout=patience_s)
             yield admin
 
 

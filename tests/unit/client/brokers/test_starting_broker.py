@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
 from duolog import BrokerNotAvailableError
+from duolog_cluster.cli.common.waiting import PATIENCE_S, admin_of
+from duolog_cluster.image.kafka_tools import WAIT_S
 from duolog_cluster.operations.samples import read_cluster
 
 from ..sim_support import Scene, simulated
@@ -42,7 +45,19 @@ async def test_the_error_after_the_timeout_names_the_cause(scene: Scene) -> None
 
 
 @simulated()
-async def test_a_health_check_sees_that_no_broker_is_registered(scene: Scene) -> None:
+async def test_cluster_health_sees_that_no_broker_is_registered(scene: Scene) -> None:
     await restart_without_zkserver(scene)
     async with scene.cluster.admin() as admin:
         assert (await read_cluster(admin, 1)).brokers == ()
+
+
+@simulated(zookeeper_connection_timeout_ms=120_000)
+async def test_a_script_of_the_image_waits_longer_than_one_request(scene: Scene) -> None:
+    await restart_without_zkserver(scene)
+    cluster, servers = scene.cluster, scene.cluster.bootstrap_servers
+    asyncio.get_running_loop().call_later(10, cluster.resume, cluster.zk_servers[0])
+    arguments = {"bootstrap_servers": servers, "request_timeout_ms": 2000}
+    connection = SimpleNamespace(bootstrap_servers=servers, client_arguments=arguments)
+    PATIENCE_S.set(WAIT_S)
+    async with admin_of(connection) as admin:
+        assert await admin.list_topics() == ["t", "u"]
