@@ -9,7 +9,8 @@ Source: Kafka `KafkaApis`, `GroupCoordinator.validateGroupStatus`.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
@@ -79,6 +80,8 @@ from ..network.requests import Handler, RequestContext
 
 COORDINATOR_WAIT_SECONDS: Final = 5.0
 """Maximum wait of FindCoordinator for the creation and loading of an internal topic."""
+ROLE_WAIT_SECONDS: Final = 2.0
+"""Maximum wait of OffsetFetch on a broker that may be about to become the coordinator."""
 
 UNKNOWN_PARTITION: Final = int(KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION)
 
@@ -242,8 +245,38 @@ class GroupApis:
         else:
             coordinator.commit_offsets(request, reply)
 
-    def on_offset_fetch(self, context: RequestContext, request: OffsetFetchRequest) -> None:
-        """Read the committed offsets of groups."""
+    def on_offset_fetch(
+        self, context: RequestContext, request: OffsetFetchRequest
+    ) -> Awaitable[None] | None:
+        """Read the committed offsets of groups.
+
+        Another broker can name this one as a coordinator before this one has taken the role. The
+        request then waits, because librdkafka's `committed` does not retry after NOT_COORDINATOR.
+        """
+        if any(self._may_soon_coordinate(each.group_id) for each in request.groups):
+            return self._answer_offsets_later(context, request)
+        self._answer_offsets(context, request)
+        return None
+
+    def _may_soon_coordinate(self, group_id: str) -> bool:
+        host = self._coordinator
+        if host.find(group_id, may_be_unnamed=True) is not KafkaErrorCode.NOT_COORDINATOR:
+            return False
+        leader = host.topic.coordinator_of(host.partition_of(group_id))
+        return leader is None or leader[0] == self._addresses.broker_id
+
+    async def _answer_offsets_later(
+        self, context: RequestContext, request: OffsetFetchRequest
+    ) -> None:
+        host = self._coordinator
+        with suppress(TimeoutError):
+            async with asyncio.timeout(ROLE_WAIT_SECONDS):
+                await host.topic.refresh_metadata()
+                for each in request.groups:
+                    await host.wait_until_loaded(host.partition_of(each.group_id))
+        self._answer_offsets(context, request)
+
+    def _answer_offsets(self, context: RequestContext, request: OffsetFetchRequest) -> None:
         found = [self._fetch_offsets(each, request.require_stable) for each in request.groups]
         context.answer(OffsetFetchResponse(tuple(found)))
 

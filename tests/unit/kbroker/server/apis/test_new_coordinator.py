@@ -1,0 +1,44 @@
+"""OffsetFetch reaches a broker that does not have the coordinator's role."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from duolog_protocol.broker.group_messages import OFFSET_FETCH, OffsetFetchGroup, OffsetFetchRequest
+from duolog_protocol.error_codes import KafkaErrorCode
+from kbroker.server.apis import group_apis
+
+from ...group_server_support import MemoryTopic, serving
+
+REQUEST = OffsetFetchRequest((OffsetFetchGroup("g", None, -1, None),), False)
+
+
+@pytest.fixture
+async def server():
+    async with serving(MemoryTopic(1)) as found:
+        found.coordinator.on_lost(0)
+        yield found
+
+
+@pytest.mark.parametrize("knows_topic", [False, True])
+async def test_the_future_coordinator_answers_once_it_has_loaded_the_group(server, knows_topic):
+    async def take_role():
+        server.coordinator.on_gained(0, 2)
+
+    server.topic.is_created, server.topic.refresh_metadata = knows_topic, take_role
+    assert (await server.ask(OFFSET_FETCH, REQUEST)).groups[0].error_code == 0
+
+
+async def test_the_wait_ends_if_zkserver_does_not_answer(server, monkeypatch):
+    monkeypatch.setattr(group_apis, "ROLE_WAIT_SECONDS", 0.01)
+    server.topic.refresh_metadata = asyncio.Event().wait
+    response = await server.ask(OFFSET_FETCH, REQUEST)
+    assert response.groups[0].error_code == KafkaErrorCode.NOT_COORDINATOR
+
+
+async def test_a_broker_that_knows_another_coordinator_refuses_at_once(server):
+    server.topic.coordinator_of = lambda _partition: (2, "127.0.0.1", 9093)
+    (response,) = server.send(OFFSET_FETCH, REQUEST).answers
+    assert response.groups[0].error_code == KafkaErrorCode.NOT_COORDINATOR
