@@ -273,7 +273,9 @@ class GroupApis:
             async with asyncio.timeout(ROLE_WAIT_SECONDS):
                 await host.topic.refresh_metadata()
                 for each in request.groups:
-                    await host.wait_until_loaded(host.partition_of(each.group_id))
+                    found = host.find(each.group_id, may_be_unnamed=True)
+                    if found is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
+                        await host.wait_until_loaded(host.partition_of(each.group_id))
         self._answer_offsets(context, request)
 
     def _answer_offsets(self, context: RequestContext, request: OffsetFetchRequest) -> None:

@@ -9,6 +9,7 @@ import pytest
 from duolog_protocol.broker.group_messages import OFFSET_FETCH, OffsetFetchGroup, OffsetFetchRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.server.apis import group_apis
+from tests.unit.client.sim_support import simulated
 
 from ...group_server_support import MemoryTopic, serving
 
@@ -42,3 +43,26 @@ async def test_a_broker_that_knows_another_coordinator_refuses_at_once(server):
     server.topic.coordinator_of = lambda _partition: (2, "127.0.0.1", 9093)
     (response,) = server.send(OFFSET_FETCH, REQUEST).answers
     assert response.groups[0].error_code == KafkaErrorCode.NOT_COORDINATOR
+
+
+async def test_an_oversized_group_id_is_not_hashed(server):
+    hashed = set()
+    server.coordinator.partition_of = lambda key: hashed.add(key) or 0
+    groups = (*REQUEST.groups, OffsetFetchGroup("x" * 100_000, None, -1, None))
+    response = await server.ask(OFFSET_FETCH, REQUEST._replace(groups=groups))
+    assert response.groups[1].error_code == KafkaErrorCode.INVALID_GROUP_ID
+    assert hashed == {"g"}
+
+
+@simulated()
+async def test_a_refresh_that_times_out_is_forgotten_and_another_one_ends(scene):
+    cluster = scene.cluster
+    link = cluster.brokers[0].server.control.link
+    cluster.pause(cluster.zk_servers[0])
+    patient = asyncio.create_task(link.refresh())
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(link.refresh(), 0.5)
+    assert len(link._refreshes) == 1
+    cluster.resume(cluster.zk_servers[0])
+    await patient
+    assert not link._refreshes
