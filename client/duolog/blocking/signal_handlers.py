@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dis
 import inspect
 import signal
 from collections.abc import Collection
@@ -26,17 +27,27 @@ def _code_of(handler: object) -> CodeType | None:
     return next((each.__code__ for each in candidates if isinstance(each, FunctionType)), None)
 
 
-def is_in_handler(codes: Collection[CodeType | None]) -> bool:
-    """Whether a running function is a known handler, or has got the frame that it interrupts.
+def _changes(code: CodeType, names: set[str | None]) -> bool:
+    """Whether a function assigns or deletes one of these variables."""
+    return any(
+        names.intersection(each.argval if isinstance(each.argval, tuple) else [each.argval])
+        for each in dis.get_instructions(code)
+        if each.opname.startswith(("STORE_FAST", "STORE_DEREF", "DELETE_FAST", "DELETE_DEREF"))
+    )
 
-    Neither sign is enough alone: a handler can remove itself, or delete its arguments.
+
+def is_in_handler(codes: Collection[CodeType | None]) -> bool:
+    """Whether a running function has got the frame that it interrupts.
+
+    A known handler that changes its arguments hides that frame, so each call of it counts.
     """
     frame = inspect.currentframe()
     while frame is not None and (caller := frame.f_back) is not None:
         names, rest_name, _, values = inspect.getargvalues(frame)
         rest = values.get(rest_name or "")
         arguments = [*map(values.get, names), *(rest if isinstance(rest, tuple) else ())]
-        if frame.f_code in codes or any(each is caller for each in arguments):
+        is_hidden = frame.f_code in codes and _changes(frame.f_code, {*names, rest_name})
+        if is_hidden or any(each is caller for each in arguments):
             return True
         frame = caller
     return False

@@ -214,6 +214,47 @@ def test_only_a_stop_within_the_handler_repeats_a_record(
     assert committed(cluster, topic) == finished
 
 
+@pytest.mark.parametrize("arguments", [(), (None, None)])
+def test_a_program_may_call_its_signal_handler_itself(cluster, topic, interrupt, arguments):
+    fill(cluster, topic, 3)
+    consumer = member(cluster, topic)
+    signal.signal(signal.SIGINT, shut_down := lambda *_: consumer.stop())
+    assert next(consumer) and next(consumer)
+    shut_down(*arguments)
+    assert committed(cluster, topic) == 2
+
+
+def test_a_reader_may_have_the_decorator_of_a_signal_handler(cluster, topic, interrupt):
+    def decorated(function):
+        def wrapper(*arguments):
+            return function(*arguments)
+
+        return wrapper
+
+    @decorated
+    def main():
+        with member(cluster, topic) as consumer:
+            consumer.getone()
+
+    fill(cluster, topic, 3)
+    signal.signal(signal.SIGINT, decorated(print))
+    main()
+    assert committed(cluster, topic) == 1
+
+
+def test_a_signal_handler_may_reuse_the_names_of_its_arguments(cluster, topic, interrupt):
+    def leave(*_):
+        for _ in range(2):
+            consumer.stop()
+
+    fill(cluster, topic, 3)
+    consumer = member(cluster, topic)
+    assert next(consumer) and next(consumer)
+    signal.signal(signal.SIGINT, leave)
+    signal.raise_signal(signal.SIGINT)
+    assert committed(cluster, topic) == 1
+
+
 def test_a_handler_that_the_stack_cannot_show_leaves_a_record_unfinished(cluster, topic, interrupt):
     fill(cluster, topic, 3)
     consumer = member(cluster, topic)
