@@ -46,6 +46,7 @@ GROUPS: Final = {
     "One broker, both sync each write": _bars(_EQUAL, "Ratio", _KEYED, _SINGLE),
     "One broker, neither syncs": _bars(_RATES, "Ratio", _KEYED, _SINGLE),
     "Three replicas, defaults: only kbroker syncs": _bars(_THREE, "Only", _BULK, _SINGLE),
+    "Three replicas, both sync each write": _bars(_THREE, "Both", _SINGLE),
     "Three replicas, neither syncs": _bars(_THREE, "Neither", _BULK, _SINGLE),
     "The Python client vs. confluent-kafka": _bars(_CLIENT, "To confluent-kafka", *_JOBS),
     "The Python client vs. aiokafka": _bars(_CLIENT, "To aiokafka", *_JOBS),
