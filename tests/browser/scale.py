@@ -16,7 +16,7 @@ from duolog_cluster.launch.processes import Daemon, ProcessCluster
 from duolog_protocol.batches.records import BatchBuilder
 from duolog_registry.brokers import Brokers
 from tests.browser.chromium import chromium
-from tests.browser.steps import press, shows
+from tests.browser.steps import DIALOG, press, shows
 
 VIEWS = {
     "/": ".node",
@@ -84,7 +84,7 @@ def export(page, kind):
     started_at = time.monotonic()
     path = start_export(page, kind).path()
     seconds = time.monotonic() - started_at
-    shows(page, "The export is complete", "dialog")
+    shows(page, "The export is complete", DIALOG)
     with path.open("rb") as lines:
         return sum(1 for _ in lines), seconds
 
@@ -128,7 +128,7 @@ def measure(console, broker_pid, seconds, record_count):
         page.goto("/topic?name=long")
         download = start_export(page, "jsonl")
         press(page, "Cancel")
-        shows(page, "The export was cancelled", "dialog")
+        shows(page, "The export was cancelled", DIALOG)
         assert download.failure(), "the browser has kept a cancelled export"
 
 

@@ -2,6 +2,9 @@
 
 from playwright.sync_api import expect
 
+DIALOG = "dialog[open]"
+"""A closed dialog stays in the page until its `close` event, which a busy browser fires late."""
+
 
 def press(page, name):
     page.get_by_role("button", name=name, exact=True).last.press("Enter")
@@ -10,7 +13,7 @@ def press(page, name):
 def submit(page, opener, verb, **fields):
     press(page, opener)
     for name, value in fields.items():
-        page.locator(f"dialog [name={name}]").fill(value)
+        page.locator(f"{DIALOG} [name={name}]").fill(value)
     press(page, verb)
     expect(page.locator("dialog")).to_have_count(0)
 

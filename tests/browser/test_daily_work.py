@@ -9,7 +9,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 from playwright.sync_api import expect
 
-from tests.browser.steps import press, shows, submit
+from tests.browser.steps import DIALOG, press, shows, submit
 from tests.harness.any_kafka import cluster_with
 from tests.harness.web_client import Http, record
 
@@ -56,10 +56,10 @@ def test_search_filter_columns_and_export(page):
     expect(page.locator("td.headers")).to_have_text(["trace==t40", "trace==t20"])
     press(page, "Export")
     assert [json.loads(each)["offset"] for each in saved(page, "Export").splitlines()] == [20, 40]
-    shows(page, "The export is complete2 records", "dialog")
+    shows(page, "The export is complete2 records", DIALOG)
     press(page, "Close")
     press(page, "Export")
-    page.get_by_label("File").select_option("csv-semicolon")
+    page.locator(DIALOG).get_by_label("File").select_option("csv-semicolon")
     assert saved(page, "Export").endswith(b"""";"'trace==t40";"";"40"\r\n""")
 
 
@@ -69,9 +69,9 @@ def test_cancel_an_export(page, url):
     press(page, "Export")
     with page.expect_response("**/api/export") as answer:
         press(page, "Export")
-    shows(page, "examined 0 of 60 offsets", "dialog[aria-label=Export]")
+    shows(page, "examined 0 of 60 offsets", DIALOG)
     press(page, "Cancel")
-    shows(page, "The export was cancelled", "dialog")
+    shows(page, "The export was cancelled", DIALOG)
     assert b"expired" in Http(url).download(answer.value.json()["ticket"])
 
 
@@ -81,14 +81,14 @@ def test_step_through_records_on_a_phone(page):
     press(page, "10")
     assert page.get_by_label("Value", exact=True).locator("pre").inner_text().count("\n") == 3
     page.keyboard.press("ArrowRight")  # to the second page
-    shows(page, '"id": 9,', "dialog")
+    shows(page, '"id": 9,', DIALOG)
     press(page, "Previous")
-    shows(page, '"id": 10,', "dialog")
+    shows(page, '"id": 10,', DIALOG)
     page.get_by_label("Format JSON").uncheck()
     page.get_by_label("Hex").check()
-    shows(page, '{"id":10,"state":"NEW"}0000  7b 22 69 64', "dialog")
-    shows(page, "int32", "dialog")
-    for selector in ("html", "dialog", ".details"):
+    shows(page, '{"id":10,"state":"NEW"}0000  7b 22 69 64', DIALOG)
+    shows(page, "int32", DIALOG)
+    for selector in ("html", DIALOG, ".details"):
         assert page.locator(selector).evaluate("each => each.scrollWidth <= each.clientWidth")
 
 
@@ -104,11 +104,11 @@ def test_copy_and_download_give_the_whole_value(page):
 
 def test_send_a_record_again_and_edit_it(page, cluster):
     page.goto("/topic?name=odd&record=0-0")
-    shows(page, "00 ff 41 42", "dialog")
+    shows(page, "00 ff 41 42", DIALOG)
     press(page, "Send again")
-    expect(page.locator("dialog [name=partition]")).to_have_value("0")
+    expect(page.locator(f"{DIALOG} [name=partition]")).to_have_value("0")
     page.get_by_label("Topic").fill("copies")
-    expect(page.locator("dialog [name=partition]")).to_have_value("")
+    expect(page.locator(f"{DIALOG} [name=partition]")).to_have_value("")
     press(page, "Produce")
     expect(page.locator("dialog")).to_have_count(0)
     press(page, "0")
@@ -153,7 +153,7 @@ def test_the_console_works_below_the_prefix_of_a_proxy(page, url):
     page.get_by_role("link", name="orders").click()
     press(page, "59")
     page.reload()
-    shows(page, '"id": 59', "dialog")
+    shows(page, '"id": 59', DIALOG)
     assert page.url == f"{url}/tools/kafka/topic?name=orders&record=0-59"
     page.unroute_all(behavior="ignoreErrors")
 
@@ -175,9 +175,9 @@ def test_the_life_of_a_subject(page, cluster):
 
     page.goto("/topic?name=_schemas&tab=settings")
     press(page, "Delete topic")
-    shows(page, "loses 1 subject with 2 versions", "dialog")
+    shows(page, "loses 1 subject with 2 versions", DIALOG)
     page.keyboard.type("schemas\n")
-    shows(page, "type the name _schemas", "dialog")
+    shows(page, "type the name _schemas", DIALOG)
     page.goto("/schema?subject=typed-value")
     press(page, "Delete subject")
     page.get_by_label("Delete permanently").check()
@@ -197,7 +197,7 @@ def test_reset_one_partition_and_empty_its_topic(page, cluster):
         page.goto("/group?name=billing")
         press(page, "Reset")
         press(page, "Preview")
-        expect(page.locator("dialog td")).to_have_text(["two", "1", "20", "0", "30"])
+        expect(page.locator(f"{DIALOG} td")).to_have_text(["two", "1", "20", "0", "30"])
         press(page, "Apply")
         shows(page, "were reset", "#toasts")
         assert [each.offset for each in consumer.committed(both)] == [20, 0]

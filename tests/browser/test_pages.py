@@ -16,7 +16,7 @@ from kazoo.client import KazooClient
 from playwright.sync_api import expect
 
 from duolog_cluster.testing.blocking import BlockingCluster
-from tests.browser.steps import press, shows, submit
+from tests.browser.steps import DIALOG, press, shows, submit
 from tests.harness.any_kafka import GIVEN, cluster_with, needs
 from tests.harness.web_client import Http, console_of, record
 
@@ -48,7 +48,7 @@ def test_find_a_record_by_keyboard(page):
     shows(page, "1 record · examined 5,000 of 5,000")
     press(page, "77")
     page.reload()
-    shows(page, f'"item": "item-77.", "id": {2**60 + 1}', "dialog")
+    shows(page, f'"item": "item-77.", "id": {2**60 + 1}', DIALOG)
 
 
 def test_cancel_a_search_and_lose_the_console(page):
@@ -100,7 +100,7 @@ def test_watch_lag_fall_and_reset_the_group(page, cluster):
         page.get_by_label("Reset to").select_option("shift")
         page.get_by_label("Shift").fill("-90")
         press(page, "Preview")
-        expect(page.locator("dialog td")).to_have_text(["orders", "0", "4,990", "4,900", "100"])
+        expect(page.locator(f"{DIALOG} td")).to_have_text(["orders", "0", "4,990", "4,900", "100"])
         assert consumer.committed([TopicPartition("orders", 0)])[0].offset == 4990
         press(page, "Apply")
         expect(lag).to_have_text("100")
@@ -122,7 +122,7 @@ def test_edit_a_znode(page, cluster, request):
     press(page, "Edit data")
     zk.set("/app", b"two")
     press(page, "Save")
-    shows(page, "Another client has changed", "dialog")
+    shows(page, "Another client has changed", DIALOG)
     page.keyboard.press("Escape")
     shows(page, "two", "pre")
     submit(page, "Edit data", "Save", data="three")
@@ -151,7 +151,7 @@ def test_markup_stays_text(page, cluster):
     submit(page, "Abort", "Abort")
     shows(page, "No reader is blocked")
     page.goto(f"/topic?name=marked&record=0-0&search={quote(MARKUP)}")
-    is_text(page, 5, "dialog")
+    is_text(page, 5, DIALOG)
     is_text(page, 3)
     shows(page, "aborted")
 
@@ -182,7 +182,7 @@ def test_markup_in_znodes_stays_text(page):
     submit(page, "Create child", "Create", name=MARKUP, data=MARKUP)
     is_text(page, 3)
     press(page, "Delete znode")
-    is_text(page, 1, "dialog")
+    is_text(page, 1, DIALOG)
     for path in ("/topic?name=", "/topics?filter=", "/schemas?filter=", "/broker?id="):
         page.goto(path + quote(MARKUP))
         page.locator("[aria-busy=false]").wait_for()
@@ -223,7 +223,7 @@ def test_a_user_without_rights_sees_and_changes_nothing(page):
             assert not re.search("secret|zkserver", page.content())
         press(page, "Create topic")
         page.keyboard.type("mine\n")
-        shows(page, "uthorization failed", "dialog")
+        shows(page, "uthorization failed", DIALOG)
         assert "partition mine" not in cluster.describe()
 
 

@@ -7,7 +7,7 @@ from confluent_kafka import Consumer, Producer
 from playwright.sync_api import expect
 
 from duolog_cluster.testing.blocking import BlockingCluster
-from tests.browser.steps import press, shows
+from tests.browser.steps import DIALOG, press, shows
 
 
 @pytest.fixture(scope="module")
@@ -47,6 +47,6 @@ def test_topics_are_deleted_after_a_preview(page):
     press(page, "Delete by pattern")
     page.get_by_label("Pattern").fill("old-*")
     press(page, "Preview")
-    expect(page.locator("dialog td")).to_have_text(["old-1", "old-2"])
+    expect(page.locator(f"{DIALOG} td")).to_have_text(["old-1", "old-2"])
     press(page, "Delete")
     expect(page.locator("main td a")).to_have_text(["dead", "t"])
