@@ -29,11 +29,13 @@ def _code_of(handler: object) -> CodeType | None:
 
 def _changes(code: CodeType, names: set[str | None]) -> bool:
     """Whether a function assigns or deletes one of these variables."""
-    return any(
-        names.intersection(each.argval if isinstance(each.argval, tuple) else [each.argval])
-        for each in dis.get_instructions(code)
-        if each.opname.startswith(("STORE_FAST", "STORE_DEREF", "DELETE_FAST", "DELETE_DEREF"))
-    )
+    for each in dis.get_instructions(code):
+        if each.opname.startswith(("STORE_FAST", "STORE_DEREF", "DELETE_FAST", "DELETE_DEREF")):
+            operands = each.argval if isinstance(each.argval, tuple) else (each.argval,)
+            # Python 3.13 joins a store and the following load into one instruction.
+            if names.intersection(operands[:1] if "LOAD" in each.opname else operands):
+                return True
+    return False
 
 
 def is_in_handler(codes: Collection[CodeType | None]) -> bool:

@@ -224,6 +224,18 @@ def test_a_program_may_call_its_signal_handler_itself(cluster, topic, interrupt,
     assert committed(cluster, topic) == 2
 
 
+def test_a_called_signal_handler_may_read_its_arguments(cluster, topic, interrupt):
+    def shut_down(number, frame):
+        return [(number, each.stop()) for each in [consumer]]
+
+    fill(cluster, topic, 3)
+    consumer = member(cluster, topic)
+    signal.signal(signal.SIGINT, shut_down)
+    assert next(consumer) and next(consumer)
+    shut_down(None, None)
+    assert committed(cluster, topic) == 2
+
+
 def test_a_reader_may_have_the_decorator_of_a_signal_handler(cluster, topic, interrupt):
     def decorated(function):
         def wrapper(*arguments):
