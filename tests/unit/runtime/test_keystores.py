@@ -18,7 +18,12 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from duolog_protocol.errors import ConfigError
 from duolog_runtime import jaas, keystores
 from duolog_runtime.broker_login import tls_failure
-from duolog_runtime.tls_context import StoreSecrets, TlsFiles, server_tls_context
+from duolog_runtime.tls_context import (
+    StoreSecrets,
+    TlsFiles,
+    dialling_tls_context,
+    server_tls_context,
+)
 
 TLS = Path(__file__).resolve().parents[2] / "data/tls"
 SERVER, AUTHORITY, OTHER_AUTHORITY = (
@@ -135,10 +140,12 @@ def test_a_comment_of_a_properties_file_is_explained():
         jaas.parse_sections("f", "p", "\n# users\nKafkaServer { A required; };")
 
 
-@pytest.mark.skipif(not shutil.which("openssl"), reason="cryptography cannot sign with SHA-1")
-@pytest.mark.parametrize("store", ["both.pem", "both.p12"])
-def test_a_certificate_with_sha1_is_refused_with_a_remedy(tmp_path, store):
-    def signed_with(digest):
+@pytest.fixture
+def signed_with(tmp_path):
+    if not shutil.which("openssl"):
+        pytest.skip("cryptography cannot sign with SHA-1")
+
+    def sign(digest, store="both.pem"):
         new = "openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
         script = f"""{new} -x509 -subj /CN=ca -keyout ca.key -out ca.pem
             {new} -subj /CN=a -keyout both.pem -out csr
@@ -147,9 +154,32 @@ def test_a_certificate_with_sha1_is_refused_with_a_remedy(tmp_path, store):
         subprocess.run(["sh", "-ec", script], cwd=tmp_path, check=True, umask=0o077)
         return TlsFiles(str(tmp_path / store), secrets=StoreSecrets(keystore_password="a"))
 
+    return sign
+
+
+@pytest.mark.parametrize("store", ["both.pem", "both.p12"])
+def test_a_certificate_with_sha1_is_refused_with_a_remedy(signed_with, store):
+    assert server_tls_context(signed_with("sha256", store)).security_level == 2
+    with contextlib.suppress(ssl.SSLError):
+        plain = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        plain.load_cert_chain(signed_with("sha1").certificate_file)
+        pytest.skip(f"{ssl.OPENSSL_VERSION} checks only the signatures of peers")
     with pytest.raises(ConfigError, match=r"SHA-1.*openssl x509 -req -sha256"):
-        server_tls_context(signed_with("sha1"))
-    assert server_tls_context(signed_with("sha256")).security_level == 2
+        server_tls_context(signed_with("sha1", store))
+
+
+def test_a_peer_with_sha1_is_refused(signed_with, tmp_path):
+    weak = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    weak.set_ciphers("DEFAULT:@SECLEVEL=0")
+    weak.load_cert_chain(signed_with("sha1").certificate_file)
+    files = TlsFiles("", ca_file=str(tmp_path / "ca.pem"))
+    sent, received = ssl.MemoryBIO(), ssl.MemoryBIO()
+    own = dialling_tls_context(files, check_hostname=False).wrap_bio(received, sent)
+    for each in (own, weak.wrap_bio(sent, received, server_side=True)):
+        with pytest.raises(ssl.SSLWantReadError):
+            each.do_handshake()
+    with pytest.raises(ssl.SSLCertVerificationError, match="too weak"):
+        own.do_handshake()
 
 
 def test_a_certificate_that_looks_self_signed_gets_a_hint():
