@@ -168,15 +168,26 @@ def test_a_certificate_with_sha1_is_refused_with_a_remedy(signed_with, store):
         server_tls_context(signed_with("sha1", store))
 
 
-def test_a_peer_with_sha1_is_refused(signed_with, tmp_path):
-    weak = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+@pytest.mark.parametrize("accepts", [False, True])
+def test_a_peer_with_sha1_is_refused(signed_with, tmp_path, accepts):
+    weak = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT if accepts else ssl.PROTOCOL_TLS_SERVER)
+    weak.check_hostname, weak.verify_mode = False, ssl.CERT_NONE
     weak.set_ciphers("DEFAULT:@SECLEVEL=0")
     weak.load_cert_chain(signed_with("sha1").certificate_file)
-    files = TlsFiles("", ca_file=str(tmp_path / "ca.pem"))
+    files = TlsFiles(
+        str(TLS / "server-old-keytool.p12"),
+        ca_file=str(tmp_path / "ca.pem"),
+        client_auth="need",
+        secrets=StoreSecrets(keystore_password="secret"),
+    )
+    context = (
+        server_tls_context(files) if accepts else dialling_tls_context(files, check_hostname=False)
+    )
     sent, received = ssl.MemoryBIO(), ssl.MemoryBIO()
-    own = dialling_tls_context(files, check_hostname=False).wrap_bio(received, sent)
-    for each in (own, weak.wrap_bio(sent, received, server_side=True)):
-        with pytest.raises(ssl.SSLWantReadError):
+    own = context.wrap_bio(received, sent, server_side=accepts)
+    peer = weak.wrap_bio(sent, received, server_side=not accepts)
+    for each in (peer, own, peer):
+        with contextlib.suppress(ssl.SSLWantReadError):
             each.do_handshake()
     with pytest.raises(ssl.SSLCertVerificationError, match="too weak"):
         own.do_handshake()
