@@ -46,6 +46,8 @@ def warm_up():
     """Do once what each server would do at its start or at a first request."""
     for name in ("duolog_runtime", "duolog_protocol", "kbroker", "zkserver"):
         for module in pkgutil.walk_packages(importlib.import_module(name).__path__, f"{name}."):
+            if ".windows." in module.name:
+                continue
             with contextlib.suppress(ImportError):
                 importlib.import_module(module.name)
     for name in ("structlog", "uvloop", "concurrent.futures.thread", "encodings.idna"):
