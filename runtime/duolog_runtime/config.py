@@ -169,7 +169,8 @@ def take_flag(classes: tuple[type[Any], ...], words: Sequence[str]) -> tuple[str
     name = flag.partition("=")[0][2:].replace("-", "_")
     if not flag.startswith("--") or not settings.keys() & {name, name.removeprefix("no_")}:
         return "", 0
-    if "=" in flag or name not in settings or len(words) < 2 or words[1].startswith("--"):
+    is_followed_by_word = len(words) > 1 and not words[1].startswith("--")
+    if "=" in flag or name not in settings or not is_followed_by_word:
         return flag, 1
     has_value = settings[name].kind is not bool or _bool(words[1]) is not None
     return (f"{flag}={words[1]}", 2) if has_value else (flag, 1)

@@ -203,7 +203,10 @@ class FollowedFiles(Generic[T]):
         )
 
     def _is_still_unfit(self) -> bool:
-        """Judge refused terms again without the files, because a key store can take 300 ms."""
+        """Return whether the refused certificate would be refused now too.
+
+        This check reads no file, because loading a key store can take 300 ms.
+        """
         return self._refusal_of(self._refused_terms) is not None
 
     def _refusal_of(self, new: CertificateTerms | None) -> str | None:

@@ -24,7 +24,7 @@ Outgoing = tuple[str, Any, Any, int | None, float | None, tuple["Header", ...]]
 
 
 class AsyncClient(Protocol):
-    """What all asyncio clients have."""
+    """The attributes and methods that all asyncio clients have."""
 
     def start(self, timeout: float | None = None, /) -> Awaitable[None]: ...
     def __aexit__(self, kind: Any, error: Any, trace: Any, /) -> Awaitable[None]: ...
@@ -162,7 +162,7 @@ class ProducerAccess(ClientAccess):
                 wake(sender.send_now)
             elif record.needs_wake:
                 wake(sender.wake)
-        except BaseException:  # that of a signal may have come between the batch and the wake
+        except BaseException:  # a signal handler may have raised before the call of `wake`
             wake(sender.wake)
             raise
         return future

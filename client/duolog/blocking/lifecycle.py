@@ -46,7 +46,7 @@ class Lifecycle:
         self.needs_start = True
         self.is_stopping = False
         self.abandoning: asyncio.Task[Any] | None = None
-        """The stop that nobody waits for."""
+        """The task that stops the client in the background, without a waiting caller."""
         self._starting: asyncio.Task[Exception | None] | None = None
 
     def move_to(self, thread: ClientThread) -> None:

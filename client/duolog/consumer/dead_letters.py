@@ -51,10 +51,12 @@ class DeadLetters:
         facts["error"] = f"{type(error).__name__}: {error}"[:MAX_ERROR_CHARS]
         added = [(f"dead_letter.{x}", str(facts[x]).encode(errors="replace")) for x in facts]
         # Of the headers of earlier failures, only those of the first one stay.
-        names, ours = [name for name, _ in record.headers], dict(added)
-        kept = [
-            x for i, x in enumerate(record.headers) if x[0] not in ours or names.index(x[0]) == i
-        ]
+        ours, seen = dict(added), set()
+        kept = []
+        for name, value in record.headers:
+            if name not in ours or name not in seen:
+                kept.append((name, value))
+            seen.add(name)
         letter = self.topic, record.value, record.key, None, None, [*kept, *added]
         try:
             await self.producer.send_and_wait(*letter)

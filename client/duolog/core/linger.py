@@ -33,10 +33,11 @@ class Linger:
         self._pause_ms = max(linger_ms, MIN_PAUSE_MS)
         """The program has paused if it sends nothing for this long."""
         self._hold_end_ms = -NEVER_MS
-        """Time up to which the budget is used."""
+        """The budget is used up until this time. A time in the past stands for unused budget."""
         self._check_ms = 0
         """Time of the next check for a pause."""
         self._seen_activity = -1
+        """The argument `activity` of `take_due` at the last check for a pause."""
 
     def take_due(self, now_ms: int, activity: int) -> list[PartitionQueue]:
         """Return the queues whose open batch has waited enough.

@@ -225,17 +225,18 @@ def _add_bitnami_files(found: GivenSettings) -> None:
     is_tls_implied = "ssl.keystore.location" not in found and mounted(
         f"certs/kafka.keystore.{ending}"
     )
-    for name, value in {
+    trust_store = found.pop("tls.truststore.file", "")
+    implied = {
         "ssl.keystore.location": mounted(f"certs/kafka.keystore.{ending}"),
         "ssl.key.location": mounted("certs/kafka.keystore.key") if ending == "pem" else "",
-        "ssl.truststore.location": found.pop("tls.truststore.file", "")
-        or mounted(f"certs/kafka.truststore.{ending}"),
+        "ssl.truststore.location": trust_store or mounted(f"certs/kafka.truststore.{ending}"),
         "ssl.client.auth": found.pop("tls.client.auth", "required" if is_tls_implied else ""),
-        **dict.fromkeys(
-            ("ssl.key.password", "ssl.keystore.password", "ssl.truststore.password"), password
-        ),
+        "ssl.key.password": password,
+        "ssl.keystore.password": password,
+        "ssl.truststore.password": password,
         FILE_SETTING: mounted("kafka_jaas.conf"),
-    }.items():
+    }
+    for name, value in implied.items():
         if value and name not in found:
             source = _BITNAMI_SOURCES.get(name, "")
             origin = variables.origin_of(source) if source in variables else name

@@ -148,13 +148,16 @@ def _unserved_addresses(settings: Mapping[str, Any]) -> list[str]:
     from kbroker.controller.listeners import parse_listeners
 
     opened = parse_listeners("listeners", settings.get("listeners", ""))
-    return [
-        f"WARNING: the broker advertises {each}, but listens only on loopback. Unless that address "
-        f"leads there, clients fail: --listeners {each._replace(host='0.0.0.0')} --insecure opens "
-        "the broker to the network"
-        for name, each in parse_listeners("advertised_listeners", text).items()
-        if not is_loopback(each.host) and (name not in opened or is_loopback(opened[name].host))
-    ]
+    warnings = []
+    for name, each in parse_listeners("advertised_listeners", text).items():
+        listens_on_loopback = name not in opened or is_loopback(opened[name].host)
+        if listens_on_loopback and not is_loopback(each.host):
+            warnings.append(
+                f"WARNING: the broker advertises {each}, but listens only on loopback. Unless that "
+                f"address leads there, clients fail: --listeners {each._replace(host='0.0.0.0')} "
+                "--insecure opens the broker to the network"
+            )
+    return warnings
 
 
 def take_broker_flag(words: Sequence[str]) -> tuple[str, int]:

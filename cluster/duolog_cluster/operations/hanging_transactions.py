@@ -45,7 +45,8 @@ async def find_blockers(
     found = sorted(await _open(admin, partitions, timeout), reverse=True)
     oldest = {each.partition: each.producer_id for each in found}
     owners = {each.producer_id: each for each in await _owners(admin, {*oldest.values()}, timeout)}
-    return {tp: owners[x] for tp, x in oldest.items() if x in owners and tp in owners[x].partitions}
+    known = {tp: owners[producer_id] for tp, producer_id in oldest.items() if producer_id in owners}
+    return {tp: owner for tp, owner in known.items() if tp in owner.partitions}
 
 
 async def _owners(admin: Admin, ids: set[int], timeout: float) -> list[TransactionDescription]:

@@ -59,12 +59,15 @@ def refusals_in(
 def explained(each: am.ClientRequests) -> dict[str, Any]:
     """Return the fields of a refusal, with its `error`, `evidence` and `remedy` as texts."""
     error = _NAMES.get(each.error_code, str(each.error_code))
-    subject = f"topic {each.topic!r}" if each.topic else f"group {each.group_id!r}"
-    evidence = (
-        f"Client {each.client_id!r} at {each.host} got {error} for "
-        f"{counted(each.request_count, f'{each.api} request')}"
-        f"{f' about {subject}' if each.topic or each.group_id else ''}, "
-        f"last {period(each.age_ms)} ago{each.message and ': '}{each.message.rstrip('.')}."
-    )
+    requests = counted(each.request_count, f"{each.api} request")
+    evidence = f"Client {each.client_id!r} at {each.host} got {error} for {requests}"
+    if each.topic:
+        evidence += f" about topic {each.topic!r}"
+    elif each.group_id:
+        evidence += f" about group {each.group_id!r}"
+    evidence += f", last {period(each.age_ms)} ago"
+    if each.message:
+        evidence += f": {each.message.rstrip('.')}"
+    evidence += "."
     remedy = next((text for end, text in _REMEDIES.items() if error.endswith(end)), "")
     return each._asdict() | {"error": error, "evidence": evidence, "remedy": remedy}

@@ -149,16 +149,16 @@ def with_reachability(
 
     The controller watches all other brokers, and these watch the controller.
     """
-    found = dict(brokers)
-    for key, broker in brokers.items():
-        watchers = [
-            x
-            for n, x in brokers.items()
-            if n != key and controller_id in (n, key) and not x.is_silent
-        ]
+    marked = dict(brokers)
+    for broker_id, broker in brokers.items():
+        if broker_id == controller_id:
+            watcher_ids = brokers.keys() - {controller_id}
+        else:
+            watcher_ids = brokers.keys() & {controller_id}
+        watchers = [brokers[each] for each in watcher_ids if not brokers[each].is_silent]
         if watchers and all(broker.epoch in each.unreached for each in watchers):
-            found[key] = broker._replace(is_unreachable=True)
-    return found
+            marked[broker_id] = broker._replace(is_unreachable=True)
+    return marked
 
 
 class Assignment(NamedTuple):

@@ -111,11 +111,9 @@ class Cleanup:
             self._last_seen = others
         elif any(x.replicas != (me,) for t in image.topics.values() for x in t.partitions.values()):
             # A broker that is down will have the shared dynamic defaults when it returns.
-            shared = {k for k in dynamic if TOPIC_DEFAULTS[k] not in self._settings.dynamic}
-            others = {
-                n: {k: x for k, x in each.items() if k not in shared}
-                for n, each in self._last_seen.items()
-            }
+            shared = {key for key in dynamic if TOPIC_DEFAULTS[key] not in self._settings.dynamic}
+            for name, defaults in self._last_seen.items():
+                others[name] = {key: x for key, x in defaults.items() if key not in shared}
         self.other_defaults = {}
         for name, defaults in others.items():
             differing = {k: x for k, x in defaults.items() if x != self.defaults.get(k, x)}

@@ -104,7 +104,8 @@ def proven_end(facts: EndFacts) -> int:
 
 def highest_named_offset(names: Iterable[str]) -> int:
     """Return the highest offset in the names of segments, indexes and snapshots."""
-    return max([int(x[:20]) for x in names if x[:20].isdecimal() and x[20:21] == "."], default=0)
+    numbered = [each for each in names if each[:20].isdecimal() and each[20:21] == "."]
+    return max((int(each[:20]) for each in numbered), default=0)
 
 
 def end_of_segments(files: Files, directory: str) -> int:

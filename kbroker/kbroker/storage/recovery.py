@@ -458,12 +458,13 @@ class _Recovery:
         Unsynced batches prove nothing after a power failure.
         """
         position = self.segments[number].size_bytes + header.size_bytes
-        epochs = [
-            each.leader_epoch
-            for each in islice(self._headers_from(number, position), 2)
-            if each.base_offset >= header.next_offset and self._was_written_whole(each)
-        ]
-        return sum(max(latest_epoch, 0) <= each < header.leader_epoch for each in epochs) == 2
+        witness_count = 0
+        for each in islice(self._headers_from(number, position), 2):
+            is_successor = each.base_offset >= header.next_offset and self._was_written_whole(each)
+            has_lower_epoch = max(latest_epoch, 0) <= each.leader_epoch < header.leader_epoch
+            if is_successor and has_lower_epoch:
+                witness_count += 1
+        return witness_count == 2
 
     def _headers_from(self, number: int, position: int) -> Iterator[BatchHeader]:
         """Yield the headers from a position in a segment to the end of the log."""

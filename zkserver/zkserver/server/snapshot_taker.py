@@ -129,7 +129,7 @@ class SnapshotTaker:
         self._since_bytes += size_bytes
 
     def maybe_begin(self) -> None:
-        """Start a snapshot if enough records were counted since the last one."""
+        """Start a snapshot if enough records or bytes were logged since the last one."""
         if self._since >= self._threshold:
             self.begin()
         elif self._since_bytes >= self._threshold_bytes:

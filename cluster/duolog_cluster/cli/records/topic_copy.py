@@ -46,8 +46,13 @@ def add_copy(copy: argparse.ArgumentParser, count: argparse.ArgumentParser) -> N
     copy.add_argument("--no-records", action="store_true", help="only create TARGET")
     text = "show the plan and its warnings, and write nothing"
     copy.add_argument("--dry-run", action="store_true", help=text)
-    text, fields = "choose this field anew; repeatable", ["partition", "timestamp"]
-    copy.add_argument("--ignore", action="append", default=[], choices=fields, help=text)
+    copy.add_argument(
+        "--ignore",
+        action="append",
+        default=[],
+        choices=["partition", "timestamp"],
+        help="choose this field anew; repeatable",
+    )
     copy.add_argument(
         "--partitioner",
         choices=list(PARTITIONERS),

@@ -210,10 +210,9 @@ def deprecated(start: str, given: Mapping[str, object], successors: Mapping[str,
 
 def print_table(head: str, rows: Sequence[Sequence[object]]) -> None:
     """Print columns as Kafka does. `head` has their names, separated by commas."""
-    lines = [
-        head.split(","),
-        *[[printable("-" if x in (None, "") else x) for x in r] for r in rows],
-    ]
+    lines = [head.split(",")]
+    for row in rows:
+        lines.append([printable("-" if cell in (None, "") else cell) for cell in row])
     widths = [max(15, *map(len, column)) for column in zip(*lines, strict=True)]
     for cells in lines:
         print(" ".join(map(str.ljust, cells, widths)).rstrip())

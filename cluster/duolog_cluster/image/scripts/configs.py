@@ -146,7 +146,8 @@ def _passwords(entity: Entity, changes: Changes) -> tuple[str, dict[str, tuple[s
     """Return the user, and the password and the iterations of each added mechanism."""
     user = entity.get("user")
     is_scram = all(each.upper().startswith("SCRAM-") for each in changes)
-    if len(entity) > 1 or not user or user == _DEFAULT or not is_scram:
+    is_one_user = len(entity) == 1 and user != _DEFAULT
+    if not (user and is_one_user and is_scram):
         raise Error("SCRAM settings need the name of one user, and no other setting beside them")
     added = {}
     for mechanism, text in changes.items():

@@ -43,12 +43,13 @@ def run(words: Sequence[str]) -> int:
     found.add_flags("--all-groups", "--all-topics", "--members", "--offsets", "--verbose")
     found.add_flags("--execute", "--dry-run", "--export")
     where = found.add_mutually_exclusive_group()
-    targets = [
-        *[where.add_argument(x, action="store_true") for x in ("--to-earliest", "--to-latest")],
-        where.add_argument("--to-current", action="store_true"),
-        *[where.add_argument(x, type=int, metavar="N") for x in ("--to-offset", "--shift-by")],
-        *[where.add_argument(x) for x in ("--to-datetime", "--by-duration", "--from-file")],
-    ]
+    targets = []
+    for flag in ("--to-earliest", "--to-latest", "--to-current"):
+        targets.append(where.add_argument(flag, action="store_true"))
+    for flag in ("--to-offset", "--shift-by"):
+        targets.append(where.add_argument(flag, type=int, metavar="N"))
+    for flag in ("--to-datetime", "--by-duration", "--from-file"):
+        targets.append(where.add_argument(flag))
     found.set_defaults(from_group=None)
     options = found.parse(words)
     if options.action != "list" and bool(options.group) == options.all_groups:
@@ -87,20 +88,19 @@ async def _listed(admin: Admin) -> list[GroupListing]:
     return [each for each in groups if each.protocol_type in ("consumer", "")]
 
 
+def _is_wanted(value: str, wanted: str) -> bool:
+    """`wanted` has values that are separated by commas. An empty text accepts each value."""
+    return not wanted or value.lower() in wanted.lower().replace(" ", "").split(",")
+
+
 def _list(options: argparse.Namespace, groups: list[GroupListing]) -> None:
-    columns = {
-        "TYPE": (options.type, [each.group_type.capitalize() for each in groups]),
-        "STATE": (options.state, [each.state for each in groups]),
-    }
-    shown = {name: column for name, column in columns.items() if column[0] is not None}
-    rows = [
-        [group.group_id, *[values[at] for _, values in shown.values()]]
-        for at, group in enumerate(groups)
-        if all(
-            not wanted or values[at].lower() in wanted.lower().replace(" ", "").split(",")
-            for wanted, values in shown.values()
-        )
-    ]
+    filters = {"TYPE": options.type, "STATE": options.state}
+    shown = [column for column, wanted in filters.items() if wanted is not None]
+    rows = []
+    for group in groups:
+        cells = {"TYPE": group.group_type.capitalize(), "STATE": group.state}
+        if all(_is_wanted(cells[column], filters[column]) for column in shown):
+            rows.append([group.group_id, *(cells[column] for column in shown)])
     if shown:
         print_table(",".join(["GROUP", *shown]), rows)
     else:

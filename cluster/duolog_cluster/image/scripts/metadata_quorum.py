@@ -53,7 +53,7 @@ def _leader_of(quorum: messages.DescribedQuorum) -> messages.QuorumReplica:
 def _print_status(cluster_id: str, quorum: messages.DescribedQuorum) -> None:
     leader, last = _leader_of(quorum), min(quorum.current_voters, key=lambda x: x.log_end_offset)
     lag_ms = leader.last_caught_up_timestamp - last.last_caught_up_timestamp
-    for name, value in {
+    status = {
         "ClusterId": cluster_id,
         "LeaderId": quorum.leader_id,
         "LeaderEpoch": quorum.leader_epoch,
@@ -62,7 +62,8 @@ def _print_status(cluster_id: str, quorum: messages.DescribedQuorum) -> None:
         "MaxFollowerLagTimeMs": lag_ms if last.last_caught_up_timestamp >= 0 else -1,
         "CurrentVoters": json.dumps([{"id": each.replica_id} for each in quorum.current_voters]),
         "CurrentObservers": json.dumps([{"id": each.replica_id} for each in quorum.observers]),
-    }.items():
+    }
+    for name, value in status.items():
         print(f"{name + ':':24}{value}")
 
 

@@ -154,13 +154,15 @@ async def registered_brokers(hosts: str, connection: ConnectionOptions) -> str:
                 if clock() > end:
                     raise errors.Error(f"--zookeeper needs a running broker: start one for {hosts}")
                 await asyncio.sleep(0.2)
-    if not (found := [address for address, each in listeners.items() if each == protocol]):
+    addresses = [address for address, each in listeners.items() if each == protocol]
+    if not addresses:
         raise errors.Error(
             f"no broker at {hosts} has a listener with {protocol}: use --bootstrap-server, and "
             "give a login with --command-config"
         )
     # A listener on localhost is meant for the host, and not for other containers.
-    return ",".join([each for each in found if not is_loopback(each.rpartition(":")[0])] or found)
+    reachable = [each for each in addresses if not is_loopback(each.rpartition(":")[0])]
+    return ",".join(reachable or addresses)
 
 
 async def store_passwords(

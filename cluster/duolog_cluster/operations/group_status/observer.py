@@ -254,8 +254,11 @@ def _attach_refusals(
 
 def _report(group: GroupDescription, committed: Offsets, layout: Layout) -> GroupReport:
     owners = {tp: member for member in group.members for tp in member.assignment}
-    topics = {name for each in group.members for name in each.topics} | {x.topic for x in owners}
-    known = [layout.topics[name] for name in topics if name in layout.topics]
-    every = {*committed, *owners, *(TopicPartition(x.name, n) for x in known for n in x.partitions)}
+    topics = {tp.topic for tp in owners}
+    for member in group.members:
+        topics.update(member.topics)
+    every = {*committed, *owners}
+    for name in topics & layout.topics.keys():
+        every.update(TopicPartition(name, number) for number in layout.topics[name].partitions)
     partitions = [PartitionProgress(tp, committed.get(tp), owners.get(tp)) for tp in sorted(every)]
     return GroupReport(group, partitions, topics)

@@ -175,17 +175,7 @@ class Selection:
     async def _evaluated(self, found: list[Found]) -> list[Found]:
         assert self._child is not None, "an expression needs an evaluator"
         view = self.view
-        documents = [
-            (
-                each.key and each.key[:2],
-                each.value and each.value[:2],
-                [(name, part and part[:2]) for name, part in each.headers],
-                each.record.partition,
-                each.record.offset,
-                each.record.timestamp,
-            )
-            for each in found
-        ]
+        documents = [_document(each) for each in found]
         results, has_wrong_types = await self._child.run(
             "evaluate",
             view.condition,
@@ -199,3 +189,15 @@ class Selection:
             self.notes[_WRONG_TYPES] = None
         pairs = zip(found, results, strict=True)
         return [each._replace(columns=columns) for each, columns in pairs if columns is not None]
+
+
+def _document(found: Found) -> tuple[Any, ...]:
+    """Return the fields of a record that an expression can read, as `evaluate` takes them."""
+    record = found.record
+    key, value = _format_and_text(found.key), _format_and_text(found.value)
+    headers = [(name, _format_and_text(part)) for name, part in found.headers]
+    return key, value, headers, record.partition, record.offset, record.timestamp
+
+
+def _format_and_text(shown: Shown | None) -> tuple[str, str] | None:
+    return None if shown is None else (shown.format, shown.text)

@@ -56,7 +56,8 @@ def shown_of(
         return Shown(SCHEMA_TYPES[decoded.type], decoded.text, decoded.schema_id)
     found = text_of(data, style)
     is_likely = style == "auto" and (is_key or data[:1] in (b"\0", b"\xff"))
-    if found.format == "hex" and len(data) in _INTEGERS and (is_likely or style == "integer"):
+    may_be_integer = found.format == "hex" and len(data) in _INTEGERS
+    if may_be_integer and (is_likely or style == "integer"):
         found = Shown(_INTEGERS[len(data)], str(int.from_bytes(data, signed=True)))
     if decoded is not None and decoded.type and style == "auto":
         return found._replace(schema_id=decoded.schema_id, problem=decoded.problem)

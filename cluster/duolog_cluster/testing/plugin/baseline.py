@@ -58,18 +58,20 @@ def matching(
 
     A loss must be accepted for each fault of the run, because any of them can be its cause.
     """
-    found = [each for each in entries if each.kinds <= kinds and harm <= each.harm]
-    found = [each for each in found if each.failure in (None, failure)]
-    if harm is Harm.LOSS and kinds != {kind for each in found for kind in each.kinds}:
+    covering = [each for each in entries if each.kinds <= kinds and harm <= each.harm]
+    accepting = [each for each in covering if each.failure in (None, failure)]
+    accepted_kinds = {kind for each in accepting for kind in each.kinds}
+    if harm is Harm.LOSS and kinds != accepted_kinds:
         return None
-    return next(iter(found), None)
+    return next(iter(accepting), None)
 
 
 def parse_baseline(text: str) -> list[AcceptedFailure]:
     """Return the entries of a file. Raises ValueError."""
     document = tomllib.loads(text)
     tables = document.pop("accept", [])
-    if document or not isinstance(tables, list) or not all(isinstance(x, dict) for x in tables):
+    are_tables = isinstance(tables, list) and all(isinstance(each, dict) for each in tables)
+    if document or not are_tables:
         raise ValueError(f"found {next(iter(document), tables)!r}; begin an entry with [[accept]]")
     return [_entry({"reason": ""} | each) for each in tables]
 

@@ -80,7 +80,8 @@ class ChaosRuns:
         if is_written and self._is_strict:
             advice = f"switch it off for {OPTION}-write-baseline"
             raise pytest.UsageError(f"the strict mode ignores the baseline: {advice}")
-        if is_written or path.exists() or (self._seeds and name != BASELINE):
+        is_named_for_seeds = self._seeds and name != BASELINE
+        if is_written or path.exists() or is_named_for_seeds:
             from .baseline import Baseline
 
             self.baseline = Baseline(path, config.rootpath, is_written=is_written)
@@ -311,7 +312,8 @@ class ChaosRuns:
         run.reports = runner.runtestprotocol(item, log=False, nextitem=following)
         for each in run.clusters:
             run.check_unstored(each)
-        if run.only is None and run.failed_reports and not (run.faults or run.without):
+        is_first_run = run.only is None and not run.without
+        if is_first_run and run.failed_reports and not run.faults:
             self.run = None
             if rerun_if_flaky(item, following, run.reports):
                 run.reports = []

@@ -142,12 +142,8 @@ class GroupApis:
                 f"{TRANSACTION_KEY_TYPE} (transaction)"
             )
         partitions = [host.partition_of(each) for each in request.keys]
-        if (
-            self._lookups
-            and host is self._coordinator
-            and context.speaks_kafka
-            and len(partitions) == 1
-        ):
+        is_for_one_group = host is self._coordinator and len(partitions) == 1
+        if self._lookups and context.speaks_kafka and is_for_one_group:
             self._lookups.add(context, FIND_COORDINATOR.name, 0, group_id=request.keys[0])
         closed = asyncio.Event()
         context.on_gone(closed.set)

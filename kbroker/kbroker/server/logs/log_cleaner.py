@@ -163,12 +163,8 @@ class LogCleaner:
             # After a restart, the high watermark can still be below the compacted part.
             is_whole = plan.end_offset >= max(purge.held_end, log.checkpoints.cleaned_offset)
             is_revisited = key == revisit and plan.clean_bytes and not plan.dirty_bytes
-            if (
-                plan.is_due(config)
-                or is_awaited
-                or is_revisited
-                or (purge.is_released and is_whole)
-            ):
+            may_purge = purge.is_released and is_whole
+            if plan.is_due(config) or is_awaited or is_revisited or may_purge:
                 candidates.append(_Candidate(plan.dirty_ratio, key, log, plan))
         return candidates
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from duolog_protocol.broker.activity_messages import ClientRequests
 from duolog_protocol.error_codes import KafkaErrorCode as Code
@@ -36,8 +36,16 @@ _IGNORED: Final = frozenset(
 """Normal steps of rebalances and failovers, and the denials, which the authorizer adds itself."""
 _Subject = tuple[str, int, str, str]
 """API, error code, topic and group."""
-_Seen = tuple[str, str, int, int, int]
-"""Message, connection, count, first time and last time."""
+
+
+class _Seen(NamedTuple):
+    """The requests of one client with one subject."""
+
+    message: str
+    connection: str
+    request_count: int
+    first_ms: int
+    last_ms: int
 
 
 class RecentRequests:
@@ -64,8 +72,10 @@ class RecentRequests:
         own = self._clients[client] = self._clients.pop(client, {})
         subject = api, int(code), topic[:_MAX_CHARS], group_id[:_MAX_CHARS]
         old = own.pop(subject, None)
-        count, first_ms = old[2:4] if old and now_ms - old[4] < MAX_AGE_MS else (0, now_ms)
-        own[subject] = message[:_MAX_CHARS], peer, count + 1, first_ms, now_ms
+        count, first_ms = 0, now_ms
+        if old is not None and now_ms - old.last_ms < MAX_AGE_MS:
+            count, first_ms = old.request_count, old.first_ms
+        own[subject] = _Seen(message[:_MAX_CHARS], peer, count + 1, first_ms, now_ms)
         self._count += old is None
         if len(own) <= MAX_CLIENT_ENTRIES:
             if self._count <= MAX_ENTRIES:
@@ -108,20 +118,23 @@ class RecentRequests:
     def entries(self) -> tuple[ClientRequests, ...]:
         """Return the entries of the last hour."""
         now_ms = int(self._now_s() * 1000)
-        return tuple(
-            ClientRequests(
-                api,
-                code,
-                *client,
-                topic,
-                group_id,
-                text,
-                peer,
-                count,
-                now_ms - first,
-                now_ms - last,
-            )
-            for client, own in self._clients.items()
-            for (api, code, topic, group_id), (text, peer, count, first, last) in own.items()
-            if now_ms - last < MAX_AGE_MS
-        )
+        entries = []
+        for (client_id, host), own in self._clients.items():
+            for (api, code, topic, group_id), seen in own.items():
+                if now_ms - seen.last_ms >= MAX_AGE_MS:
+                    continue
+                entry = ClientRequests(
+                    api=api,
+                    error_code=code,
+                    client_id=client_id,
+                    host=host,
+                    topic=topic,
+                    group_id=group_id,
+                    message=seen.message,
+                    connection=seen.connection,
+                    request_count=seen.request_count,
+                    first_age_ms=now_ms - seen.first_ms,
+                    age_ms=now_ms - seen.last_ms,
+                )
+                entries.append(entry)
+        return tuple(entries)

@@ -165,11 +165,10 @@ class CompactionReports:
     def _apply(self, followed: _Followed, answer: m.LeaderCompaction, *, is_asked: bool) -> bool:
         """Take over the leader's offsets. Returns false if the partition needs another answer."""
         replica, log = followed.replica, followed.replica.log
-        if (
-            (answer.topic_id, answer.leader_epoch) != (replica.topic_id, replica.state.leader_epoch)
-            or log.is_truncating
-            or (replica.is_paused and not is_asked)
-        ):
+        if (answer.topic_id, answer.leader_epoch) != (replica.topic_id, replica.state.leader_epoch):
+            return False
+        needs_own_request = replica.is_paused and not is_asked
+        if log.is_truncating or needs_own_request:
             return False
         offset = follower_purge_offset(
             offsets_of(log),

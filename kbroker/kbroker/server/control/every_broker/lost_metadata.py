@@ -103,12 +103,11 @@ def _inventory(logs: LogManager, config: BrokerConfig) -> Inventory:
     assert owner is not None and history is not None
     copy = read_metadata_copy(logs.files, logs.directory)
     copy = copy if copy and copy.cluster_id == owner.cluster_id else None
-    replicated = {
-        (topic.topic_id, number)
-        for topic in (copy.topics if copy else ())
-        for number, each in topic.partitions.items()
-        if len(each.assignment.replicas) > 1
-    }
+    replicated = set()
+    for topic in copy.topics if copy else ():
+        for number, partition in topic.partitions.items():
+            if len(partition.assignment.replicas) > 1:
+                replicated.add((topic.topic_id, number))
     found: list[FoundLog] = []
     last_producer_id, defaults = -1, config.topic_defaults()
     for key in logs.partitions_on_disk():
