@@ -20,16 +20,16 @@ def free_ports(count: int, reserved: Collection[int] = ()) -> list[int]:
     connecting to its port, and an outgoing connection with that same local port would occupy it, or
     even connect to itself. See `claim` for the time until the server listens.
     """
-    found: list[int] = []
+    ports: list[int] = []
     rng = random.SystemRandom()
     for _ in range(100 * count + 1):
-        if len(found) == count:
-            return found
+        if len(ports) == count:
+            return ports
         port = rng.randrange(*PORTS)
-        if port not in reserved and port not in found and claim(port):
-            found.append(port)
+        if port not in reserved and port not in ports and claim(port):
+            ports.append(port)
     raise Error(
-        f"found only {len(found)} of {count} free ports between {PORTS[0]} and {PORTS[1] - 1}"
+        f"found only {len(ports)} of {count} free ports between {PORTS[0]} and {PORTS[1] - 1}"
     )
 
 

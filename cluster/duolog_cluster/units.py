@@ -19,10 +19,10 @@ _UNITS_MS: Final = (86_400_000, 3_600_000, 60_000, 1000, 1)
 
 def duration_ms(option: str, text: str) -> int:
     """Parse a duration. Raises ConfigError."""
-    found = duration_ms_or_none(text)
-    if found is None:
+    milliseconds = duration_ms_or_none(text)
+    if milliseconds is None:
         raise ConfigError(option, text, "must be a duration such as 1d2h3m4s, 30m or PT30M")
-    return found
+    return milliseconds
 
 
 def without_unit(name: str, value: str) -> str:
@@ -40,7 +40,7 @@ def without_unit(name: str, value: str) -> str:
 def duration_ms_or_none(text: str) -> int | None:
     """Parse a duration; None if the text is no duration."""
     for pattern in _DURATIONS:
-        if (found := re.fullmatch(pattern, text)) and any(found.groups()):
-            parts = zip(found.groups(), _UNITS_MS, strict=False)
+        if (match := re.fullmatch(pattern, text)) and any(match.groups()):
+            parts = zip(match.groups(), _UNITS_MS, strict=False)
             return round(sum(float(count or 0) * unit_ms for count, unit_ms in parts))
     return None

@@ -66,12 +66,12 @@ async def _matching(call: Call) -> list[str]:
 async def _topic(call: Call) -> Any:
     topic, monitor = await call.topic(), call.monitor
     sizes = replica_sizes(monitor.reader.log_dirs)
-    (found,) = _summaries(monitor, topic.name)
-    found["refusals"] = [each for each in monitor.refusals if each["topic"] == topic.name][:3]
+    (summary,) = _summaries(monitor, topic.name)
+    summary["refusals"] = [each for each in monitor.refusals if each["topic"] == topic.name][:3]
     match call.get("tab", str):
         case "partitions":
-            found["traffic"] = monitor.traffic.points(topic.name)
-            found["partitions"] = [
+            summary["traffic"] = monitor.traffic.points(topic.name)
+            summary["partitions"] = [
                 each._asdict()
                 | {"start": monitor.reader.starts.get(tp), "end": monitor.ends.get(tp)}
                 | {"size": max(sizes.get(tp, ()), default=None)}
@@ -80,19 +80,19 @@ async def _topic(call: Call) -> Any:
             ]
         case "settings":
             settings = (await call.brokers.describe_configs(topic.name))[topic.name]
-            found["settings"] = [{"name": n, **each._asdict()} for n, each in settings.items()]
+            summary["settings"] = [{"name": n, **each._asdict()} for n, each in settings.items()]
         case "producers":
-            found["producers"] = await _producers(call, topic)
+            summary["producers"] = await _producers(call, topic)
         case "groups":
             call.require_known(GROUPS, GROUP_OFFSETS)
             readers = {name for name, x in monitor.reader.reports.items() if topic.name in x.topics}
-            found["groups"] = [
+            summary["groups"] = [
                 {"name": name, "state": group.state, **monitor.reader.status_of(name)._asdict()}
                 | {"lag": sum(n for tp, n in monitor.lags(group).items() if tp.topic == topic.name)}
                 for name, group in monitor.reader.groups.items()
                 if name in readers or any(tp.topic == topic.name for tp in group.offsets)
             ]
-    return found
+    return summary
 
 
 async def _producers(call: Call, topic: TopicInfo) -> list[Json]:

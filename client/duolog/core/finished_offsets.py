@@ -72,17 +72,17 @@ class FinishedOffsets:
 
 def decoded(metadata: str, committed: int) -> FinishedOffsets:
     """Return the offsets of a commit; none if its metadata is foreign, damaged or outdated."""
-    found, head = FinishedOffsets(), f"{PREFIX}{committed}:"
+    finished, head = FinishedOffsets(), f"{PREFIX}{committed}:"
     if not metadata.startswith(head):
-        return found
+        return finished
     inflater = zlib.decompressobj()
     try:
         topic_id, epoch, packed = metadata[len(head) :].split(":")
         data = inflater.decompress(a2b_base64(packed), MAX_BITS // 8 + 1)
-        found.topic_id, found.leader_epoch = topic_id, int(epoch)
+        finished.topic_id, finished.leader_epoch = topic_id, int(epoch)
     except (ValueError, zlib.error):
-        return found
+        return finished
     if inflater.eof:  # the checksum is right
-        found._bits = int.from_bytes(data, "little")
-        found._start, found._end = committed, committed + 8 * len(data)
-    return found
+        finished._bits = int.from_bytes(data, "little")
+        finished._start, finished._end = committed, committed + 8 * len(data)
+    return finished

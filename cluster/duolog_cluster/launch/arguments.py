@@ -127,15 +127,15 @@ def command_fields(
     from kbroker.settings.kafka_config import PREFIX, name_and_value
 
     texts = {kafka_name(x.partition("=")[0]): name_and_value("--override", x)[1] for x in overrides}
-    found, without_effect = converted_settings(texts, flags)
+    values, without_effect = converted_settings(texts, flags)
     notes = [f"without effect: {', '.join(without_effect)}"] if without_effect else []
-    if found.get("insecure") and "insecure" not in texts and "--insecure" not in flags:
-        notes.append(f"WARNING: as in Kafka, {found['listeners']} is open to the network")
-    found |= given_values((BrokerConfig,), flags, {}, PREFIX)
-    for name in found.keys() & _FIXED.keys():
+    if values.get("insecure") and "insecure" not in texts and "--insecure" not in flags:
+        notes.append(f"WARNING: as in Kafka, {values['listeners']} is open to the network")
+    values |= given_values((BrokerConfig,), flags, {}, PREFIX)
+    for name in values.keys() & _FIXED.keys():
         raise ConfigError("--override", name, f"is set by this command: {_FIXED[name]}")
-    notes += _unserved_addresses(found)
-    return found, notes
+    notes += _unserved_addresses(values)
+    return values, notes
 
 
 def _unserved_addresses(settings: Mapping[str, Any]) -> list[str]:

@@ -65,12 +65,12 @@ class ClusterDescription:
 
     def settings_of(self, rank: int) -> dict[str, Any]:
         """Return the settings of one broker. The first broker has the rank 0."""
-        found = dict(self.broker_settings)
+        settings = dict(self.broker_settings)
         if self.broker_id != -1:
-            found["broker_id"] = self.broker_id + rank
-        if found.get("metrics_port", 0) > 0:
-            found["metrics_port"] += rank
-        return found
+            settings["broker_id"] = self.broker_id + rank
+        if settings.get("metrics_port", 0) > 0:
+            settings["metrics_port"] += rank
+        return settings
 
     def check_directory(self, layout: DataLayout) -> None:
         """Raise ConfigError if a start would put an empty cluster beside the data of another."""

@@ -42,8 +42,8 @@ async def find_blockers(
     admin: Admin, partitions: Sequence[TopicPartition], timeout: float
 ) -> dict[TopicPartition, TransactionDescription]:
     """Return the oldest open transaction of each partition, if it has an id. Raises Error."""
-    found = sorted(await _open(admin, partitions, timeout), reverse=True)
-    oldest = {each.partition: each.producer_id for each in found}
+    open_transactions = sorted(await _open(admin, partitions, timeout), reverse=True)
+    oldest = {each.partition: each.producer_id for each in open_transactions}
     owners = {each.producer_id: each for each in await _owners(admin, {*oldest.values()}, timeout)}
     known = {tp: owners[producer_id] for tp, producer_id in oldest.items() if producer_id in owners}
     return {tp: owner for tp, owner in known.items() if tp in owner.partitions}

@@ -32,18 +32,19 @@ async def read_activity(
     admin: Admin, groups: Sequence[str] = ()
 ) -> list[am.DescribeActivityResponse]:
     """Ask each broker for its refusals and for these groups. Apache Kafka gives no answers."""
-    calls, size, found = calls_of(admin), am.MAX_ACTIVITY_GROUPS, []
+    calls, size = calls_of(admin), am.MAX_ACTIVITY_GROUPS
+    responses = []
 
     async def ask(node_id: int) -> None:
         with contextlib.suppress(Error):
             for part in [(), *(groups[at : at + size] for at in range(0, len(groups), size))]:
                 request = am.DescribeActivityRequest(tuple(part))
-                found.append(
+                responses.append(
                     await calls.node(node_id, am.DESCRIBE_ACTIVITY, request, ANSWER_SECONDS)
                 )
 
     await asyncio.gather(*map(ask, calls.cluster().metadata.brokers))
-    return found
+    return responses
 
 
 def refusals_in(
@@ -52,8 +53,8 @@ def refusals_in(
     """Return the refusals, the newest first, except for unknown topics that `admin` knows now."""
     known = {name for name, x in calls_of(admin).cluster().metadata.topics.items() if x.partitions}
     unknown = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-    found = sorted([x for each in answers for x in each.refusals], key=lambda each: each.age_ms)
-    return [x for x in found if x.error_code != unknown or x.topic not in known]
+    refusals = sorted([x for each in answers for x in each.refusals], key=lambda each: each.age_ms)
+    return [x for x in refusals if x.error_code != unknown or x.topic not in known]
 
 
 def explained(each: am.ClientRequests) -> dict[str, Any]:

@@ -12,8 +12,8 @@ from .samples import Offsets
 
 async def offsets_at(admin: Admin, partitions: Sequence[TopicPartition], which: int) -> Offsets:
     """Look up a timestamp or an `OffsetSpec`. Omits partitions without a record. Raises Error."""
-    found = await admin.list_offsets(dict.fromkeys(partitions, which))
-    return {tp: each.offset for tp, each in found.items() if each.offset >= 0}
+    listed = await admin.list_offsets(dict.fromkeys(partitions, which))
+    return {tp: each.offset for tp, each in listed.items() if each.offset >= 0}
 
 
 async def plan_reset(

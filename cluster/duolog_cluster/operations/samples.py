@@ -130,10 +130,10 @@ async def read_cluster(admin: Admin, timeout: float | None = None) -> ClusterDes
     Unlike `Admin.describe_cluster`, this does not wait for the first registration of a broker.
     """
     client, timeout_ms = calls_of(admin).cluster(), calls_of(admin).timeout_ms(timeout)
-    found = await client.until_fetched((), timeout_ms=timeout_ms, may_be_empty=True)
-    controller_id = NO_BROKER_CONTROLS if client.connections.is_kraft else found.controller_id
-    brokers = sorted(BrokerDescription(*each) for each in found.brokers)
-    return ClusterDescription(found.cluster_id, controller_id, tuple(brokers))
+    fetched = await client.until_fetched((), timeout_ms=timeout_ms, may_be_empty=True)
+    controller_id = NO_BROKER_CONTROLS if client.connections.is_kraft else fetched.controller_id
+    brokers = sorted(BrokerDescription(*each) for each in fetched.brokers)
+    return ClusterDescription(fetched.cluster_id, controller_id, tuple(brokers))
 
 
 async def read_problems(calls: AdminCalls, broker_id: int, timeout: float) -> Sequence[Problem]:
@@ -163,11 +163,11 @@ async def read_strangers(
 
     async def is_stranger(address: tuple[str, int]) -> bool:
         with contextlib.suppress(Error):
-            found = await call(address, METADATA, MetadataRequest((), False, False))
-            if found.cluster_id and found.cluster_id != cluster.cluster_id:
+            metadata = await call(address, METADATA, MetadataRequest((), False, False))
+            if metadata.cluster_id and metadata.cluster_id != cluster.cluster_id:
                 return True
             # A configured cluster id is the same in both, but a new zkserver admits no old broker.
-            if address not in listed and not ids.issuperset(x.node_id for x in found.brokers):
+            if address not in listed and not ids.issuperset(x.node_id for x in metadata.brokers):
                 own = await call(address, DESCRIBE_PROBLEMS, DescribeProblemsRequest())
                 return any(each.kind == "not_registered" for each in own.problems)
         return False
@@ -223,7 +223,7 @@ async def read_groups(
     kinds |= {each.group_id: each.group_type for each in listed}
     unlisted = {name: each.state for name, each in known.items() if name not in states}
     states = dict(sorted((states | unlisted).items()))
-    found = await Coordinators(calls_of(admin).cluster()).ask(
+    described = await Coordinators(calls_of(admin).cluster()).ask(
         gm.OFFSET_FETCH,
         list(states),
         lambda part: gm.OffsetFetchRequest(
@@ -234,7 +234,7 @@ async def read_groups(
     )
     groups, shares = {}, {each.group_id for each in listed if each.group_type == any_group.SHARE}
     for name, state in states.items():
-        stored = () if found[name].error_code else found[name].result.partitions
+        stored = () if described[name].error_code else described[name].result.partitions
         offsets = {TopicPartition(p.topic, p.partition): p.offset for p in stored if p.offset >= 0}
         if name in shares:
             with contextlib.suppress(Error):  # one group must not hide the others
@@ -265,11 +265,11 @@ async def read_settings(
     calls: AdminCalls, topics: list[str], names: tuple[str, ...]
 ) -> dict[str, dict[str, ConfigValue]]:
     """Read some settings of each topic. Raises Error."""
-    found = await read_resources(calls, am.ResourceType.TOPIC, topics, names)
+    resources = await read_resources(calls, am.ResourceType.TOPIC, topics, names)
     return {
         name: {
             c.name: ConfigValue(c.value or "", c.source != am.ConfigSource.TOPIC_CONFIG, "")
             for c in topic.configs
         }
-        for name, topic in found.items()
+        for name, topic in resources.items()
     }

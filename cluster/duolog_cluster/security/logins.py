@@ -56,21 +56,21 @@ def broker_settings(flags: Source, stored: Source) -> dict[str, str]:
     from duolog.client_config import TOKEN_URL
     from duolog_runtime.text_files import read_secret
 
-    found = _merged(flags, stored)
-    if path := found.pop(_PASSWORD_FILE, ""):
-        found[_PASSWORD] = read_secret("sasl_password_file", path)
+    settings = _merged(flags, stored)
+    if path := settings.pop(_PASSWORD_FILE, ""):
+        settings[_PASSWORD] = read_secret("sasl_password_file", path)
     elif PASSWORD_VARIABLE in os.environ:
-        found.setdefault(_PASSWORD, os.environ[PASSWORD_VARIABLE])
-    if path := found.pop(_TOKEN_FILE, ""):
-        found |= {_MECHANISM: "OAUTHBEARER", TOKEN_URL: f"file:{path}"}
-    elif _USER in found and not found.get(_PASSWORD):
+        settings.setdefault(_PASSWORD, os.environ[PASSWORD_VARIABLE])
+    if path := settings.pop(_TOKEN_FILE, ""):
+        settings |= {_MECHANISM: "OAUTHBEARER", TOKEN_URL: f"file:{path}"}
+    elif _USER in settings and not settings.get(_PASSWORD):
         rule = f"needs a password: use --sasl-password-file or ${PASSWORD_VARIABLE}"
-        raise ConfigError("sasl_plain_username", found[_USER], rule)
-    if found.keys() & {_USER, _MECHANISM}:
-        found.setdefault(_PROTOCOL, "SASL_SSL")
-    elif any(name.startswith("ssl.") for name in found):
-        found.setdefault(_PROTOCOL, "SSL")
-    return {_MECHANISM: "SCRAM-SHA-512", **found}
+        raise ConfigError("sasl_plain_username", settings[_USER], rule)
+    if settings.keys() & {_USER, _MECHANISM}:
+        settings.setdefault(_PROTOCOL, "SASL_SSL")
+    elif any(name.startswith("ssl.") for name in settings):
+        settings.setdefault(_PROTOCOL, "SSL")
+    return {_MECHANISM: "SCRAM-SHA-512", **settings}
 
 
 def _merged(flags: Source, stored: Source) -> dict[str, str]:
@@ -79,24 +79,24 @@ def _merged(flags: Source, stored: Source) -> dict[str, str]:
     given, kept = _overridden(flags.file, options), _overridden(*stored)
     if _has_certificate(given) and not _has_sasl_login(given):
         kept = _without(kept, "sasl.")
-    found = _overridden(kept, given)
-    if flags.options.get(_USER) == "" and _has_sasl_login(found) and not _has_token(options):
+    merged = _overridden(kept, given)
+    if flags.options.get(_USER) == "" and _has_sasl_login(merged) and not _has_token(options):
         raise ConfigError("--sasl-plain-username", "", "is empty: name a user, or omit the flag")
-    if _USER in options and _has_token(found):
+    if _USER in options and _has_token(merged):
         rule = "cannot be combined with a token: give the user or the token"
         raise ConfigError("--sasl-plain-username", options[_USER], rule)
-    if _USER in found and _TOKEN_FILE in found:
+    if _USER in merged and _TOKEN_FILE in merged:
         rule = "conflicts with the profile's token: set one of them to '' with `duolog profile set`"
-        raise ConfigError("--sasl-plain-username", found[_USER], rule)
-    if _has_sasl_login(found) and not found.get(_PROTOCOL, "SASL").upper().startswith("SASL"):
+        raise ConfigError("--sasl-plain-username", merged[_USER], rule)
+    if _has_sasl_login(merged) and not merged.get(_PROTOCOL, "SASL").upper().startswith("SASL"):
         # Settings can turn off their own login, unless a stored certificate then takes its place.
         layers = (options, flags.file, stored.options, stored.file)
         first = next(each for each in layers if _PROTOCOL in each or _has_sasl_login(each))
         has_stored_certificate = _has_certificate(kept) and not _has_certificate(given)
         if _PROTOCOL not in first or (_has_sasl_login(given) and has_stored_certificate):
             rule = "would ignore the given user or token: use --security-protocol SASL_SSL"
-            raise ConfigError(_PROTOCOL, found[_PROTOCOL], rule)
-    return found
+            raise ConfigError(_PROTOCOL, merged[_PROTOCOL], rule)
+    return merged
 
 
 def _overridden(lower: Mapping[str, str], upper: Mapping[str, str]) -> dict[str, str]:
@@ -138,17 +138,17 @@ def zk_arguments(
     from duolog.client_config import tls_context_of
     from duolog_runtime.text_files import read_secret
 
-    given, found = _zk_settings(flags), _zk_settings(stored)
+    given, merged = _zk_settings(flags), _zk_settings(stored)
     if _has_certificate(given):
-        found = _without(found, _DIGEST_FILE, *_OF_CERTIFICATE)
+        merged = _without(merged, _DIGEST_FILE, *_OF_CERTIFICATE)
     elif auth:
-        found = _without(found, _DIGEST_FILE)
-    found |= given
-    if path := found.get(_DIGEST_FILE):
+        merged = _without(merged, _DIGEST_FILE)
+    merged |= given
+    if path := merged.get(_DIGEST_FILE):
         auth = [*auth, ("digest", read_secret("digest_file", path))]
     enabled = {**stored.file, **flags.file}.get("zookeeper.ssl.client.enable", "")
     if enabled.lower() == "true" or any(name.startswith("ssl.") for name in flags.options):
-        return {"auth_data": list(auth), "ssl_context": tls_context_of(found)}
+        return {"auth_data": list(auth), "ssl_context": tls_context_of(merged)}
     return {"auth_data": list(auth)}
 
 
@@ -159,5 +159,5 @@ def _zk_settings(source: Source) -> dict[str, str]:
         "ssl.truststore.password": "zookeeper.ssl.truststore.password",
         "ssl.keystore.password": "zookeeper.ssl.keystore.password",
     }
-    found = {ours: source.file[name] for ours, name in names.items() if source.file.get(name)}
-    return {**found, **source.options}
+    settings = {ours: source.file[name] for ours, name in names.items() if source.file.get(name)}
+    return {**settings, **source.options}

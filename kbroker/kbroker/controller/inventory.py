@@ -135,7 +135,7 @@ def decode_inventory(parts: Sequence[bytes]) -> Inventory | None:
     """Decode an inventory; None if it is incomplete or has another format."""
     try:
         version, *fields = json.loads(zlib.decompress(b"".join(parts)))
-        found = Inventory(*fields)._replace(
+        inventory = Inventory(*fields)._replace(
             generation=tuple(fields[3]),
             logs=[
                 FoundLog(name, n, topic_id, LogEnd(*end)) for name, n, topic_id, end in fields[-2]
@@ -144,4 +144,4 @@ def decode_inventory(parts: Sequence[bytes]) -> Inventory | None:
         )
     except (zlib.error, ValueError, TypeError):
         return None
-    return found if version == _FORMAT else None
+    return inventory if version == _FORMAT else None

@@ -316,8 +316,8 @@ def encode_rebuilt_generation(replaced: tuple[int, int], directory_id: str) -> b
 
 def decode_replaced_generation(broker_id: int, data: bytes | None) -> tuple[int, ...] | None:
     """Decode the generation that a rebuild has replaced; None once the broker has written one."""
-    found = _decode(run_path(broker_id), data).get("replaces")
-    return tuple(found) if isinstance(found, list) else None
+    replaced = _decode(run_path(broker_id), data).get("replaces")
+    return tuple(replaced) if isinstance(replaced, list) else None
 
 
 def decode_directory_id(broker_id: int, data: bytes | None) -> str:

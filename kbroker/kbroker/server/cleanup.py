@@ -148,9 +148,9 @@ class Cleanup:
                 yield replica, Allowance()
                 continue
             key = replica.config, tuple(topic.configs)
-            if (found := known.get(key)) is None:
-                found = known[key] = allowance(*key, self.other_defaults.values())
-            yield replica, found._replace(may_compact=False) if self._is_clock_alone else found
+            if (allowed := known.get(key)) is None:
+                allowed = known[key] = allowance(*key, self.other_defaults.values())
+            yield replica, allowed._replace(may_compact=False) if self._is_clock_alone else allowed
 
     def apply_retention(self) -> None:
         """Start to delete the segments that have expired or lie below the log start offset."""

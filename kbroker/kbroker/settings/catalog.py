@@ -44,25 +44,25 @@ class BrokerSetting(NamedTuple):
 @cache
 def catalog() -> Mapping[str, BrokerSetting]:
     """Return the settings that a broker describes."""
-    found = {
+    settings = {
         name: BrokerSetting(Rule(ConfigType.STRING), row=row)
         for row in TABLE
         for name in (PROTOCOL_VERSION, "log.message.format.version")
         if name in row.others
     }
-    found |= [_defined(line, row) for row in TABLE for line in row.lines]
+    settings |= [_defined(line, row) for row in TABLE for line in row.lines]
     for each in fields(BrokerConfig):
         if each.repr and each.name not in _IN_LISTENERS:
             low = each.metadata.get("dynamic_from")
             rule = Rule(rule_of_field(each).config_type, None if each.type == "str" else low)
             name = _RENAMED.get(each.name, each.name.replace("_", "."))
-            found[name] = BrokerSetting(rule, low is not None, each.name)
+            settings[name] = BrokerSetting(rule, low is not None, each.name)
     for topic, name in TOPIC_DEFAULTS.items():
-        is_dynamic = found[name].is_dynamic or bool(found[name].field)
-        found[name] = found[name]._replace(rule=RULES[topic], is_dynamic=is_dynamic)
+        is_dynamic = settings[name].is_dynamic or bool(settings[name].field)
+        settings[name] = settings[name]._replace(rule=RULES[topic], is_dynamic=is_dynamic)
     for name, field in SYNONYMS.items():
-        found[name] = found[name]._replace(field=field)
-    return found
+        settings[name] = settings[name]._replace(field=field)
+    return settings
 
 
 def _defined(line: str, row: Row) -> tuple[str, BrokerSetting]:

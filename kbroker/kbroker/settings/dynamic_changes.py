@@ -31,31 +31,31 @@ def definition_of(name: str) -> BrokerSetting | None:
 
 def type_of(name: str) -> ConfigType:
     """Return the type of a setting."""
-    found = definition_of(name)
-    return ConfigType.STRING if found is None else found.rule.config_type
+    definition = definition_of(name)
+    return ConfigType.STRING if definition is None else definition.rule.config_type
 
 
 def check_dynamic(name: str, text: str) -> None:
     """Raise ConfigError unless a setting can get this value at run time."""
-    found = definition_of(name)
-    if found is None:
+    definition = definition_of(name)
+    if definition is None:
         if any(name in row.others.split() for row in TABLE):
             raise InvalidSettingError(name, HIDDEN, _STATIC)
         raise UnknownSettingError("broker", name, nearest_name(name, list(catalog())))
-    shown = HIDDEN if found.rule.config_type is ConfigType.PASSWORD else text
-    if found.row and found.row.refuses(text) and not name.endswith(".sasl.jaas.config"):
-        raise InvalidSettingError(name, shown, found.row.reason)
+    shown = HIDDEN if definition.rule.config_type is ConfigType.PASSWORD else text
+    if definition.row and definition.row.refuses(text) and not name.endswith(".sasl.jaas.config"):
+        raise InvalidSettingError(name, shown, definition.row.reason)
     if re.search(_STORE, name):
         advice = (
             "replace the file at its present path, which the broker then reloads, or restart the "
             "broker with the new value"
         )
         raise InvalidSettingError(name, shown, f"{_STATIC}: {advice}")
-    if not found.is_dynamic:
+    if not definition.is_dynamic:
         raise InvalidSettingError(name, shown, f"{_STATIC}: restart the broker with the new value")
-    if found.field and name not in catalog():
+    if definition.field and name not in catalog():
         raise InvalidSettingError(name, shown, "It applies to all listeners: remove the prefix")
-    found.rule.parse(name, text)
+    definition.rule.parse(name, text)
     if name == "max.connections.per.ip.overrides":
         try:
             address_limits(text)

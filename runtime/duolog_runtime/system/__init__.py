@@ -74,17 +74,17 @@ def machine_boot_id() -> str:
 
     On systems other than Linux and macOS, it changes with every process.
     """
-    found = ""
+    text = ""
     with suppress(OSError):
         if sys.platform == "darwin":
             import subprocess
 
             command = ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]
-            found = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+            text = subprocess.run(command, capture_output=True, text=True, check=False).stdout
         else:
             with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
-                found = file.read()
-    return found.strip() or os.urandom(16).hex()
+                text = file.read()
+    return text.strip() or os.urandom(16).hex()
 
 
 @cache
@@ -97,9 +97,9 @@ def c_clock() -> Callable[[int], int]:
     clock_gettime, timespec = ctypes.PyDLL(None).clock_gettime, ctypes.c_long * 2
 
     def read(clock_id: int) -> int:
-        found = timespec()
-        clock_gettime(clock_id, found)
-        return int(found[0] * 1_000_000_000 + found[1])
+        reading = timespec()
+        clock_gettime(clock_id, reading)
+        return int(reading[0] * 1_000_000_000 + reading[1])
 
     return read
 

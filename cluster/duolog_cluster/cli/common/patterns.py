@@ -21,11 +21,11 @@ def add_match(listing: argparse.ArgumentParser, delete: argparse.ArgumentParser)
 
 def to_delete(names: Iterable[str], pattern: str, *, execute: bool) -> list[str]:
     """Return the matching names with `execute`, and otherwise only print them."""
-    found = matching(names, pattern)
-    if not found:
+    matches = matching(names, pattern)
+    if not matches:
         say(f"no name matches {pattern!r}; * stands for any text, and ? for one character")
     elif not execute:
-        for each in found:
+        for each in matches:
             print_line(f"would delete {each}")
         print("Nothing was changed. Repeat the command with --execute to delete these.")
-    return found if execute else []
+    return matches if execute else []

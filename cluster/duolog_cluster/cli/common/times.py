@@ -31,9 +31,10 @@ _LAST_SECOND: Final = 253_402_300_799
 
 def seconds(text: str) -> float:
     """Parse a number of seconds or a duration, as the `type` of an argument."""
-    found = duration_ms_or_none(text)
+    milliseconds = duration_ms_or_none(text)
     with suppress(ValueError):
-        if not math.isnan(number := float(text) if found is None else found / 1000):
+        number = float(text) if milliseconds is None else milliseconds / 1000
+        if not math.isnan(number):
             return number
     rule = "must be a number of seconds, or a duration such as 500ms, 30m or 1d2h"
     raise argparse.ArgumentTypeError(f"{text!r} {rule}")

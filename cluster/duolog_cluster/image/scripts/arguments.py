@@ -117,13 +117,13 @@ class ScriptParser(argparse.ArgumentParser):
         valued = {
             x for each in arguments_of(self) if each.nargs is None for x in each.option_strings
         }
-        found: list[str] = []
+        rewritten: list[str] = []
         for each in words:
-            if found and found[-1] in valued and re.match("-[^-]", each):
-                found[-1] += f"={each}"
+            if rewritten and rewritten[-1] in valued and re.match("-[^-]", each):
+                rewritten[-1] += f"={each}"
             else:
-                found.append(re.sub(r"^-(?=[a-z][a-z.-]+(=|$))", "--", each))
-        return found
+                rewritten.append(re.sub(r"^-(?=[a-z][a-z.-]+(=|$))", "--", each))
+        return rewritten
 
     def error(self, message: str) -> NoReturn:
         """Name the command of duolog, and exit."""

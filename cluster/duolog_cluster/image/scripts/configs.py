@@ -198,11 +198,11 @@ async def _describe(admin: Admin, kind: str, name: str | None, *, shows_all: boo
         for broker_id in await calls.broker_ids(None if name is None else int(name), None):
             resource = ConfigResource(int(ResourceType.BROKER), str(broker_id), None)
             request = DescribeResourcesRequest((resource,), True, False)
-            (found,) = (await calls.node(broker_id, DESCRIBE_RESOURCES, request, None))[0]
-            if found.error_code:
-                raise broker_error_about(found.error_code, f"broker {broker_id}")
+            (described,) = (await calls.node(broker_id, DESCRIBE_RESOURCES, request, None))[0]
+            if described.error_code:
+                raise broker_error_about(described.error_code, f"broker {broker_id}")
             print(f"{scope} configs for broker {broker_id} are:")
-            for config in sorted(found.configs):
+            for config in sorted(described.configs):
                 if shows_all or config.source == ConfigSource.DYNAMIC_BROKER_CONFIG:
                     print_line(f"  {_line(config)}")
         if name is not None:
@@ -215,20 +215,21 @@ async def _describe(admin: Admin, kind: str, name: str | None, *, shows_all: boo
         names = await admin.list_topics()
     else:
         names = [each.group_id for each in await admin.list_consumer_groups()]
-    for found in (
-        await read_resources(calls_of(admin), ResourceType[kind.upper()], names)
-    ).values():
-        if found.error_code:
-            error = broker_error_about(found.error_code, f"{kind} {found.name!r}")
+    resources = await read_resources(calls_of(admin), ResourceType[kind.upper()], names)
+    for described in resources.values():
+        if described.error_code:
+            error = broker_error_about(described.error_code, f"{kind} {described.name!r}")
             if not isinstance(error, UnknownTopicOrPartitionError):
                 raise error
-            print_line(f"The topic '{found.name}' doesn't exist and doesn't have dynamic config.")
+            print_line(
+                f"The topic '{described.name}' doesn't exist and doesn't have dynamic config."
+            )
             continue
         if kind == "broker":
             print("Default configs for brokers in the cluster are:")
         else:
-            print_line(f"{scope} configs for {kind} {found.name} are:")
-        for config in sorted(found.configs):
+            print_line(f"{scope} configs for {kind} {described.name} are:")
+        for config in sorted(described.configs):
             if shows_all or config.source == _OWN_SOURCES[kind]:
                 print_line(f"  {_line(config)}")
 

@@ -66,14 +66,14 @@ def _wanted_levels(parser: ScriptParser, options: argparse.Namespace) -> dict[st
 async def _describe(options: argparse.Namespace) -> None:
     async with admin_of(options.connection) as admin:
         request = ApiVersionsRequest("kafka-features", VERSION)
-        found = await calls_of(admin).query(API_VERSIONS, request, None, options.node_id)
-    finalized = {each.name: each.max_level for each in found.finalized}
-    for name, *ends in sorted(found.supported):
+        response = await calls_of(admin).query(API_VERSIONS, request, None, options.node_id)
+    finalized = {each.name: each.max_level for each in response.finalized}
+    for name, *ends in sorted(response.supported):
         names = RELEASES if name == METADATA_VERSION else {}
         low, high, level = [names.get(each, each) for each in (*ends, finalized.get(name, 0))]
         print(
             f"Feature: {name:40}  SupportedMinVersion: {low:<15}  SupportedMaxVersion: {high:<15}  "
-            f"FinalizedVersionLevel: {level:<15}  Epoch: {found.features_epoch}"
+            f"FinalizedVersionLevel: {level:<15}  Epoch: {response.features_epoch}"
         )
 
 

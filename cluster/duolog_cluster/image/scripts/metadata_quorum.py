@@ -40,10 +40,10 @@ async def _describe(options: argparse.Namespace) -> tuple[str, messages.Describe
     async with admin_of(options.connection) as admin:
         cluster = await admin.describe_cluster()
         response = await calls_of(admin).cluster().call_any(messages.DESCRIBE_QUORUM, request)
-    found = response if response.error_code else response.topics[0].partitions[0]
-    if found.error_code:
-        raise broker_error(found.error_code, found.error_message)
-    return cluster.cluster_id, found
+    described = response if response.error_code else response.topics[0].partitions[0]
+    if described.error_code:
+        raise broker_error(described.error_code, described.error_message)
+    return cluster.cluster_id, described
 
 
 def _leader_of(quorum: messages.DescribedQuorum) -> messages.QuorumReplica:

@@ -56,10 +56,10 @@ class _ShellParser(argparse.ArgumentParser):
 
 def run_shell(tool: str, words: Sequence[str]) -> int:
     """Run one command of ZooKeeper's shell, and return its exit status. Raises Error."""
-    found = _ShellParser(tool)
-    found.add_argument("-server" if tool == "zkCli" else "server", default="localhost:2181")
-    found.add_argument("-timeout", type=int, metavar="MS", help="has no effect")
-    commands = found.add_subparsers(dest="command", required=True)
+    shell_parser = _ShellParser(tool)
+    shell_parser.add_argument("-server" if tool == "zkCli" else "server", default="localhost:2181")
+    shell_parser.add_argument("-timeout", type=int, metavar="MS", help="has no effect")
+    commands = shell_parser.add_subparsers(dest="command", required=True)
     for name, flags in _COMMANDS.items():
         each = commands.add_parser(name)
         each.add_argument("path")
@@ -71,7 +71,7 @@ def run_shell(tool: str, words: Sequence[str]) -> int:
             each.add_argument("acl", nargs="?")
         if name in ("set", "delete"):
             each.add_argument("-v", type=int, default=-1, metavar="VERSION")
-    options = found.parse_args(words)
+    options = shell_parser.parse_args(words)
     print(f"Connecting to {options.server}")
     try:
         run_async(_run(options))
@@ -205,12 +205,12 @@ async def store_passwords(
 
 async def _listeners(zk: ZkClient) -> dict[str, str]:
     """Return the security protocol of each advertised address."""
-    found = {}
+    protocols = {}
     with suppress(errors.NoNodeError):
         for broker_id in await zk.get_children("/brokers/ids"):
             data, _ = await zk.get(f"/brokers/ids/{broker_id}")
             with suppress(ValueError, KeyError, TypeError):  # the znode is no registration
                 broker = json.loads(data or b"")
                 for name, address in (each.split("://") for each in broker["endpoints"]):
-                    found[address] = broker["listener_security_protocol_map"][name]
-    return found
+                    protocols[address] = broker["listener_security_protocol_map"][name]
+    return protocols

@@ -60,8 +60,8 @@ class GroupObserver:
             group = shared or (await admin.describe_consumer_groups([name]))[0]
         except GroupIdNotFoundError as error:
             answers = await read_activity(admin)
-            if found := absence_findings(name, refusals_in(admin, answers), answers):
-                text = " ".join(f"{each.evidence} {each.remedy}" for each in found)
+            if absence := absence_findings(name, refusals_in(admin, answers), answers):
+                text = " ".join(f"{each.evidence} {each.remedy}" for each in absence)
                 raise GroupIdNotFoundError(f"{error}. {text.strip()}") from error
             raise
         offsets = await any_group.positions(admin, name, is_share=bool(shared))

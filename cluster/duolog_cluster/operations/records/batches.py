@@ -47,7 +47,7 @@ async def next_records(
     cluster: ClusterClient, positions: Iterable[Position]
 ) -> dict[Position, NextRecord]:
     """Read the next record at each position. Omits those that are forbidden or take too long."""
-    found: dict[Position, NextRecord] = {}
+    by_position: dict[Position, NextRecord] = {}
     by_leader: defaultdict[int, dict[Position, kb.FetchPartition]] = defaultdict(dict)
     for tp, offset in positions:
         wanted = kb.FetchPartition(*tp, -1, offset, -1, -1, 4096)
@@ -68,10 +68,10 @@ async def next_records(
                             size = min(part[-1] * 16, 1 << 20)
                             left[key] = kb.FetchPartition(*key[0], -1, first.offset, -1, -1, size)
                         else:
-                            found[key] = first
+                            by_position[key] = first
 
     await asyncio.gather(*(read(*each) for each in by_leader.items()))
-    return found
+    return by_position
 
 
 async def _first_record(found: kb.FetchPartitionResponse, offset: int) -> NextRecord:

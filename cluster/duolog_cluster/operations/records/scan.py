@@ -166,9 +166,9 @@ class Scan:
     async def last(self, unread: Unread, count: int) -> AsyncGenerator[list[Record]]:
         """Yield the last matches of a range in groups, the newest first, for a backward query."""
         while count > 0 and unread.start < unread.end:
-            found, _ = await self.step([unread])
-            yield [each.record for each in found[:count]]
-            count -= len(found)
+            matches, _ = await self.step([unread])
+            yield [each.record for each in matches[:count]]
+            count -= len(matches)
 
     async def _begin(self, new: list[Unread]) -> None:
         """A search by time reads a batch of each partition, so no step searches them all."""

@@ -54,14 +54,14 @@ def shown_of(
         return None
     if decoded is not None and decoded.text is not None and style == "auto":
         return Shown(SCHEMA_TYPES[decoded.type], decoded.text, decoded.schema_id)
-    found = text_of(data, style)
+    shown = text_of(data, style)
     is_likely = style == "auto" and (is_key or data[:1] in (b"\0", b"\xff"))
-    may_be_integer = found.format == "hex" and len(data) in _INTEGERS
+    may_be_integer = shown.format == "hex" and len(data) in _INTEGERS
     if may_be_integer and (is_likely or style == "integer"):
-        found = Shown(_INTEGERS[len(data)], str(int.from_bytes(data, signed=True)))
+        shown = Shown(_INTEGERS[len(data)], str(int.from_bytes(data, signed=True)))
     if decoded is not None and decoded.type and style == "auto":
-        return found._replace(schema_id=decoded.schema_id, problem=decoded.problem)
-    return found
+        return shown._replace(schema_id=decoded.schema_id, problem=decoded.problem)
+    return shown
 
 
 def format_of(shown: Shown) -> str:

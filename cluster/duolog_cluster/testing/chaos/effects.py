@@ -191,8 +191,8 @@ class EffectWatcher:
         now_s = self._plan.seconds()
         fault_s = max((each.seconds for each in self._plan.injected), default=-inf)
         with self._lock:
-            found = {each.split()[0] for each in self._counts.copy() - self._counts_before}
-            seen = self._seen | {each for each in Effect if each.name.lower() in found}
+            kinds = {each.split()[0] for each in self._counts.copy() - self._counts_before}
+            seen = self._seen | {each for each in Effect if each.name.lower() in kinds}
             for batch in self._unstored:
                 seen.add(Effect.ABANDONED if batch.is_abandoned(now_s) else Effect.UNSTORED)
             for _, connection in self._unread.values():

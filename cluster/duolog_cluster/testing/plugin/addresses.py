@@ -56,11 +56,12 @@ class SuiteAddresses:
                         f"stop it, or use {option}=0 if the tests read the address from a variable"
                     )
         for name, value in self._variables.items():
-            found = os.environ.get(name, value)
-            if value not in (found, found.replace("localhost", "127.0.0.1")):
+            actual = os.environ.get(name, value)
+            if value not in (actual, actual.replace("localhost", "127.0.0.1")):
                 raise pytest.UsageError(
-                    f"{name} was changed from {value} to {found}, so the tests could reach another "
-                    f"server: remove that setting, or allow it with --duolog-env={name}={found}"
+                    f"{name} was changed from {value} to {actual}, so the tests could reach "
+                    "another server: remove that setting, or allow it with "
+                    f"--duolog-env={name}={actual}"
                 )
 
 

@@ -54,18 +54,18 @@ class Investigation:
             return Diagnosis("not shrunk: to shrink or accept a subtest, make it a test of its own")
         if self._first.was_debugged or not (self._seconds or self._must_repeat):
             return Diagnosis("not shrunk")
-        found = self._search()
-        if found.smallest is None and self._cluster_survives():
+        diagnosis = self._search()
+        if diagnosis.smallest is None and self._cluster_survives():
             self._ends_fixtures = True
             self._run([])
             if self._cluster_survives():
                 cause = "a shared cluster keeps the data of each run; start it in a fixture"
                 return Diagnosis(f"not shrunk: {cause}")
-            found = self._search()
-        if found.smallest is None and self._first.has_used_cluster:
+            diagnosis = self._search()
+        if diagnosis.smallest is None and self._first.has_used_cluster:
             cause = "the test may need the data of earlier tests in its shared cluster"
-            return Diagnosis(f"not shrunk: {cause}\nalone on a new cluster: {found.text}")
-        return found
+            return Diagnosis(f"not shrunk: {cause}\nalone on a new cluster: {diagnosis.text}")
+        return diagnosis
 
     def repeat(self, without: frozenset[str], *, is_fresh: bool = False) -> Run:
         """Run the test with its seed, but without some kinds; `is_fresh`: on a new cluster."""

@@ -42,12 +42,12 @@ class ActivityApis:
             shown = tuple(islice(left, MAX_ACTIVITY_GROUPS))
             context.answer(DescribeActivityResponse(shown, refusals, lookups))
             return
-        found = []
+        activities = []
         for name in dict.fromkeys(request.groups):
             coordinator = self._coordinator.find(name)
             if not isinstance(coordinator, KafkaErrorCode) and name in coordinator.groups:
-                found.append(coordinator.groups[name].activity())
-        context.answer(DescribeActivityResponse(tuple(found), (), ()))
+                activities.append(coordinator.groups[name].activity())
+        context.answer(DescribeActivityResponse(tuple(activities), (), ()))
 
 
 class _LastMember:

@@ -246,8 +246,14 @@ class ConfigApis:
         self._settings.identify(self._addresses.broker_id)
 
         def synonyms(name: str) -> list[ConfigSynonym]:
-            found = self._settings.synonyms(name)
-            return (found[:-1] or found) if name in _THROTTLES else found  # Kafka has no default
+            sources = self._settings.synonyms(name)
+            if name in _THROTTLES:  # Kafka has no default
+                return sources[:-1] or sources
+            return sources
+
+        def is_read_only(name: str) -> bool:
+            definition = definition_of(name)
+            return definition is None or not definition.is_dynamic
 
         return _described(
             _wanted(self._settings.names, resource),
@@ -255,7 +261,7 @@ class ConfigApis:
             synonyms,
             default_of=lambda _name: None,
             type_of=type_of,
-            is_read_only=lambda name: not ((found := definition_of(name)) and found.is_dynamic),
+            is_read_only=is_read_only,
             documents=documentation_of_all() if request.include_documentation else {},
         )
 

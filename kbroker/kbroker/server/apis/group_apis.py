@@ -281,8 +281,8 @@ class GroupApis:
             async with asyncio.timeout(ROLE_WAIT_SECONDS):
                 await host.topic.refresh_metadata()
                 for each in request.groups:
-                    found = host.find(each.group_id, may_be_unnamed=True)
-                    if found is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
+                    coordinator = host.find(each.group_id, may_be_unnamed=True)
+                    if coordinator is KafkaErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
                         await host.wait_until_loaded(host.partition_of(each.group_id))
         self._answer_offsets(context, request)
 

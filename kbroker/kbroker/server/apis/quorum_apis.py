@@ -86,7 +86,7 @@ class QuorumApis:
 
 
 def _unknown(topic: messages.QuorumTopic) -> messages.DescribedQuorumTopic:
-    found = [
+    partitions = [
         messages.DescribedQuorum(x, _UNKNOWN, None, 0, 0, 0, (), ()) for (x,) in topic.partitions
     ]
-    return messages.DescribedQuorumTopic(topic.topic_name, tuple(found))
+    return messages.DescribedQuorumTopic(topic.topic_name, tuple(partitions))

@@ -64,13 +64,13 @@ def _misplaced(logs: list[Log]) -> list[tuple[Log, str]]:
 
 def _removed(logs: list[Log]) -> list[tuple[Log, Segment]]:
     """Return the newest segment without a file of each log."""
-    found: list[tuple[Log, Segment]] = []
+    removed: list[tuple[Log, Segment]] = []
     for log in logs:
         segments, names = [*log.segments.items], set()
         with suppress(FileNotFoundError, NotADirectoryError):
             names = {*log.files.list(log.directory)}
-        found += [(log, x) for x in segments if x.path.rpartition("/")[2] not in names][-1:]
-    return found
+        removed += [(log, x) for x in segments if x.path.rpartition("/")[2] not in names][-1:]
+    return removed
 
 
 def _report_removed(log: Log, segment: Segment) -> None:

@@ -105,16 +105,16 @@ class BrokerSettings:
         An order to reload the stores of a listener is not among them: the listener follows its
         files anyway. `is_own` is false for the settings of all brokers.
         """
-        found, reloaded = dict(wanted), set()
+        accepted, reloaded = dict(wanted), set()
         for name, text in wanted.items():
             if is_own and (listener := reloaded_listener(self._config, name, text)):
                 reloaded.add(listener)
-                del found[name]
+                del accepted[name]
             elif stored.get(name) != text:  # a later release may have stored it
                 check_dynamic(name, text)
         for listener in reloaded:
             await asyncio.to_thread(check_stores, self._config, listener)
-        return found
+        return accepted
 
     def set_dynamic(self, own: Mapping[str, str], default: Mapping[str, str]) -> list[ConfigError]:
         """Replace the dynamic settings of this broker and of all brokers.
@@ -157,15 +157,17 @@ def _legal(texts: Mapping[str, str], problems: list[ConfigError]) -> dict[str, s
 @cache
 def documentation_of_all() -> Mapping[str, str]:
     """Map Kafka's name of each setting to its description."""
-    docs, found = field_docs(BrokerConfig), {}
+    docs, by_name = field_docs(BrokerConfig), {}
     for name, each in catalog().items():
         if each.field:
-            found[name] = " ".join(docs[each.field].split())
+            by_name[name] = " ".join(docs[each.field].split())
         elif name in _TOPIC_SETTINGS:
-            found[name] = documentation()[_TOPIC_SETTINGS[name]]
+            by_name[name] = documentation()[_TOPIC_SETTINGS[name]]
         elif each.row:
-            found[name] = f"{each.row.fate.capitalize()}: {each.row.reason}."
-    return found | dict.fromkeys(DURATIONS, "The static setting in ms, rounded down to this unit.")
+            by_name[name] = f"{each.row.fate.capitalize()}: {each.row.reason}."
+    for name in DURATIONS:
+        by_name[name] = "The static setting in ms, rounded down to this unit."
+    return by_name
 
 
 @cache
@@ -176,12 +178,12 @@ def _built_in_texts() -> Mapping[str, str]:
 def _texts(config: BrokerConfig) -> dict[str, str]:
     """Return all settings of a configuration as text, by Kafka's names."""
     topics = config.topic_defaults().as_texts()
-    found = {name: each.default for name, each in catalog().items() if each.default is not None}
-    found |= {broker: topics[topic] for broker, topic in _TOPIC_SETTINGS.items()}
-    found |= config.other_settings
-    found |= {name: text_of(getattr(config, x.field)) for name, x in catalog().items() if x.field}
-    found["listeners"] = ",".join(map(str, config.opened_listeners().values()))
-    found["advertised.listeners"] = ",".join(map(str, config.advertised().values()))
+    texts = {name: each.default for name, each in catalog().items() if each.default is not None}
+    texts |= {broker: topics[topic] for broker, topic in _TOPIC_SETTINGS.items()}
+    texts |= config.other_settings
+    texts |= {name: text_of(getattr(config, x.field)) for name, x in catalog().items() if x.field}
+    texts["listeners"] = ",".join(map(str, config.opened_listeners().values()))
+    texts["advertised.listeners"] = ",".join(map(str, config.advertised().values()))
     for name, (source, unit_ms) in DURATIONS.items():
-        found[name] = str(min(getattr(config, source) // unit_ms, INT32_MAX))
-    return found | {PROTOCOL_VERSION: RELEASES[KAFKA_4_4]}
+        texts[name] = str(min(getattr(config, source) // unit_ms, INT32_MAX))
+    return texts | {PROTOCOL_VERSION: RELEASES[KAFKA_4_4]}

@@ -108,7 +108,7 @@ def _inventory(logs: LogManager, config: BrokerConfig) -> Inventory:
         for number, partition in topic.partitions.items():
             if len(partition.assignment.replicas) > 1:
                 replicated.add((topic.topic_id, number))
-    found: list[FoundLog] = []
+    found_logs: list[FoundLog] = []
     last_producer_id, defaults = -1, config.topic_defaults()
     for key in logs.partitions_on_disk():
         name, topic_id, end = f"{key.topic}-{key.partition}", None, NO_LOG
@@ -123,7 +123,7 @@ def _inventory(logs: LogManager, config: BrokerConfig) -> Inventory:
             end = LogEnd(log.last_record_epoch, log.log_end_offset)
             last_producer_id = max([last_producer_id, *producers.last_batches()])
             log.abandon()
-        found.append(FoundLog(*key, topic_id, end))
+        found_logs.append(FoundLog(*key, topic_id, end))
     return Inventory(
         owner.broker_id,
         owner.cluster_id,
@@ -136,6 +136,6 @@ def _inventory(logs: LogManager, config: BrokerConfig) -> Inventory:
             CONSUMER_OFFSETS: config.offsets_topic_num_partitions,
             TRANSACTION_STATE: config.transaction_state_log_num_partitions,
         },
-        logs=found,
+        logs=found_logs,
         copy=copy,
     )
