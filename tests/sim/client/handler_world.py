@@ -98,8 +98,7 @@ class HandlerWorld(ProgramWorld):
         changing = self._spawn(self._change_rates())
         await super()._history()
         await changing
-        for name, details in self._violations:
-            require(False, name, details)
+        self._raise_violation()
         if missing := set(self._dead):
             async with self.cluster.consumer(auto_offset_reset="earliest") as consumer:
                 consumer.subscribe("dead")
@@ -108,6 +107,10 @@ class HandlerWorld(ProgramWorld):
                         place = facts["dead_letter.partition"], facts["dead_letter.offset"]
                         missing.discard(tuple(map(int, place)))
             require(not missing, "NoSkip", ("lost dead letters", missing))
+
+    def _raise_violation(self) -> None:
+        for name, details in self._violations:
+            require(False, name, details)
 
     async def _change_rates(self) -> None:
         while not self._is_calm:
@@ -225,6 +228,9 @@ class HandlerWorld(ProgramWorld):
                 if rng.random() < 0.5:
                     raise HandlerError from error
                 self.note("run again")
+            except Exception:
+                self._raise_violation()  # it is the cause of this error
+                raise
 
     def _check_order(
         self, record: ConsumerRecord, earlier: set[tuple[int, int]], running: list[ConsumerRecord]
