@@ -2,17 +2,19 @@
 
 from contextlib import nullcontext
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
-from duolog import Error, TopicPartition
-from duolog_cluster.operations.restore import Restore
+from duolog import Error, OffsetAndMetadata, TopicPartition
+from duolog_cluster.operations.restore import Restore, _each_of
 from duolog_cluster.operations.restore_plan import RecordStatus
 from duolog_protocol.batches.batch_headers import TRANSACTIONAL_BIT
 from duolog_protocol.batches.markers import Marker, encode_marker
 from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.batches.records import BatchBuilder, stamp
 from duolog_protocol.broker import set_aside_messages as m
+from kbroker.groups.offsets_topic_records import OffsetKey, OffsetValue, encode_record
 
 pytestmark = pytest.mark.one_loop
 KEY, NOW = TopicPartition("t", 0), 1_000_000
@@ -151,3 +153,17 @@ async def test_an_open_transaction_may_have_a_newer_value():
     world.stable_end = 5
     with pytest.raises(Error, match="open transaction"):
         await statuses(world, timeout=0)
+
+
+@pytest.mark.parametrize(("current", "committed"), [(None, [7]), (6, [7]), (7, []), (8, [])])
+async def test_a_restored_offset_never_moves_a_group_back(current, committed):
+    admin = mock.AsyncMock()
+    admin.describe_topics.return_value = []
+    offsets = {} if current is None else {KEY: OffsetAndMetadata(current, "")}
+    admin.list_consumer_group_offsets.return_value = offsets
+    copy = m.SetAsideCopy("name", "__consumer_offsets", 0, "dropped", COPY_START, 0, -1)
+    restore = Restore(admin, 1, copy, new_consumer=None, new_producer=None, timeout=5)
+    key, value = encode_record((OffsetKey("g", *KEY), OffsetValue(7, -1, "", NOW, -1)))
+    await restore._commit(_each_of([stored(COPY_START, value, key=key)]))
+    calls = admin.alter_consumer_group_offsets.await_args_list
+    assert [each.args[1][KEY].offset for each in calls] == committed

@@ -164,6 +164,19 @@ test_a_late_commit_without_version_2 = simulated(auto_feature_upgrade_enable=Fal
 
 
 @simulated()
+async def test_offsets_that_may_still_arrive_forbid_newer_ones(scene: Scene) -> None:
+    """The late request would replace the newer offsets, and records would be read again."""
+    producer = await scene.producer("p")
+    await leave_open(producer, b"a")
+    scene.hit_next("TxnOffsetCommit", Fate.DELAYED)
+    await producer.send_offsets_to_transaction({T0: 1}, "g")
+    with pytest.raises(TransactionAbortedError, match="may still arrive"):
+        await producer.send_offsets_to_transaction({T0: 2}, "g")
+    await producer.abort_transaction()
+    assert await scene.admin.list_consumer_group_offsets("g") == {}
+
+
+@simulated()
 async def test_version_2_needs_no_request_for_partitions_or_epochs(scene: Scene) -> None:
     producer = await scene.producer("p", transaction_timeout_ms=500)
     await commit(producer, b"a")

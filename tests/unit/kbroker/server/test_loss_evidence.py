@@ -8,10 +8,12 @@ from unittest import mock
 import pytest
 
 from duolog_protocol.broker.repair_messages import LeaderCompaction
+from kbroker.controller import znodes
 from kbroker.controller.metadata_image import NO_LEADER, BrokerInfo, PartitionImage, TopicImage
 from kbroker.controller.planning import elections
 from kbroker.partitions.replica_health import LogDefect
 from kbroker.server.cleanup import Cleanup
+from kbroker.server.control.every_broker.directory_generations import GenerationTracker
 from kbroker.server.control.every_broker.outage import _lists
 from kbroker.server.replication.compaction_reports import CompactionReports
 from kbroker.server.replication.purge_offsets import PurgeOffsets
@@ -90,6 +92,30 @@ def test_a_rebooted_machine_leads_only_a_topic_that_syncs(durability, leaders):
     rebooted = BrokerInfo(1, "127.0.0.1", 9092, None, 90, crash_epoch=90)
     changes = elections(NO_TOPICS._replace(brokers={1: rebooted}, topics={"t": topic}), 1)
     assert [each.leader_id for each in changes] == leaders
+
+
+@pytest.mark.parametrize(
+    ("seen_generation", "is_same_directory", "is_complete"),
+    [((7, 2), True, True), ((7, 3), True, False), ((7, 2), False, False)],
+)
+async def test_only_the_directory_that_a_rebuild_has_seen_counts_as_complete(
+    tmp_path, seen_generation, is_same_directory, is_complete
+):
+    world = World(tmp_path)
+    world.logs.claim_directory(1, "cluster")
+    world.logs.read_loss_history("boot")
+    history = world.logs.loss_history
+    history.on_registered(7)
+    history.confirm_generation((7, 2))
+    seen_id = world.logs.directory_id if is_same_directory else "B" * 22
+    zk = mock.AsyncMock()
+    zk.get.return_value = znodes.encode_rebuilt_generation(seen_generation, seen_id), mock.Mock()
+    tracker = GenerationTracker(
+        zk, world.logs, history, accepts_older_metadata=False, clock=world.clock, log=world.log
+    )
+    await tracker.compare(1)
+    assert history.has_new_loss != is_complete
+    world.kill()
 
 
 def cleanup_beside(world, other_retention_ms):

@@ -2,7 +2,8 @@
 
 import pytest
 
-from kbroker.storage.lost_offsets import EndFacts, proven_end
+from duolog_runtime.files import RealFiles
+from kbroker.storage.lost_offsets import EndFacts, LostOffsets, proven_end
 
 KILLED_FOLLOWER = EndFacts(
     checkpointed_end=1,
@@ -31,3 +32,11 @@ REBOOTED = {"may_lack_unsynced": True}
 )
 def test_the_proven_end(changes, wanted):
     assert proven_end(KILLED_FOLLOWER._replace(**changes)) == wanted
+
+
+def test_the_highest_end_of_several_losses_is_remembered(tmp_path):
+    for end_offset in (5, 9, 7):
+        lost = LostOffsets(RealFiles(), str(tmp_path))
+        lost.note("id", 0, end_offset)
+        lost.write()
+    assert LostOffsets(RealFiles(), str(tmp_path)).former_end("id", 0) == 9

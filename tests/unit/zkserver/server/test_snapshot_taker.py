@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
+from contextlib import closing
+from unittest import mock
 
 import pytest
 
@@ -82,6 +84,22 @@ def test_missing_snapshot_file_stops_the_server() -> None:
     world.files.unlink(name)
     world.executor.run_pending()
     assert len(halts) == 1
+
+
+def test_nothing_is_purged_if_the_last_part_of_the_snapshot_is_damaged(monkeypatch) -> None:
+    monkeypatch.setattr("zkserver.server.snapshot_taker.VERIFY_BYTES", 1)
+    world, halts, purge = learner(), [], mock.Mock(return_value=[])
+    monkeypatch.setattr(world.data, "purge", purge)
+    snapshot_taker(world, RecordingLogger(), halts).begin()
+    name = f"/zk/snapshot.{zxid(2):016x}"
+    while not world.files.exists(name):
+        world.executor.run_work()
+        world.executor.deliver()
+    with closing(world.files.open(name)) as file:
+        file.pwrite(b"OTHER", file.pread(file.size(), 0).index(b"other"))
+    world.executor.run_pending()
+    assert (len(halts), purge.call_count) == (1, 0)
+    assert world.data.snapshot_to_send()[0] == 0
 
 
 @pytest.mark.parametrize("jobs", range(6))
