@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 import threading
 from contextlib import suppress
 from typing import Any
@@ -77,3 +78,18 @@ async def test_a_daemon_uses_the_last_address_until_a_new_answer(monkeypatch, ha
         answers.clear()
         with pytest.raises(socket.gaierror):  # a client remembers nothing
             await connect_to(Closing, "member", port)
+
+
+async def test_failed_lookup_does_not_hide_an_error_of_tls(monkeypatch):
+    async def last_addresses(_host):
+        return ["127.0.0.1"], socket.gaierror(socket.EAI_AGAIN, "no answer")
+
+    class Plain(asyncio.Protocol):
+        def connection_made(self, transport):
+            transport.write(b"this server has no TLS")
+
+    monkeypatch.setattr(name_lookup, "addresses_of", last_addresses)
+    async with await asyncio.get_running_loop().create_server(Plain, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        with pytest.raises(ssl.SSLError):
+            await connect_to(Closing, "member", port, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
