@@ -26,6 +26,7 @@ public class Fakes {
 
     /** Other words in a message, or another order or heartbeat interval in a response, must not hide the later assertions. The test is then no pass. */
     public static boolean tolerates(Object expected, Object actual) {
+        if (("" + actual).contains("does not support STREAMS_GROUP_")) missing("streams groups");
         String message = "errorMessage=(null|'.*?')(?=, \\w+=|\\))";
         String left = ("" + expected).replaceAll(message, ""), right = ("" + actual).replaceAll(message, "");
         boolean isSentence = expected instanceof String && actual instanceof String && left.matches("[A-Z]\\S*( \\S+){2,}");

@@ -60,6 +60,13 @@ public class Patch {
         for (CtMethod each : keys.getDeclaredMethods("latestVersion"))
             each.insertBefore("if (this == INIT_PRODUCER_ID) return messageType.highestSupportedVersion(false);");
         keys.writeFile(args[0]);
+        // A broker closes the connection after a request that it does not serve. The error then names that request.
+        for (String name : List.of("org.apache.kafka.server.IntegrationTestUtils", "kafka.server.BaseRequestTest")) {
+            CtClass sockets = pool.getOrNull(name);
+            if (sockets == null) continue;
+            sockets.getDeclaredMethod("receive").addCatch("throw new java.io.EOFException(\"no response to \" + $2);", pool.get("java.io.EOFException"));
+            sockets.writeFile(args[0]);
+        }
         // Without this, each test of Streams groups waits for its time limit. Remove it when kbroker has them.
         CtClass streams = pool.get("org.apache.kafka.clients.consumer.internals.StreamsRebalanceData");
         for (CtConstructor each : streams.getConstructors()) each.insertAfter("standin.Fakes.missing(\"streams groups\");");
