@@ -30,7 +30,7 @@ class Addresses:
     registers the name of its machine then.
     """
 
-    __slots__ = ("_advertised", "broker_id", "listeners")
+    __slots__ = ("_advertised", "_ipv4_wildcards", "broker_id", "listeners")
 
     def __init__(self) -> None:
         self.broker_id = -1
@@ -39,10 +39,14 @@ class Addresses:
         """Listeners as they are registered, by the port on which they are open."""
         self._advertised: set[int] = set()
         """Ports of the listeners that have an advertised address."""
+        self._ipv4_wildcards: set[int] = set()
+        """Ports of the listeners on 0.0.0.0."""
 
     def add(self, opened: NamedListener, advertised: NamedListener | None) -> None:
         """Add a listener. The advertised port 0 means the port on which it is open."""
         self.listeners[opened.port] = opened._replace(host=advertised_host(opened, advertised))
+        if opened.host == "0.0.0.0":
+            self._ipv4_wildcards.add(opened.port)
         if not re.fullmatch(r"[\d.]+|.*:.*", opened.host):  # a certificate may have only the name
             advertised = advertised or opened
         if advertised is not None:
@@ -54,6 +58,9 @@ class Addresses:
         local = context.local_address
         if local is not None:
             if broker.broker_id == self.broker_id and local.port not in self._advertised:
+                if local.host == "::1" and local.port in self._ipv4_wildcards:
+                    # `localhost` can lead to ::1, but certificates and ACLs often lack it.
+                    return Address("127.0.0.1", local.port)
                 return local
             used = self.listeners.get(local.port)
             for each in broker.listeners:

@@ -1,0 +1,26 @@
+"""The address that a broker gives to a client for itself."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from kbroker.controller.listeners import NamedListener
+from kbroker.server.network.addresses import Addresses
+from kbroker.server.network.requests import Address
+
+
+@pytest.mark.parametrize(
+    ("opened", "reached", "expected"),
+    [
+        ("0.0.0.0", "::1", "127.0.0.1"),
+        ("0.0.0.0", "fd00::1", "fd00::1"),
+        ("::", "::1", "::1"),
+        ("::1", "::1", "::1"),
+    ],
+)
+def test_a_listener_on_the_ipv4_wildcard_keeps_its_loopback_address(opened, reached, expected):
+    addresses = Addresses()
+    addresses.broker_id = 1
+    addresses.add(NamedListener("SSL", opened, 9092), None)
+    context = SimpleNamespace(local_address=Address(reached, 9092))
+    assert addresses.of(SimpleNamespace(broker_id=1), context) == (expected, 9092)
