@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+import sys
 import time
 from pathlib import Path
 from typing import Any
@@ -107,6 +108,14 @@ async def test_an_additional_port_for_tls_only(tls_settings: dict[str, Any]) -> 
         await plain.close()
         async with ZkClient(cluster.zookeeper) as client:
             assert await client.exists("/a") is not None
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs a second loopback address")
+async def test_the_port_for_tls_can_have_its_own_address(tls_settings):
+    settings = {**tls_settings, "tls_port": 0, "tls_host": "127.0.0.2"}
+    async with asyncio.timeout(30), server(**settings) as cluster:
+        listening = [each.sockets[0].getsockname() for each in cluster.zk.server.node._servers]
+        assert listening == [("127.0.0.1", cluster.zk.port), ("127.0.0.2", tls_port_of(cluster))]
 
 
 async def test_a_server_can_require_tls(tls_settings: dict[str, Any]) -> None:

@@ -6,10 +6,11 @@ import asyncio
 import gc
 import os
 import shutil
+import socket
 import ssl
 import time
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -227,6 +228,36 @@ async def test_certificate_must_name_the_host(
             reasons = leader.reasons + learner.reasons
             assert any(f"is for server, and not for {HOST}" in each for each in reasons)
         await learner.close()
+
+
+async def test_session_is_not_resumed_after_its_certificate_has_expired(tmp_path):
+    path, now_ms = tmp_path / "server.pem", int(time.time() * 1000)
+    write_certificate(path, now_ms, hours=(-1, 1))
+    config = ServerConfig(
+        "data",
+        peer_tls_certificate_file=str(path),
+        peer_tls_ca_file=str(path),
+        peer_tls_options=TlsOptions(("TLSv1.2",)),
+    )
+    tls = load_peer_tls(config, ManualClock(), RecordingLogger())
+    context = tls.current().dialling
+
+    def say_hello(port, session):
+        with (
+            socket.create_connection((HOST, port), 30) as plain,
+            context.wrap_socket(plain, session=session) as secured,
+        ):
+            secured.sendall(hello(2, LEARNER))
+            with suppress(OSError):
+                secured.recv(1)
+                return secured.session
+
+    async with ensemble(1, tls=tls) as (server,):
+        session = await asyncio.to_thread(say_hello, server.links.port, None)
+        server.clock.advance(now_ms + 7_200_000 - server.clock.wall_ms())
+        await asyncio.to_thread(say_hello, server.links.port, session)
+        assert len(server.opened) == 1
+        assert "TLS: the certificate has expired" in server.reasons
 
 
 def test_names_of_a_certificate():
