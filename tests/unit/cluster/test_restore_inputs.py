@@ -14,11 +14,17 @@ from duolog_protocol.batches.markers import Marker, encode_marker
 from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.batches.records import BatchBuilder, stamp
 from duolog_protocol.broker import set_aside_messages as m
-from kbroker.groups.offsets_topic_records import OffsetKey, OffsetValue, encode_record
+from kbroker.groups.offsets_topic_records import (
+    OffsetKey,
+    OffsetValue,
+    encode_record,
+    stored_topic_id,
+)
 
 pytestmark = pytest.mark.one_loop
 KEY, NOW = TopicPartition("t", 0), 1_000_000
 COPY_START, COPY_EPOCH = 5, 3
+TOPIC_ID = "B" * 22
 COMPACT = {"cleanup.policy": "compact,delete"}
 
 
@@ -155,15 +161,62 @@ async def test_an_open_transaction_may_have_a_newer_value():
         await statuses(world, timeout=0)
 
 
-@pytest.mark.parametrize(("current", "committed"), [(None, [7]), (6, [7]), (7, []), (8, [])])
-async def test_a_restored_offset_never_moves_a_group_back(current, committed):
+async def restored_offsets(current=None, topic_id=TOPIC_ID):
+    """Restore offset 7 of a group in the topic `TOPIC_ID`, and return the committed offsets."""
     admin = mock.AsyncMock()
-    admin.describe_topics.return_value = []
+    admin.describe_topics.return_value = [SimpleNamespace(name="t", topic_id=topic_id)]
     offsets = {} if current is None else {KEY: OffsetAndMetadata(current, "")}
     admin.list_consumer_group_offsets.return_value = offsets
     copy = m.SetAsideCopy("name", "__consumer_offsets", 0, "dropped", COPY_START, 0, -1)
     restore = Restore(admin, 1, copy, new_consumer=None, new_producer=None, timeout=5)
-    key, value = encode_record((OffsetKey("g", *KEY), OffsetValue(7, -1, "", NOW, -1)))
+    commit = OffsetValue(7, -1, "", NOW, -1, stored_topic_id(TOPIC_ID))
+    key, value = encode_record((OffsetKey("g", *KEY), commit))
     await restore._commit(_each_of([stored(COPY_START, value, key=key)]))
     calls = admin.alter_consumer_group_offsets.await_args_list
-    assert [each.args[1][KEY].offset for each in calls] == committed
+    return [each.args[1][KEY].offset for each in calls]
+
+
+@pytest.mark.parametrize(("current", "committed"), [(None, [7]), (6, [7]), (7, []), (8, [])])
+async def test_a_restored_offset_never_moves_a_group_back(current, committed):
+    assert await restored_offsets(current) == committed
+
+
+async def test_an_offset_of_an_earlier_topic_of_the_same_name_is_not_restored():
+    assert await restored_offsets(topic_id="C" * 22) == []
+
+
+@pytest.mark.parametrize(
+    ("after", "values"),
+    [
+        ([], [b"before", b"lost", b"before"]),
+        ([b"after"], [b"before", b"lost", b"after"]),
+    ],
+)
+async def test_the_last_value_of_another_producer_wins_over_a_restored_one(after, values):
+    world, found = partition(settings=COMPACT), []
+
+    def append(value):
+        found.append(value)
+        world.records += (stored(world.end, value),)
+        world.end = world.stable_end = world.end + 1
+        return world.records[-1]
+
+    async def acknowledged(record):
+        return record
+
+    async def send(topic, value, **_fields):
+        if value != b"lost":
+            return acknowledged(append(value))
+        append(b"before")
+        restored = append(value)
+        for each in after:
+            append(each)
+        return acknowledged(restored)
+
+    def producer():
+        return nullcontext(SimpleNamespace(send=send))
+
+    copy = m.SetAsideCopy("name", *KEY, "dropped", COPY_START, 0, -1)
+    restore = Restore(world, 1, copy, new_consumer=world.consumer, new_producer=producer, timeout=5)
+    await restore.run(NOW, executes=True)
+    assert found == values

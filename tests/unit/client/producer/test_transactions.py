@@ -163,6 +163,21 @@ test_a_late_commit_does_not_end_the_next_transaction = simulated()(late_commit)
 test_a_late_commit_without_version_2 = simulated(auto_feature_upgrade_enable=False)(late_commit)
 
 
+@simulated(auto_feature_upgrade_enable=False)
+async def test_a_late_batch_does_not_join_the_next_transaction(scene: Scene) -> None:
+    producer = await scene.producer("p")
+    await leave_open(producer, b"a")
+    scene.hit_next("Produce", Fate.DELAYED)
+    await producer.send("t", b"b")
+    while not scene.wire.delayed:
+        await scene.world.sleep(0.001)
+    await producer.abort_transaction()
+    await leave_open(producer, b"c")
+    await scene.wire.deliver(scene.wire.delayed.pop())
+    await producer.commit_transaction()
+    assert await scene.read() == "c"
+
+
 @simulated()
 async def test_offsets_that_may_still_arrive_forbid_newer_ones(scene: Scene) -> None:
     """The late request would replace the newer offsets, and records would be read again."""

@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 
 from duolog_protocol.broker.repair_messages import LeaderCompaction
+from duolog_protocol.errors import DataDirectoryError
 from kbroker.controller import znodes
 from kbroker.controller.metadata_image import NO_LEADER, BrokerInfo, PartitionImage, TopicImage
 from kbroker.controller.planning import elections
@@ -94,6 +95,32 @@ def test_a_rebooted_machine_leads_only_a_topic_that_syncs(durability, leaders):
     assert [each.leader_id for each in changes] == leaders
 
 
+def at_generation_7_2(directory):
+    world = World(directory)
+    world.logs.claim_directory(1, "cluster")
+    world.logs.read_loss_history("boot")
+    history = world.logs.loss_history
+    history.on_registered(7)
+    for _ in range(3):
+        generation = history.write_generation(7, is_recovered=True, has_stopped=False)
+    assert generation == (7, 2)
+    history.confirm_generation(generation)
+    return world
+
+
+def tracker_of(world, znode_data, *, accepts_older_metadata=False):
+    zk = mock.AsyncMock()
+    zk.get.return_value = znode_data, mock.Mock()
+    return GenerationTracker(
+        zk,
+        world.logs,
+        world.logs.loss_history,
+        accepts_older_metadata=accepts_older_metadata,
+        clock=world.clock,
+        log=world.log,
+    )
+
+
 @pytest.mark.parametrize(
     ("seen_generation", "is_same_directory", "is_complete"),
     [((7, 2), True, True), ((7, 3), True, False), ((7, 2), False, False)],
@@ -101,20 +128,35 @@ def test_a_rebooted_machine_leads_only_a_topic_that_syncs(durability, leaders):
 async def test_only_the_directory_that_a_rebuild_has_seen_counts_as_complete(
     tmp_path, seen_generation, is_same_directory, is_complete
 ):
-    world = World(tmp_path)
-    world.logs.claim_directory(1, "cluster")
-    world.logs.read_loss_history("boot")
-    history = world.logs.loss_history
-    history.on_registered(7)
-    history.confirm_generation((7, 2))
+    world = at_generation_7_2(tmp_path)
     seen_id = world.logs.directory_id if is_same_directory else "B" * 22
-    zk = mock.AsyncMock()
-    zk.get.return_value = znodes.encode_rebuilt_generation(seen_generation, seen_id), mock.Mock()
-    tracker = GenerationTracker(
-        zk, world.logs, history, accepts_older_metadata=False, clock=world.clock, log=world.log
-    )
-    await tracker.compare(1)
-    assert history.has_new_loss != is_complete
+    await tracker_of(world, znodes.encode_rebuilt_generation(seen_generation, seen_id)).compare(1)
+    assert world.logs.loss_history.has_new_loss != is_complete
+    world.kill()
+
+
+@pytest.mark.parametrize(("stored", "is_older"), [((7, 2), False), ((7, 3), True), ((8, 0), True)])
+async def test_a_directory_below_the_generation_in_zkserver_has_lost_records(
+    tmp_path, stored, is_older
+):
+    world = at_generation_7_2(tmp_path)
+    await tracker_of(world, znodes.encode_generation(stored, world.logs.directory_id)).compare(1)
+    assert world.logs.loss_history.has_new_loss == is_older
+    world.kill()
+
+
+@pytest.mark.parametrize(("is_accepted", "is_running"), [(False, False), (True, True)])
+async def test_older_metadata_is_refused_except_at_a_start_that_accepts_it(
+    tmp_path, monkeypatch, is_accepted, is_running
+):
+    monkeypatch.setattr(f"{GenerationTracker.__module__}.allocate_block", mock.AsyncMock())
+    world = at_generation_7_2(tmp_path)
+    older = znodes.encode_generation((7, 1), world.logs.directory_id)
+    tracker = tracker_of(world, older, accepts_older_metadata=is_accepted)
+    tracker.on_applied(NO_TOPICS, is_complete=is_running)
+    with pytest.raises(DataDirectoryError, match="older"):
+        await tracker.compare(1)
+    assert world.logs.loss_history.last_run.run.confirmed == (7, 2)
     world.kill()
 
 

@@ -2,8 +2,10 @@
 
 import pytest
 
+from duolog_protocol.batches.records import BatchBuilder, stamp
 from duolog_runtime.files import RealFiles
-from kbroker.storage.lost_offsets import EndFacts, LostOffsets, proven_end
+from kbroker.storage.lost_offsets import EndFacts, LostOffsets, end_of_segments, proven_end
+from kbroker.storage.segment import LOG_SUFFIX, file_name
 
 KILLED_FOLLOWER = EndFacts(
     checkpointed_end=1,
@@ -40,3 +42,14 @@ def test_the_highest_end_of_several_losses_is_remembered(tmp_path):
         lost.note("id", 0, end_offset)
         lost.write()
     assert LostOffsets(RealFiles(), str(tmp_path)).former_end("id", 0) == 9
+
+
+def test_segments_end_with_the_last_valid_batch_of_all(tmp_path):
+    builder = BatchBuilder()
+    builder.append(0, None, b"a")
+    batch = bytearray(builder.build())
+    for offset in (0, 1):
+        stamp(batch, offset, 0)
+        (tmp_path / file_name(offset, LOG_SUFFIX)).write_bytes(batch)
+    (tmp_path / file_name(2, LOG_SUFFIX)).write_bytes(b"damaged")
+    assert end_of_segments(RealFiles(), str(tmp_path)) == 2

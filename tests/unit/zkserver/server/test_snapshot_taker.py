@@ -102,6 +102,15 @@ def test_nothing_is_purged_if_the_last_part_of_the_snapshot_is_damaged(monkeypat
     assert world.data.snapshot_to_send()[0] == 0
 
 
+@pytest.mark.parametrize(("may_purge", "purge_count"), [(True, 1), (False, 0)])
+def test_old_files_stay_while_a_leader_reads_them(monkeypatch, may_purge, purge_count) -> None:
+    world, log, purge = learner(), RecordingLogger(), mock.Mock(return_value=[])
+    monkeypatch.setattr(world.data, "purge", purge)
+    snapshot_taker(world, log, [], may_purge=lambda: may_purge).begin()
+    world.executor.run_pending()
+    assert (log.events[-1], purge.call_count) == ("snapshot_taken", purge_count)
+
+
 @pytest.mark.parametrize("jobs", range(6))
 def test_closing_lets_the_disk_finish_its_job_before_the_file_is_closed(jobs: int) -> None:
     world, log, halts = learner(), RecordingLogger(), []

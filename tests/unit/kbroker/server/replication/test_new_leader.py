@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from duolog_protocol.errors import DiskFullError
 from kbroker.controller.metadata_image import PartitionImage
 
-from .replica_support import World, image
+from .replica_support import TOPIC_ID, World, image
 from .replication_support import KEY, Cluster
 
 
@@ -43,4 +45,32 @@ async def test_a_restarted_leader_with_followers_waits_for_a_new_epoch(
     after_restart.topics["t"].partitions[0] = elected_before
     await world.replicas.roles.apply_image(after_restart)
     assert world.replicas.get(KEY).state.is_leader == is_leader
+    world.kill()
+
+
+@pytest.mark.one_loop
+async def test_a_log_with_records_of_a_later_epoch_waits_for_an_election(tmp_path):
+    world = World(tmp_path)
+    await world.lead(5)
+    world.produce(b"a")
+    world.logs.close(1)
+    world.start()
+    world.replicas.roles._accepts_older_metadata = True
+    await world.replicas.roles.apply_image(image(4))
+    assert not world.replicas.get(KEY).state.is_leader
+    await world.lead(6)
+    assert world.read() == [b"a"]
+    world.kill()
+
+
+@pytest.mark.one_loop
+async def test_a_replica_leads_only_once_it_has_room_to_skip_its_lost_offsets(tmp_path):
+    world, elected = World(tmp_path), image(1)
+    world.logs.lost_offsets.note(TOPIC_ID, 0, 5)
+    with mock.patch.object(world.logs.lost_offsets, "skip", side_effect=DiskFullError("full")):
+        assert not await world.replicas.roles.apply_image(elected)
+    replica = world.replicas.get(KEY)
+    assert not replica.state.is_leader
+    assert await world.replicas.roles.apply_image(elected)
+    assert (replica.state.is_leader, replica.log.log_end_offset) == (True, 5)
     world.kill()

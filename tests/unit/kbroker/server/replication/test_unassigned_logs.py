@@ -9,6 +9,7 @@ from duolog_protocol.types import TopicPartition
 from kbroker.controller.features import NO_FEATURES
 from kbroker.controller.metadata_image import DeletionOrder, PartitionImage
 from kbroker.partitions.replica_health import LogDefect
+from kbroker.storage.salvage import missing_records
 from kbroker.storage.set_aside import Cause, Copy
 
 from .replica_support import DELETED, NO_TOPICS, TOPIC_ID, World, image
@@ -234,6 +235,23 @@ async def test_a_copy_stays_until_the_log_has_synced_its_records(world):
     upkeep.check()
     assert (log.durable_end_offset, log.log_end_offset) == (1, 2)
     assert (left(world), [*upkeep.missing.values()]) == (["log", "damaged"], [1])
+
+
+async def test_a_comparison_proves_nothing_if_the_log_was_truncated_meanwhile(world, monkeypatch):
+    def compare_and_truncate(*arguments):
+        missing_count = yield from missing_records(*arguments)
+        world.replicas.get(KEY).log.unsynced.generation += 1  # as each truncation does
+        return missing_count
+
+    shutil.copytree(f"{world.directory}/t-0", f"{world.directory}/t-0.1-damaged")
+    world.logs.set_aside.load()
+    with monkeypatch.context() as patch:
+        name = "kbroker.server.replication.set_aside_upkeep.missing_records"
+        patch.setattr(name, compare_and_truncate)
+        world.replicas.set_aside.check()
+    assert left(world) == ["log", "damaged"]
+    world.replicas.set_aside.check()
+    assert left(world) == ["log"]
 
 
 async def test_a_comparison_first_has_the_log_synced(world):
