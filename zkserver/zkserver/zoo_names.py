@@ -81,6 +81,22 @@ SYNONYMS: Final = {
     "tlsquorumtruststorepassword": "sslquorumtruststorepassword",
 }
 """Variables of the official image and of Bitnami's."""
+_ON: Final = ("true", "yes", "1")
+_OFF: Final = ("false", "no", "0", "")
+STRICTNESS: Final = {
+    "sslclientauth": (("want",), ("need",)),
+    "sslhostnameverification": (_ON,),
+    "sslclienthostnameverification": (_ON,),
+    "sslquorum": (_ON,),
+    "sslquorumhostnameverification": (_ON,),
+    "sslquorumclienthostnameverification": (_ON,),
+    "enforceauthenabled": (_ON,),
+    "sessionrequireclientsaslauth": (("true",),),
+    "requireclientauthscheme": (("sasl",),),
+    "allowsaslfailedclients": (_OFF,),
+    "skipacl": (_OFF,),
+}
+"""Name -> the values that protect the server, in groups from the weakest to the strictest."""
 ONLY: Final = {
     "admincommandurl": ("/commands", "the commands are below /commands"),
     "adminforcehttps": ("false", "the commands are served without TLS"),

@@ -57,6 +57,17 @@ async def test_the_first_client_sees_new_client_ports(tmp_path):
         assert all(f":{each.client_port}\n" in shown for each in places)
 
 
+async def test_a_server_warns_when_a_reconfig_gives_it_another_client_port(tmp_path):
+    with Ensemble(zkserver_maker("--skip-acl"), tmp_path, free_places(1)) as ensemble:
+        ensemble.start()
+        [server] = ensemble.servers
+        async with ZkClient(f"127.0.0.1:{server.port}") as zk:
+            line = (await zk.get("/zookeeper/config"))[0].decode().splitlines()[0]
+            assert "another_port" not in server.process.log.read_text()
+            await zk.reconfig(joining=[line.replace(f":{server.port}", ":1")])
+            await until(lambda: "another_port" in server.process.log.read_text(), START_S)
+
+
 async def test_skip_acl_lets_every_client_pass(tmp_path):
     server = Zkserver(free_places(1)[0], (), tmp_path, ["--skip-acl"])
     server.start()

@@ -13,9 +13,11 @@ CLIENTS = "ssl.keyStore.location=k ssl.trustStore.location=t"
 THREE = "server.0=localhost:1:2 server.1=localhost:3:4 server.2=localhost:5:6"
 
 
-def converted(text, host="127.0.0.1"):
+def converted(text, host="127.0.0.1", options=""):
     lines = [each.partition("=") for each in f"dataDir=/nowhere {text}".split()]
-    return ZooSettings({name.lower(): value for name, _, value in lines}, host)
+    return ZooSettings(
+        {name.lower(): value for name, _, value in lines}, host, {"JVMFLAGS": options}
+    )
 
 
 def loaded(text, host="127.0.0.1"):
@@ -29,6 +31,7 @@ def loaded(text, host="127.0.0.1"):
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
+        ("jute.maxbuffer=100", {"jute_max_frame_bytes": 100}),
         ("jute.maxbuffer=0x9fffff", {"jute_max_frame_bytes": 0x9FFFFF}),
         ("snapCount=010 tickTime=+0100", {"snap_count": 8, "tick_ms": 100}),
         ("zookeeper.snapSizeLimitInKb=4194304", {"snap_log_bytes": 4 << 30}),
@@ -182,3 +185,41 @@ def test_the_file_initialize_lets_an_empty_server_vote(tmp_path):
 
 def test_features_that_are_switched_off_are_known():
     assert converted("sslQuorum=false portUnification=false client.certReload=true").unknown == []
+
+
+@pytest.mark.parametrize(
+    ("name", "weak", "strict", "field", "expected"),
+    [
+        ("ssl.clientAuth", "none", "want", "tls_client_auth", "want"),
+        ("ssl.clientAuth", "want", "NEED", "tls_client_auth", "need"),
+        ("sslQuorum", "false", "true", "peer_tls_ca_file", "t"),
+        ("ssl.quorum.hostnameVerification", "false", "true", "peer_tls_host_check", "both"),
+        ("enforce.auth.enabled", "false", "true", "enforce_auth_schemes", "digest"),
+        ("skipACL", "yes", "no", "skip_acl", None),
+    ],
+)
+def test_the_stricter_of_the_file_and_an_option_wins(name, weak, strict, field, expected):
+    common = f"{PEERS} {CLIENTS} secureClientPort=1 enforce.auth.schemes=digest"
+    line, option = name.lower(), f"-Dzookeeper.{name} in JVMFLAGS"
+    zoo = converted(f"{common} {name}={strict}", options=f"-Dzookeeper.{name}={weak}")
+    assert (zoo.fields.get(field), zoo.overridden) == (expected, {option: line})
+    zoo = converted(f"{common} {name}={weak}", options=f"-Dzookeeper.{name}={strict}")
+    assert (zoo.fields.get(field), zoo.overridden) == (expected, {line: option})
+
+
+@pytest.mark.parametrize(
+    ("line", "option", "refusal"),
+    [
+        ("zookeeper.sessionRequireClientSASLAuth=true", "sessionRequireClientSASLAuth", "users"),
+        ("ssl.clientHostnameVerification=true", "ssl.clientHostnameVerification", "must be false"),
+    ],
+)
+def test_an_option_does_not_cancel_a_check_that_the_file_requires(line, option, refusal):
+    with pytest.raises(ConfigError, match=refusal):
+        converted(f"{CLIENTS} secureClientPort=1 {line}", options=f"-Dzookeeper.{option}=false")
+
+
+def test_any_other_option_wins_over_the_file():
+    options = "-Dzookeeper.snapCount=20 -Djute.maxbuffer=5000"
+    zoo = converted("snapCount=10 jute.maxbuffer=5000", options=options)
+    assert (zoo.fields["snap_count"], list(zoo.overridden)) == ("20", ["snapcount"])

@@ -11,7 +11,14 @@ from typing import Any
 
 from duolog_protocol.error_codes import ZkErrorCode
 
-from ..zab.members import Member, parse_config, parse_member, parse_members, require_possible
+from ..zab.members import (
+    Member,
+    own_id,
+    parse_config,
+    parse_member,
+    parse_members,
+    require_possible,
+)
 from ..zab.quorum import Quorums
 from .prepare import RequestError
 
@@ -62,19 +69,26 @@ def _wanted(
             raise ValueError(
                 "give either all new members, or the joining and leaving ones, not both"
             )
-        wanted = {each.server_id: each for each in parse_members(_texts(replaced))}
+        wanted = [_with_own_id(parse_member(text)) for text in _texts(replaced)]
     else:
-        wanted = {each.server_id: each for each in members}
+        by_id = {each.server_id: each for each in members}
         for text in _texts(leaving):
             if not text.isdecimal():
                 raise ValueError(f"{text!r} is not a server id")
-            wanted.pop(int(text), None)
-        for text in _texts(joining):
-            member = parse_member(text)
-            wanted[member.server_id] = member
+            by_id.pop(own_id(int(text)), None)
+        joined = [parse_member(text) for text in _texts(joining)]
+        if {0, own_id(0)} <= {each.server_id for each in joined}:
+            raise ValueError(f"server 0 has the id {own_id(0)} here, so only one of them can join")
+        for member in map(_with_own_id, joined):
+            by_id[member.server_id] = member
+        wanted = list(by_id.values())
     if not wanted:
         raise ValueError("the ensemble would have no members left")
-    return parse_members(map(str, wanted.values()))
+    return parse_members(map(str, wanted))
+
+
+def _with_own_id(member: Member) -> Member:
+    return member._replace(server_id=own_id(member.server_id))
 
 
 def _texts(text: str | None) -> list[str]:

@@ -68,7 +68,7 @@ from zkserver.core.tally import Tally
 from zkserver.storage.recovery import DataDirectory
 from zkserver.zab.epoch_ends import EpochEnds
 from zkserver.zab.listed_members import is_pending, unsafe_change
-from zkserver.zab.members import parse_config
+from zkserver.zab.members import Member, parse_config
 from zkserver.zab.membership import Membership, Memberships
 from zkserver.zab.peer import Peer
 from zkserver.zab.peer_config import PeerConfig
@@ -193,6 +193,8 @@ class Replica(CoreDriver):
         self._not_serving_ms = clock.now_ms()
         self._rng = rng
         self.transport: PeerTransport
+        self.on_reconfigured: Callable[[Iterable[Member]], None] = lambda _: None
+        """Called with the members that a client's reconfig has set."""
         self.peer: Peer
         """Set by `recover`."""
         self._state_builder = DiskStateBuilder(data, lambda: core.last_applied_zxid)
@@ -520,6 +522,8 @@ class Replica(CoreDriver):
         if membership.members:
             known = (*membership.members, *(() if membership.is_reconfigured else self._listed))
             self.transport.set_members({m.server_id: (m.host, m.peer_port) for m in known})
+        if membership.is_reconfigured and not membership.is_joint:
+            self.on_reconfigured(membership.members)
 
     def _serve(self, epoch: int, leader_id: int) -> None:
         self._log.info("serving", epoch=epoch, leader=leader_id, mode=_MODES[self.peer.role])

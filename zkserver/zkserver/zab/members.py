@@ -66,6 +66,11 @@ class Member(NamedTuple):
         return f"{text};{client}" if client else text
 
 
+def own_id(zookeeper_id: int) -> int:
+    """Return the id that a member of ZooKeeper has here, where 0 means no server."""
+    return zookeeper_id or SERVER_ID_LAST
+
+
 def parse_member(text: str) -> Member:
     """Parse the description of one member. Raises ValueError."""
     found = _MEMBER.fullmatch(text.strip())

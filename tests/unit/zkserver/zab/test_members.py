@@ -231,6 +231,16 @@ def test_servers_join_leave_and_change_their_role() -> None:
     assert [each.server_id for each in found] == [5, 6]
 
 
+def test_server_0_is_255_as_in_a_zoo_cfg() -> None:
+    joined = wanted("server.0=a:1", None)
+    assert [each.server_id for each in joined] == [1, 2, 3, 255]
+    assert [each.server_id for each in wanted(None, None, "0=a:1,1=b:1")] == [1, 255]
+    left = wanted_members(config_data(joined, 0), zk.ReconfigRequest(None, "0", None, -1))
+    assert [each.server_id for each in left] == [1, 2, 3]
+    with pytest.raises(RequestError, match="only one of them can join"):
+        wanted("0=a:1,255=b:1", None)
+
+
 @pytest.mark.parametrize(
     ("joining", "leaving", "new", "version", "code"),
     [
