@@ -184,6 +184,9 @@ CHECKS = (
     Check("kafka-suite", "Apache Kafka's own integration tests on kbroker; writes their page",
           _module("compat.kafka_suite"),
           "comparisons", 40, ("ARGS='--quick --jobs 1'",), ("Linux", "root", "Java")),
+    Check("zookeeper-suite", "Apache ZooKeeper's own tests on zkserver; writes their page",
+          _module("compat.zookeeper_suite"),
+          "comparisons", 30, ("ARGS='--quick --jobs 2'",), ("Linux", "root", "Java")),
     Check("applications", "Flink, Kafka Streams and Patroni (with PostgreSQL) while leaders die; "
           "the calls of Kafka UI",
           _module("compat.applications"),

@@ -5,6 +5,7 @@ import shutil
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.compat.suites.workers import Jvm
 from tests.harness.downloads import JVM, maven, prepared, run
 
 STAND_IN = Path(__file__).with_name("standin")
@@ -60,6 +61,16 @@ class Suite(NamedTuple):
     tests: list[str]
     agent: Path
     """Mockito's, which cannot attach itself in the namespaces."""
+
+    def jvm(self, out, *, is_apache):
+        """Return the program that runs the tests, with its files in `out`."""
+        path = self.class_path if is_apache else f"{self.folder}/patched:{self.class_path}"
+        command = [
+            *(*JVM, "-Xms256m", "-Xmx1200m", "-XX:-UsePerfData", "-Xverify:none"),
+            *(f"-Djava.io.tmpdir={out}/tmp", "-Djava.net.preferIPv4Stack=true"),
+            *(f"-javaagent:{self.agent}", "-cp", path, "standin.Run", out / "logs"),
+        ]
+        return Jvm(f"{__package__}.launcher", command, methods_at_once=25)
 
 
 def built(version):

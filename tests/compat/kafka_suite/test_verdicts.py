@@ -1,17 +1,9 @@
 import pytest
 
-from tests.harness import ROOT
+from tests.compat.suites.verdicts import Verdict
 
-from .page import page_of
-from .verdicts import EXPECTED, Verdict, verdict_of
-
-
-def test_each_entry_has_a_reason_and_each_difference_has_its_row():
-    differences = (ROOT / "docs/reference/kafka-differences.md").read_text()
-    for each in EXPECTED:
-        assert each.reason and (each.error or each.tests != ("*",)), each
-        if each.kind in ("wording", "deliberate"):
-            assert f"\n| {each.row} | " in differences and each.error, each
+from .page import PAGE
+from .verdicts import verdict_of
 
 
 @pytest.mark.parametrize(
@@ -30,4 +22,4 @@ def test_a_result_gets_its_kind(status, trace, notes, kind):
 
 def test_the_share_counts_unexplained_failures_and_not_the_tests_that_cannot_pass():
     kinds = ["passed", "wording", "unexplained", "missing", "internals", "not run"]
-    assert "| 66.6 % |" in page_of({"4.4.0": {f"a.B.{each}": Verdict(each) for each in kinds}})
+    assert "| 66.6 % |" in PAGE.text({"4.4.0": {f"a.B.{each}": Verdict(each) for each in kinds}})

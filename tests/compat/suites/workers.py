@@ -8,33 +8,36 @@ import sys
 from collections import deque
 from concurrent.futures import ThreadPoolExecutor
 from itertools import groupby
-from pathlib import Path
+from typing import NamedTuple
 
-from tests.harness.downloads import JVM
+from tests.harness import ROOT
 
 SILENCE_SECONDS = 700
 """Time without a result after which a JVM counts as hanging. Some tests allow themselves 600 s."""
-_METHODS_AT_ONCE = 25
 _NAMESPACES = ("unshare", "--net", "--pid", "--fork", "--mount-proc", "--kill-child")
 
 
-def run_tests(suite, tests, out, *, jobs, is_apache, on_result):
+class Jvm(NamedTuple):
+    """A program that reads lines `CLASS METHOD...`, and writes a line of JSON for each method.
+
+    Then it writes `next` if it can run further tests, and else `spent`.
+    """
+
+    launcher: str
+    """The module that runs the command, and forks the servers."""
+    command: list
+    methods_at_once: int
+
+
+def run_tests(jvm, tests, out, *, jobs, on_result):
     """Call `on_result` for each of `tests`, from several threads. The logs go into `out`."""
     (out / "tmp").mkdir(parents=True, exist_ok=True)
-    command = [
-        *(*_NAMESPACES, sys.executable, Path(__file__).with_name("launcher.py")),
-        *(*JVM, "-Xms256m", "-Xmx1200m", "-XX:-UsePerfData", "-Xverify:none"),
-        *(f"-Djava.io.tmpdir={out}/tmp", "-Djava.net.preferIPv4Stack=true"),
-        f"-javaagent:{suite.agent}",
-        *("-cp", suite.class_path if is_apache else f"{suite.folder}/patched:{suite.class_path}"),
-        *("standin.Run", out / "logs"),
-    ]
+    command = [*_NAMESPACES, sys.executable, "-m", jvm.launcher, *jvm.command]
     queue = deque()
     for _, members in groupby(tests, lambda each: each.rpartition(".")[0]):
         names = list(members)
-        queue += [
-            names[at : at + _METHODS_AT_ONCE] for at in range(0, len(names), _METHODS_AT_ONCE)
-        ]
+        for start in range(0, len(names), jvm.methods_at_once):
+            queue.append(names[start : start + jvm.methods_at_once])
     with ThreadPoolExecutor(jobs) as pool:
         try:
             list(pool.map(lambda _: _work(command, queue, out, on_result), range(jobs)))
@@ -44,10 +47,11 @@ def run_tests(suite, tests, out, *, jobs, is_apache, on_result):
 
 def _work(command, queue, out, on_result):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
+    environ = os.environ | {"PYTHONPATH": str(ROOT)}
     while queue:
         with (
             (out / "output.log").open("a") as log,
-            subprocess.Popen(command, cwd=out, stderr=log, **pipes) as jvm,
+            subprocess.Popen(command, cwd=out, env=environ, stderr=log, **pipes) as jvm,
         ):
             try:
                 while queue and _run_part(jvm, queue.popleft(), on_result):

@@ -1,0 +1,1 @@
+"""The parts that `kafka_suite` and `zookeeper_suite` have in common."""

@@ -1,0 +1,1 @@
+"""Apache ZooKeeper's own tests, with zkserver in place of its server."""

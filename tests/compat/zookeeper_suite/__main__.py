@@ -1,0 +1,42 @@
+"""Run Apache ZooKeeper's own tests on zkserver.
+
+    python -m tests.compat.zookeeper_suite [--resume] [--quick | PATTERN...]
+
+A pattern is searched in PACKAGE.CLASS.METHOD. Each failure needs an entry in `expected.toml`.
+A run of all tests writes docs/internals/zookeeper-suite.md.
+"""
+
+import sys
+
+from tests.compat.suites.runs import exit_status, new_parser, run_selected
+from tests.harness.downloads import CACHE
+
+from .page import PAGE
+from .suite import VERSION, built
+from .verdicts import verdict_of
+
+QUICK = (
+    r"\.WatcherFuncTest\.",
+    r"\.PersistentRecursiveWatcherTest\.testBasic$",
+    r"\.ACLRootTest\.",
+    r"\.AuthTest\.test(Ordinary|Super)ACL",
+    r"\.SessionTest\.testSession$",
+    r"\.SessionInvalidationTest\.",
+    r"\.QuorumTest\.testSessionMoved$",
+)
+"""Watches, ACLs and the end of sessions."""
+
+
+def main():
+    options = new_parser(__doc__, jobs=8).parse_args()
+    if options.quick:
+        options.patterns = QUICK
+    out = CACHE / f"zookeeper-results-{VERSION}-{options.server}"
+    releases = {VERSION: run_selected(built(), out, options, verdict_of)}
+    if not options.patterns and options.server == "ours":
+        PAGE.write(releases)
+    return exit_status(releases, options)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
