@@ -52,6 +52,7 @@ class Console:
         return poll(check, SECONDS, lambda: AssertionError(self.output), pause_s=0.1)
 
     def press(self, key):
+        assert self._shell.poll() is None, f"ended with {self._shell.poll()}: {self.output}"
         print(key, file=self._shell.stdin, flush=True)
 
     def wait(self):
