@@ -341,6 +341,15 @@ async def test_a_read_does_not_flush_held_data() -> None:
     assert transport.written == [b"heldheldnow"]
 
 
+async def test_a_large_write_does_not_reach_a_transport_that_has_lost_its_peer() -> None:
+    transport = cast(Any, Transport())
+    transport.writelines = transport.written.extend
+    link = linked(transport)
+    transport.is_closing = lambda: True  # `connection_lost` follows in the next turn
+    link.write_now([b"a", bytes(1 << 20)])
+    assert transport.written == []
+
+
 async def test_a_large_write_never_ends_with_an_empty_piece() -> None:
     transport = cast(Any, Transport())
     transport.writelines = transport.written.extend
