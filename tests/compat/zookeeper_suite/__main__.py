@@ -22,7 +22,6 @@ QUICK = (
     r"\.AuthTest\.test(Ordinary|Super)ACL",
     r"\.SessionTest\.testSession$",
     r"\.SessionInvalidationTest\.",
-    r"\.QuorumTest\.testSessionMoved$",
 )
 """Watches, ACLs and the end of sessions."""
 
