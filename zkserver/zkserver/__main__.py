@@ -59,8 +59,15 @@ async def serve(
     on_started: Callable[[ZkServer], object] = lambda _: None,
 ) -> int:
     """Run one server until `stop` is set or it fails. Returns the exit code."""
-    disk = DiskThread(asyncio.get_running_loop(), "zkserver-disk")
     log = logs.logger(server_id=core_config.server_id)
+    own_hosts = [each.host for each in config.members if each.server_id == core_config.server_id]
+    if own_hosts and not config.peer_listen_on_all:
+        from .server.own_address import wait_for_name
+
+        await wait_for_name(own_hosts[0], stop, log)
+        if stop.is_set():
+            return 0
+    disk = DiskThread(asyncio.get_running_loop(), "zkserver-disk")
     try:
         try:
             server = ZkServer(

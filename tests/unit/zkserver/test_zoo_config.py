@@ -219,6 +219,21 @@ def test_an_option_does_not_cancel_a_check_that_the_file_requires(line, option, 
         converted(f"{CLIENTS} secureClientPort=1 {line}", options=f"-Dzookeeper.{option}=false")
 
 
+@pytest.mark.parametrize(
+    ("own", "other", "expected"),
+    [
+        ("0.0.0.0", "zk2", "true"),
+        ("[::]", "[fd00::2]", "true"),
+        ("0.0.0.0", "127.0.0.1", None),
+        ("0.0.0.0", "0.0.0.0", None),
+        ("zk1", "zk2", None),
+    ],
+)
+def test_a_wildcard_in_the_own_entry_accepts_members_on_other_hosts(own, other, expected):
+    zoo = converted(f"myId=1 server.1={own}:1:2 server.2={other}:3:4")
+    assert zoo.fields.get("peer_listen_on_all") == expected
+
+
 def test_any_other_option_wins_over_the_file():
     options = "-Dzookeeper.snapCount=20 -Djute.maxbuffer=5000"
     zoo = converted("snapCount=10 jute.maxbuffer=5000", options=options)
