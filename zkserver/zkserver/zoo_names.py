@@ -109,7 +109,10 @@ ONLY: Final = {
 }
 """Name -> the only value that does not stop the start, and the reason."""
 MISSING: Final = {
-    r"portunification": "port for members that accepts both TLS and plain connections",
+    r"portunification": (
+        "port for members that accepts both TLS and plain connections; "
+        "remove the setting, and restart each member with sslQuorum=true"
+    ),
     r"adminportunification|adminneedclientauth": "TLS for the AdminServer",
     r"ssl(quorum)?(crl|ocsp)": "check for revoked certificates",
     r"ssl(quorum)?contextsupplierclass": "plug-ins in Java",
