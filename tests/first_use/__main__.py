@@ -1,6 +1,6 @@
 """Check what a new user relies on: `python -m tests.first_use speed|leaks|pages|install|forms`.
 
-speed    pytest runs 100 tests, each with a fresh broker and zkserver, in under 10 s
+speed    100 tests, each with a fresh broker and zkserver, take at most 8 times as long as one
 leaks    100 pairs in one process leave no thread, file or growing memory behind
 pages    the commands of the README and of the tutorial work and print what the pages show, in an
          empty environment; needs the package index. With DUOLOG_COMPILE=never it takes less time
@@ -32,7 +32,8 @@ from .follow import FORMS, follow, follow_installation
 
 USUAL_FORMS = ("pip-clone", "pip-wheel", "pip-sdist", "pip-git", "uv-wheel", "uv-git")
 COUNT = 100
-MAX_SECONDS = 10
+MAX_RATIO = 8
+"""For the time of all tests to that of one test. Both include the start of pytest."""
 WARM_UP_COUNT = 120
 """The process grows by about 4 MB during its first hundred pairs, and then stays level."""
 MAX_GROWTH = {"threads": 0, "descriptors": 0, "files": 0, "objects": COUNT, "resident KiB": 2048}
@@ -58,11 +59,21 @@ def test_the_topic_is_new(duolog_cluster, number):
 
 def speed(directory: Path) -> bool:
     (directory / "test_orders.py").write_text(TESTS)
-    start = time.monotonic()
-    printed = run(sys.executable, "-m", "pytest", "-q", directory=directory)
-    seconds = time.monotonic() - start
-    print(f"{printed.splitlines()[-1]}; {seconds:.1f} s with the start of pytest")
-    return f"{COUNT} passed" in printed and seconds < MAX_SECONDS
+
+    def seconds_of(selection: str, count: int) -> float:
+        start = time.monotonic()
+        printed = run(sys.executable, "-m", "pytest", "-q", selection, directory=directory)
+        assert f"{count} passed" in printed, printed
+        return time.monotonic() - start
+
+    first = "test_orders.py::test_the_topic_is_new[0]"
+    seconds_of(first, 1)  # writes the bytecode files
+    before_s = seconds_of(first, 1)
+    all_s = seconds_of("test_orders.py", COUNT)
+    one_s = (before_s + seconds_of(first, 1)) / 2
+    ratio = all_s / one_s
+    print(f"{COUNT} tests take {all_s:.1f} s, and one takes {one_s:.1f} s: ratio {ratio:.1f}")
+    return ratio <= MAX_RATIO
 
 
 def leaks(directory: Path) -> bool:
