@@ -23,7 +23,12 @@ from duolog_protocol.broker.admin_messages import (
     OffsetForLeaderEpochRequest,
 )
 from duolog_protocol.broker.set_aside_messages import SetAsideCopy
-from duolog_protocol.errors import NonEmptyGroupError, UnknownTopicOrPartitionError, broker_error
+from duolog_protocol.errors import (
+    NonEmptyGroupError,
+    OffsetOutOfRangeError,
+    UnknownTopicOrPartitionError,
+    broker_error,
+)
 from kbroker.controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from kbroker.groups.committed_offsets import is_orphan
 from kbroker.groups.offsets_topic_records import (
@@ -78,7 +83,10 @@ class Restore:
         plan = RestorePlan(target, await self._fork_offset())
         async for record in read_copy(*self._source, skipped):
             plan.add(record)
-        async with self._new_consumer(isolation_level="read_committed") as consumer:
+        # A consumer that moves by itself would skip records, or compare them twice.
+        async with self._new_consumer(
+            isolation_level="read_committed", auto_offset_reset="none"
+        ) as consumer:
             consumer.assign([self._key])
             start = await self._first_to_compare(consumer, target, plan)
             end = await self._stable_end(consumer)
@@ -167,12 +175,23 @@ class Restore:
         consumer.seek(self._key, start)
         waited_s = 0.0
         while (position := await consumer.position(self._key)) < end:
-            for record in (await consumer.getmany(self._key, timeout_ms=500)).get(self._key, ()):
+            for record in await self._next_records(consumer, position):
                 if record.offset < end:
                     yield record
             waited_s = 0 if await consumer.position(self._key) > position else waited_s + 0.5
             if waited_s > self._timeout:
                 raise Error(f"offset {position} cannot be read: see `duolog cluster health`")
+
+    async def _next_records(self, consumer: Consumer, position: int) -> list[Any]:
+        topic, partition = self._key
+        try:
+            fetched = await consumer.getmany(self._key, timeout_ms=500)
+        except OffsetOutOfRangeError:
+            raise Error(
+                f"{topic}-{partition} lost the records around offset {position} during the "
+                "comparison, by retention or an unclean election: repeat this command"
+            ) from None
+        return fetched.get(self._key, [])
 
     async def _missing(self, plan: RestorePlan, skipped: set[int]) -> AsyncIterator[Record]:
         async for record in read_copy(*self._source, skipped):

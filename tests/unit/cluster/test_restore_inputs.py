@@ -14,6 +14,7 @@ from duolog_protocol.batches.markers import Marker, encode_marker
 from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.batches.records import BatchBuilder, stamp
 from duolog_protocol.broker import set_aside_messages as m
+from duolog_protocol.errors import OffsetOutOfRangeError
 from kbroker.groups.offsets_topic_records import (
     OffsetKey,
     OffsetValue,
@@ -47,6 +48,7 @@ class Partition:
         for offset, each in enumerate(batches, COPY_START):
             self.pages.append(bytearray(each))
             stamp(self.pages[-1], offset, COPY_EPOCH)
+        self.log_start_offset = 0
         self.end = self.stable_end = records[-1].offset + 1 if records else COPY_START
 
     async def node(self, node_id, api, request, timeout):
@@ -63,7 +65,10 @@ class Partition:
     async def describe_configs(self, names):
         return {"t": {name: SimpleNamespace(value=x) for name, x in self.settings.items()}}
 
-    def consumer(self, isolation_level="read_uncommitted"):
+    def consumer(self, isolation_level="read_uncommitted", auto_offset_reset="latest"):
+        if isolation_level == "read_committed":
+            self.may_reset = auto_offset_reset != "none"
+
         async def end_offsets(keys):
             return {KEY: self.stable_end if isolation_level == "read_committed" else self.end}
 
@@ -81,6 +86,10 @@ class Partition:
         return self.next_offset
 
     async def getmany(self, key, timeout_ms):
+        if self.next_offset < self.log_start_offset:
+            if not self.may_reset:
+                raise OffsetOutOfRangeError("out of range")
+            self.next_offset = self.end
         following = [each for each in self.records if each.offset >= self.next_offset][:1]
         self.next_offset = following[0].offset + 1 if following else self.end
         return {KEY: following}
@@ -159,6 +168,13 @@ async def test_an_open_transaction_may_have_a_newer_value():
     world.stable_end = 5
     with pytest.raises(Error, match="open transaction"):
         await statuses(world, timeout=0)
+
+
+async def test_retention_during_the_comparison_does_not_make_present_records_missing():
+    world = partition(stored(5), stored(6), batches=[batch()] * 2)
+    world.log_start_offset = 6
+    with pytest.raises(Error, match=r"t-0 lost the records around offset 5 .* repeat this command"):
+        await statuses(world)
 
 
 async def restored_offsets(current=None, topic_id=TOPIC_ID):
