@@ -3,27 +3,39 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import Final
 
 from duolog_runtime.logs import Logger
 from duolog_runtime.name_lookup import addresses_of
 
-ATTEMPT_COUNT: Final = 60
+WAIT_SECONDS: Final = 60.0
 PAUSE_SECONDS: Final = 1.0
 _HINT: Final = "correct this server's entry in servers, or set peer_listen_on_all"
 
 
 async def wait_for_name(host: str, stop: asyncio.Event, log: Logger) -> None:
-    """Return once the name resolves, `stop` is set, or the attempts are used up."""
-    for attempt in range(ATTEMPT_COUNT):
+    """Return once the name resolves, `stop` is set, or the time is up, also during a lookup."""
+    waits = [asyncio.create_task(_until_resolved(host, log)), asyncio.create_task(stop.wait())]
+    try:
+        ended, _ = await asyncio.wait(
+            waits, timeout=WAIT_SECONDS, return_when=asyncio.FIRST_COMPLETED
+        )
+    finally:
+        for each in waits:
+            each.cancel()
+    for each in ended:
+        each.result()
+
+
+async def _until_resolved(host: str, log: Logger) -> None:
+    has_warned = False
+    while True:
         try:
             await addresses_of(host)
         except OSError as error:
-            if attempt == 0:
+            if not has_warned:
                 log.warning("own_name_unresolved", host=host, reason=str(error), hint=_HINT)
+                has_warned = True
         else:
             return
-        with suppress(TimeoutError):
-            await asyncio.wait_for(stop.wait(), PAUSE_SECONDS)
-            return
+        await asyncio.sleep(PAUSE_SECONDS)
