@@ -181,6 +181,7 @@ def test_packages_import_only_lower_layers(package: str) -> None:
         assert ours <= allowed, f"{path.relative_to(ROOT)} imports {sorted(ours - allowed)}"
 
 
+@pytest.mark.slow
 def test_the_console_does_not_import_the_commands() -> None:
     for path in sources("duolog_console"):
         assert not any(name.startswith("duolog_cluster.cli") for name in imports(path)), path
@@ -219,6 +220,7 @@ def test_one_package_asks_for_the_platform() -> None:
     assert found == {home, home / "windows"}
 
 
+@pytest.mark.slow
 def test_kbroker_uses_only_the_zookeeper_client() -> None:
     for path in sources("kbroker"):
         ours = {name for name in imports(path) if name.split(".")[0] == "duolog"}
@@ -229,6 +231,7 @@ def test_kbroker_uses_only_the_zookeeper_client() -> None:
         ), f"{path.relative_to(ROOT)} imports {sorted(ours)}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", PACKAGES)
 def test_protocol_and_pure_folders_are_pure(package: str) -> None:
     for path in sources(package):
@@ -256,6 +259,7 @@ def test_files_are_opened_through_the_file_interface(package: str) -> None:
             assert not calls_open(path), f"{path.relative_to(ROOT)} calls open()"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", ALLOWED_IMPORTS)
 def test_folders_import_only_allowed_folders(package: str) -> None:
     allowed = ALLOWED_IMPORTS[package]
@@ -271,6 +275,7 @@ def test_folders_import_only_allowed_folders(package: str) -> None:
             assert not impure, f"{where} imports {sorted(impure)}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("parent", FOLDER_ORDER)
 def test_folders_import_only_earlier_folders(parent: str) -> None:
     folders = [f"{parent}.{each}" for each in FOLDER_ORDER[parent]]
@@ -315,6 +320,7 @@ def test_modules_do_not_import_each_other_in_a_circle(package: str) -> None:
         pytest.fail(" imports ".join(reversed(error.args[1])))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", PACKAGES)
 def test_no_class_name_occurs_twice_in_a_package(package: str) -> None:
     counts = Counter(
@@ -336,12 +342,14 @@ def test_only_codecs_build_named_tuples_without_their_class(package: str) -> Non
             assert not re.search(r"tuple\.__new__|\bnew_tuple\b", path.read_text()), where
 
 
+@pytest.mark.slow
 def test_the_modules_of_every_broker_do_not_import_those_of_the_controller() -> None:
     for path in sources("kbroker"):
         if "every_broker" in path.parts:
             assert not [x for x in imports(path) if ".active_controller" in x], path
 
 
+@pytest.mark.slow
 def test_the_daemon_does_not_import_the_offline_tools() -> None:
     """The tools in turn import neither the server nor asyncio."""
     for path in sources("zkserver"):
@@ -356,6 +364,7 @@ def test_the_daemon_does_not_import_the_offline_tools() -> None:
             assert not any(is_below(name, "zkserver.tools") for name in known), where
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("package", PACKAGES)
 def test_slow_modules_are_imported_on_first_use(package: str) -> None:
     for path in sources(package):
@@ -381,6 +390,7 @@ def test_one_module_of_zkserver_removes_and_shortens_files() -> None:
     assert users == {"removal.py"}
 
 
+@pytest.mark.slow
 def test_servers_create_no_threads_and_no_sockets() -> None:
     banned = {"threading", "socket", "concurrent"}
     for package in ("zkserver", "kbroker"):
@@ -390,6 +400,7 @@ def test_servers_create_no_threads_and_no_sockets() -> None:
                 assert not names & banned, f"{path.relative_to(ROOT)}: {sorted(names & banned)}"
 
 
+@pytest.mark.slow
 def test_one_function_connects_to_other_brokers() -> None:
     name = "duolog_runtime.connection.connect"
     users = {path.name for path in sources("kbroker") if name in imports(path)}
@@ -403,6 +414,7 @@ def tracked() -> list[Path]:
     return [ROOT / name for name in listed.stdout.decode().splitlines() if (ROOT / name).is_file()]
 
 
+@pytest.mark.slow
 def test_compiled_modules_name_the_causes_of_errors_without_from() -> None:
     """mypyc drops `from`, and the broker decides by `__cause__` whether a sync has failed."""
     for module in compiled.modules({x: str(ROOT / PACKAGES[x][0]) for x in compiled.PACKAGES}):
@@ -425,6 +437,7 @@ def test_files_are_short() -> None:
             assert lines <= MAX_LINES, f"{path.relative_to(ROOT)}: {lines} lines without docstrings"
 
 
+@pytest.mark.slow
 def test_every_module_has_a_docstring() -> None:
     for package in PACKAGES:
         for path in sources(package):

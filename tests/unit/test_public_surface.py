@@ -23,7 +23,6 @@ import io
 import pkgutil
 import re
 import sys
-import textwrap
 from collections.abc import Callable, Iterable, Iterator
 from enum import Enum
 from functools import cache
@@ -134,12 +133,27 @@ def members(cls: type) -> set[str]:
     return {name for name in names if not name.startswith("_")}
 
 
-@cache
 def source_of(cls: type) -> str:
-    try:
-        return textwrap.dedent(inspect.getsource(cls))
-    except (OSError, TypeError):
-        return ""
+    return class_sources(cls.__module__).get(cls.__qualname__, "")
+
+
+@cache
+def class_sources(module: str) -> dict[str, str]:
+    """Return the source of each class by its qualified name. `inspect` would parse for each one."""
+    text = inspect.getsource(sys.modules[module])
+    lines = text.splitlines()
+    sources = {}
+
+    def visit(node: ast.AST, prefix: str) -> None:
+        for child in ast.iter_child_nodes(node):
+            if isinstance(child, ast.ClassDef):
+                sources[prefix + child.name] = "\n".join(lines[child.lineno : child.end_lineno])
+                visit(child, f"{prefix}{child.name}.")
+            elif isinstance(child, ast.If):
+                visit(child, prefix)
+
+    visit(ast.parse(text), "")
+    return sources
 
 
 def parameters(value: Any, *, has_self: bool = False) -> str:

@@ -49,6 +49,7 @@ def run(capsys, monkeypatch, tmp_path):
     return run
 
 
+@pytest.mark.slow
 def test_the_transcript_of_apache_kafka_is_repeated(run, tmp_path):
     with BlockingCluster(broker_id=1) as cluster:
         steps = zip(replayed(run, cluster.bootstrap_servers, tmp_path), recorded(), strict=True)
