@@ -57,18 +57,18 @@ def main() -> int:
 
 
 def _options() -> argparse.Namespace:
-    found = argparse.ArgumentParser(prog="make run ARGS=...", description=__doc__)
-    found.add_argument("--exit", action="store_true", help="exit after the checks")
-    found.add_argument(
+    parser = argparse.ArgumentParser(prog="make run ARGS=...", description=__doc__)
+    parser.add_argument("--exit", action="store_true", help="exit after the checks")
+    parser.add_argument(
         "--limit", type=int, default=200_000, help="maximum number of lines (default: 200000)"
     )
-    found.add_argument(
+    parser.add_argument(
         "--data", metavar="DIR", help="data directory, kept after the run (default: temporary)"
     )
-    found.add_argument("--port", type=int, default=0 if "--exit" in sys.argv else 9092)
-    found.add_argument("--zk-port", type=int, default=0 if "--exit" in sys.argv else 2181)
-    found.add_argument("--durability", choices=["fsync", "replicated"], default="fsync")
-    return found.parse_args()
+    parser.add_argument("--port", type=int, default=0 if "--exit" in sys.argv else 9092)
+    parser.add_argument("--zk-port", type=int, default=0 if "--exit" in sys.argv else 2181)
+    parser.add_argument("--durability", choices=["fsync", "replicated"], default="fsync")
+    return parser.parse_args()
 
 
 async def _run(options: argparse.Namespace, data: str) -> int:

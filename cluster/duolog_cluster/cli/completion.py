@@ -94,29 +94,29 @@ async def _names(kind: str, line: str) -> list[str]:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser(
+    command = parser(
         "completion",
         "Print a script that completes the arguments of duolog, zkserver and kbroker.\n\n"
         "  duolog completion bash > ~/.duolog-completion\n"
         "  echo 'source ~/.duolog-completion' >> ~/.bashrc\n\n"
         "For zsh, the line belongs in ~/.zshrc, after compinit.",
     )
-    found.add_argument(
+    command.add_argument(
         "shell", nargs="?", choices=["bash", "zsh"], help="the shell that reads the script"
     )
-    found.add_argument("--names", choices=["topic", "group"], help="for the script: print names")
-    found.add_argument("--line", default="", metavar="TEXT", help="for the script: the command")
-    return found
+    command.add_argument("--names", choices=["topic", "group"], help="for the script: print names")
+    command.add_argument("--line", default="", metavar="TEXT", help="for the script: the command")
+    return command
 
 
 def _duolog() -> argparse.ArgumentParser:
-    found = argparse.ArgumentParser("duolog")
-    found.add_argument("--version", action="store_true", help="print the version")
-    verbs = found.add_subparsers()
+    command = argparse.ArgumentParser("duolog")
+    command.add_argument("--version", action="store_true", help="print the version")
+    verbs = command.add_subparsers()
     for name, (module, text) in VERBS.items():
         own = import_module(f"duolog_cluster.{module}")._parser()
         verbs.add_parser(name, help=text, description=text, parents=[own], add_help=False)
-    return found
+    return command
 
 
 def _with_settings(daemon: argparse.ArgumentParser, *classes: type[Any]) -> argparse.ArgumentParser:

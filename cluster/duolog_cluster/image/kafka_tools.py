@@ -100,8 +100,8 @@ def _print_mode(words: Sequence[str]) -> int:
 
 def _wait(tool: str, words: Sequence[str]) -> int:
     """Run `cub kafka-ready`, `cub zk-ready` or `cub sr-ready`."""
-    found = argparse.ArgumentParser(tool)
-    verbs = found.add_subparsers(dest="verb", required=True)
+    parser = argparse.ArgumentParser(tool)
+    verbs = parser.add_subparsers(dest="verb", required=True)
     kafka, zookeeper = verbs.add_parser("kafka-ready"), verbs.add_parser("zk-ready")
     kafka.add_argument("brokers", type=int)
     kafka.add_argument("-b", "--bootstrap_broker_list", dest="address", required=True)
@@ -112,7 +112,7 @@ def _wait(tool: str, words: Sequence[str]) -> int:
     registry.add_argument("port", type=int)
     for each in (kafka, zookeeper, registry):
         each.add_argument("seconds", type=int)
-    options = found.parse_args(words)
+    options = parser.parse_args(words)
     if options.verb == "zk-ready":
         return duolog(["zk", "status", "-z", options.address, f"--wait={options.seconds}"])
     try:

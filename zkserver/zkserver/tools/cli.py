@@ -106,8 +106,8 @@ def _command_problem(words: Sequence[str]) -> str:
 def _parser() -> argparse.ArgumentParser:
     import argparse
 
-    found = argparse.ArgumentParser("zkserver", description="Offline tools of zkserver.")
-    tools = found.add_subparsers(required=True, metavar="|".join(TOOLS))
+    parser = argparse.ArgumentParser("zkserver", description="Offline tools of zkserver.")
+    tools = parser.add_subparsers(required=True, metavar="|".join(TOOLS))
 
     def tool(
         where: argparse._SubParsersAction[argparse.ArgumentParser],
@@ -230,7 +230,7 @@ def _parser() -> argparse.ArgumentParser:
     each = tool(folders, "delete", "delete folders; the server must be stopped", _delete_set_aside)
     each.add_argument("directory", metavar="DIR", help="data directory of a server")
     each.add_argument("names", metavar="FOLDER", nargs="+", help="a name that `list` prints")
-    return found
+    return parser
 
 
 def _zxid(text: str) -> int:

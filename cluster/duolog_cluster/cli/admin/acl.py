@@ -38,14 +38,14 @@ def run(words: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser(
+    command = parser(
         "acl",
         "List, add and remove ACLs.\n\n"
         "  duolog acl add alice --producer --topic orders\n"
         "  duolog acl add bob --consumer --topic orders --group billing\n"
         "  duolog acl add carol --operation all --topic test- --prefixed",
     )
-    verbs = found.add_subparsers(required=True, metavar="list|add|remove")
+    verbs = command.add_subparsers(required=True, metavar="list|add|remove")
     for name, text, action in (
         ("list", "list all ACLs, or those of a user, or those that apply to resources", _list),
         ("add", "add ACLs and print them", _add),
@@ -70,7 +70,7 @@ def _parser() -> argparse.ArgumentParser:
             each.add_argument("--all", action="store_true", help="remove all ACLs of the user")
         each.add_argument("--json", action="store_true", help="print JSON")
         add_bootstrap(each)
-    return found
+    return command
 
 
 def _add_permissions(to: argparse.ArgumentParser) -> None:

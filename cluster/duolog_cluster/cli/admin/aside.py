@@ -42,10 +42,10 @@ def run(words: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser(
+    command = parser(
         "aside", "List, restore, read and delete the records that brokers have set aside."
     )
-    verbs = found.add_subparsers(required=True, metavar="list|restore|read|delete")
+    verbs = command.add_subparsers(required=True, metavar="list|restore|read|delete")
 
     def subcommand(name: str, text: str, more: str) -> argparse.ArgumentParser:
         each = verbs.add_parser(name, help=text, description=f"{sentence(text)} {more}")
@@ -78,7 +78,7 @@ def _parser() -> argparse.ArgumentParser:
     for each in (restore, read, delete):
         each.add_argument("broker", type=int, metavar="BROKER", help="id of the broker")
         each.add_argument("name", metavar="NAME", help="name of the copy, as `list` shows it")
-    return found
+    return command
 
 
 async def _list(options: argparse.Namespace) -> None:

@@ -64,10 +64,10 @@ def run(words: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser(
+    command = parser(
         "cluster", "Show the brokers, check their health, balance them, and elect leaders."
     )
-    verbs = found.add_subparsers(
+    verbs = command.add_subparsers(
         required=True, metavar="describe|health|settings|balance|elect-leaders|rebuild"
     )
 
@@ -134,7 +134,7 @@ def _parser() -> argparse.ArgumentParser:
     text = "continue without a broker whose directory is lost; repeatable"
     rebuild.add_argument("--exclude", type=int, action="append", metavar="ID", help=text)
     rebuild.set_defaults(action=_rebuild)
-    return found
+    return command
 
 
 async def _describe(options: argparse.Namespace) -> int:

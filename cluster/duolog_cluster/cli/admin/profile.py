@@ -25,13 +25,13 @@ def run(words: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser(
+    command = parser(
         "profile",
         "Store the addresses and the login of a cluster under a name, for --profile NAME.\n"
         "The file is ~/.config/duolog/profiles.toml. It has the paths of password files, and not\n"
         "their content. A login in the URL of a registry is stored as it is.",
     )
-    verbs = found.add_subparsers(required=True, metavar="set|list|use|delete")
+    verbs = command.add_subparsers(required=True, metavar="set|list|use|delete")
 
     def subcommand(name: str, text: str) -> argparse.ArgumentParser:
         each = verbs.add_parser(name, help=text, description=sentence(text))
@@ -58,7 +58,7 @@ def _parser() -> argparse.ArgumentParser:
     subcommand("delete", "delete a profile").add_argument(
         "name", metavar="NAME", help="name of the profile"
     )
-    return found
+    return command
 
 
 def _set(options: argparse.Namespace, profiles: Profiles) -> None:

@@ -23,7 +23,7 @@ def run(words: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser(
+    command = parser(
         "quota",
         "List, set and remove quotas. Each is a rate per second on each broker:\n\n"
         "  producer_byte_rate, consumer_byte_rate   bytes of a user or client id\n"
@@ -31,7 +31,7 @@ def _parser() -> argparse.ArgumentParser:
         "  connection_creation_rate                 new connections of an address\n\n"
         "  duolog quota set --user alice producer_byte_rate=1000000",
     )
-    verbs = found.add_subparsers(required=True, metavar="list|set|remove")
+    verbs = command.add_subparsers(required=True, metavar="list|set|remove")
     for name, text, action in (
         ("list", "list all quotas", _list),
         ("set", "set quotas of a user, a client id or an address", _set),
@@ -51,7 +51,7 @@ def _parser() -> argparse.ArgumentParser:
         if action is _remove:
             each.add_argument("quotas", nargs="*", metavar="QUOTA", help="default: all")
         add_bootstrap(each)
-    return found
+    return command
 
 
 def _quota(text: str) -> tuple[str, float]:

@@ -30,12 +30,12 @@ def run(words: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser(
+    command = parser(
         "reassign",
         "Move partitions to other brokers while clients use them. A plan is Kafka's JSON:\n\n"
         '  {"version": 1, "partitions": [{"topic": "orders", "partition": 0, "replicas": [2, 3]}]}',
     )
-    verbs = found.add_subparsers(required=True, metavar="generate|execute|verify|list|cancel")
+    verbs = command.add_subparsers(required=True, metavar="generate|execute|verify|list|cancel")
 
     def subcommand(name: str, action: object, text: str) -> argparse.ArgumentParser:
         verb = verbs.add_parser(name, help=text, description=sentence(text))
@@ -73,7 +73,7 @@ def _parser() -> argparse.ArgumentParser:
             action="store_true",
             help="wait until the plan is complete, then remove its throttle",
         )
-    return found
+    return command
 
 
 def broker_ids(text: str) -> list[int]:

@@ -39,8 +39,8 @@ def run(words: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser("schema", "List, print, register and delete the schemas of a registry.")
-    verbs = found.add_subparsers(required=True, metavar="|".join(_ACTIONS))
+    command = parser("schema", "List, print, register and delete the schemas of a registry.")
+    verbs = command.add_subparsers(required=True, metavar="|".join(_ACTIONS))
     for name, (action, text) in _ACTIONS.items():
         each = verbs.add_parser(name, help=text, description=sentence(text))
         each.set_defaults(action=action)
@@ -74,7 +74,7 @@ def _parser() -> argparse.ArgumentParser:
         add("--json", action="store_true", help="print JSON")
         add_registry(each)
         add_profile(each)
-    return found
+    return command
 
 
 def _path(options: argparse.Namespace) -> str:

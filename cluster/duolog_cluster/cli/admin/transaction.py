@@ -32,8 +32,8 @@ def run(words: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser("transaction", "List, describe and abort transactions.")
-    verbs = found.add_subparsers(required=True, metavar="list|describe|abort")
+    command = parser("transaction", "List, describe and abort transactions.")
+    verbs = command.add_subparsers(required=True, metavar="list|describe|abort")
 
     def subcommand(name: str, text: str, more: str = "") -> argparse.ArgumentParser:
         return verbs.add_parser(name, help=text, description=f"{sentence(text)} {more}")
@@ -74,7 +74,7 @@ def _parser() -> argparse.ArgumentParser:
         add_bootstrap(each)
     for each in (listing, describe):
         each.add_argument("--json", action="store_true", help="print JSON")
-    return found
+    return command
 
 
 def _state(text: str) -> str:

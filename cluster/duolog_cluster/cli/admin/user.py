@@ -26,8 +26,8 @@ def run(words: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser("user", "List, create and delete the users of PLAIN and SCRAM.")
-    verbs = found.add_subparsers(required=True, metavar="list|set|delete")
+    command = parser("user", "List, create and delete the users of PLAIN and SCRAM.")
+    verbs = command.add_subparsers(required=True, metavar="list|set|delete")
     for name, text, action in (
         ("list", "list the users, except those in the brokers' sasl_users_file", _list),
         ("set", "create a user, or change its password", _set),
@@ -46,7 +46,7 @@ def _parser() -> argparse.ArgumentParser:
                 help="file with the password (default: ask on a terminal, otherwise read stdin)",
             )
         add_bootstrap(each)
-    return found
+    return command
 
 
 def _new_password(options: argparse.Namespace) -> str:

@@ -50,16 +50,16 @@ def options_of(words: Sequence[str]) -> ConsoleOptions:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser(
+    command = parser(
         "console",
         "Serve web pages that show and change topics, groups, schemas, users and znodes.\n\n"
         "If the brokers need SASL, people log in with their own credentials.\n"
         "The console then ignores a user and a password in its own options.",
     )
-    found.add_argument("--read-only", action="store_true", help="refuse all changes")
-    add_server_options(found, PORT)
-    add_zookeeper(found)
-    return found
+    command.add_argument("--read-only", action="store_true", help="refuse all changes")
+    add_server_options(command, PORT)
+    add_zookeeper(command)
+    return command
 
 
 def server_of(options: ConsoleOptions) -> Server:

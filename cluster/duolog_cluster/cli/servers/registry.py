@@ -40,21 +40,21 @@ def options_of(words: Sequence[str]) -> RegistryOptions:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser(
+    command = parser(
         "registry",
         "Serve Confluent's Schema Registry API for Avro, JSON Schema and Protobuf.\n"
         "The schemas are stored in the topic _schemas; several registries can share it.\n\n"
         "If the brokers need SASL, each request carries its user's credentials (HTTP Basic).\n"
         "The registry then ignores a user and a password in its own options.",
     )
-    add_server_options(found, PORT)
-    found.add_argument(
+    add_server_options(command, PORT)
+    command.add_argument(
         "--compatibility",
         default="BACKWARD",
         metavar="LEVEL",
         help="level of compatibility until a request sets one (default %(default)s)",
     )
-    return found
+    return command
 
 
 def server_of(options: RegistryOptions, *, is_anonymous: bool = False) -> Server:

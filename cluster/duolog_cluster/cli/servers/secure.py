@@ -24,16 +24,16 @@ def run(words: Sequence[str]) -> int:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser(
+    command = parser(
         "secure",
         "Create a certificate authority, certificates, the user admin, and settings for servers\n"
         "and clients. A later call renews the certificates and keeps the authority, the passwords\n"
         "and the hosts. `duolog up --secure` does this for a cluster on this machine.",
     )
-    found.add_argument(
+    command.add_argument(
         "directory", metavar="DIR", help="the settings contain this path exactly as it is given"
     )
-    found.add_argument(
+    command.add_argument(
         "--host",
         action="extend",
         type=lambda text: text.replace(",", " ").split(),
@@ -41,18 +41,18 @@ def _parser() -> argparse.ArgumentParser:
         metavar="NAME[,...]",
         help="names and addresses of the servers, besides localhost",
     )
-    found.add_argument(
+    command.add_argument(
         "-b",
         "--bootstrap-servers",
         default="",
         metavar="HOST:PORT[,...]",
         help="addresses for the client files (default: the previous ones, or 127.0.0.1:9092)",
     )
-    found.add_argument(
+    command.add_argument(
         "--certificate-for",
         action="append",
         default=[],
         metavar="USER",
         help="also issue a client certificate, for zkserver and for SSL listeners; repeatable",
     )
-    return found
+    return command

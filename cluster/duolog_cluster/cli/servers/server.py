@@ -24,7 +24,7 @@ def _parser() -> argparse.ArgumentParser:
     from ..common import parser
     from .start_options import add_start_options
 
-    found = parser(
+    command = parser(
         "server",
         "Run a broker and its zkserver in one process, until Ctrl-C:\n\n"
         "  duolog server --data DIR --topic orders:3\n\n"
@@ -33,18 +33,18 @@ def _parser() -> argparse.ArgumentParser:
         "process.roles=controller only the zkserver. The flags and variables of\n"
         "`kbroker --help` apply, and the variables of `zkserver --help`.",
     )
-    found.add_argument("file", nargs="?", metavar="FILE", help="server.properties, before flags")
-    found.add_argument("--data", metavar="DIR", help="data directory of both servers")
-    found.add_argument("--port", metavar="PORT", help="port of the broker (default 9092)")
-    found.add_argument("--zk-port", metavar="PORT", help="port of the zkserver (default: any)")
-    add_start_options(found)
-    found.add_argument(
+    command.add_argument("file", nargs="?", metavar="FILE", help="server.properties, before flags")
+    command.add_argument("--data", metavar="DIR", help="data directory of both servers")
+    command.add_argument("--port", metavar="PORT", help="port of the broker (default 9092)")
+    command.add_argument("--zk-port", metavar="PORT", help="port of the zkserver (default: any)")
+    add_start_options(command)
+    command.add_argument(
         "--image",
         action="store_true",
         help="read the variables of the images of Kafka, ZooKeeper and the schema registry, and "
         "listen on all interfaces",
     )
-    return found
+    return command
 
 
 def run(words: Sequence[str]) -> int:

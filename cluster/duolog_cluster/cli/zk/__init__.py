@@ -117,8 +117,8 @@ def _common() -> argparse.ArgumentParser:
 
 
 def _parser() -> argparse.ArgumentParser:
-    found = parser("zk", "Read and change znodes, show the state of an ensemble.")
-    verbs = found.add_subparsers(required=True, metavar="COMMAND")
+    command = parser("zk", "Read and change znodes, show the state of an ensemble.")
+    verbs = command.add_subparsers(required=True, metavar="COMMAND")
     common = _common()
 
     def verb(name: str, text: str, action: Action, *, path: bool = True) -> argparse.ArgumentParser:
@@ -136,4 +136,4 @@ def _parser() -> argparse.ArgumentParser:
     add_reconfig(verb)
     add_quota(verbs, common)
     add_status(verbs, common)
-    return found
+    return command

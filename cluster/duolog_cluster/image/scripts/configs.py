@@ -50,34 +50,34 @@ def run(words: Sequence[str]) -> int:
         "--broker-logger": "`duolog help server` has the flag for the log level",
         "--client-metrics": "kbroker collects no metrics of clients; `duolog top` shows traffic",
     }
-    found = ScriptParser("kafka-configs", "cluster settings", lacking)
-    found.add_zookeeper()
-    found.add_actions("--describe", "--alter")
+    parser = ScriptParser("kafka-configs", "cluster settings", lacking)
+    parser.add_zookeeper()
+    parser.add_actions("--describe", "--alter")
     kinds = [f"{each}s" for each in _KINDS]
-    found.add_argument("--entity-type", action="append", default=[], choices=kinds)
-    found.add_argument("--entity-name", action="append", default=[], dest="names")
-    found.add_argument("--entity-default", action="append_const", const=_DEFAULT, dest="names")
+    parser.add_argument("--entity-type", action="append", default=[], choices=kinds)
+    parser.add_argument("--entity-name", action="append", default=[], dest="names")
+    parser.add_argument("--entity-default", action="append_const", const=_DEFAULT, dest="names")
     for kind in _KINDS:
-        found.add_argument(f"--{kind}", metavar="NAME")
+        parser.add_argument(f"--{kind}", metavar="NAME")
         if kind not in ("topic", "group"):
-            found.add_argument(
+            parser.add_argument(
                 f"--{kind}-defaults", dest=kind, action="store_const", const=_DEFAULT
             )
-    found.add_argument("--add-config", action="append", default=[], metavar="NAME=VALUE,...")
-    found.add_argument("--add-config-file", metavar="FILE")
-    found.add_argument("--delete-config", action="append", default=[], metavar="NAME,...")
-    found.add_flags("--all", "--force")
-    options = found.parse_flags(words)
+    parser.add_argument("--add-config", action="append", default=[], metavar="NAME=VALUE,...")
+    parser.add_argument("--add-config-file", metavar="FILE")
+    parser.add_argument("--delete-config", action="append", default=[], metavar="NAME,...")
+    parser.add_flags("--all", "--force")
+    options = parser.parse_flags(words)
     names = iter(options.names)
     entity: Entity = {each[:-1]: next(names, None) for each in options.entity_type}
     entity |= {each: name for each in _KINDS if (name := getattr(options, each)) is not None}
     if next(names, None) is not None or not (len(entity) == 1 or {*entity} == {"user", "client"}):
-        found.error("give one --entity-type with at most one name, or users and clients")
+        parser.error("give one --entity-type with at most one name, or users and clients")
     if not re.fullmatch(f"[0-9]{{1,9}}|{_DEFAULT}", entity.get("broker") or "0"):
-        found.error("the name of a broker must be its id")
+        parser.error("the name of a broker must be its id")
     changes = _changes(options)
     if options.action == "alter" and (None in entity.values() or not changes):
-        found.error("--alter needs the name of an entity, and --add-config or --delete-config")
+        parser.error("--alter needs the name of an entity, and --add-config or --delete-config")
     only_adds = options.action == "alter" and None not in changes.values()
     if options.zookeeper and only_adds and _has_scram(changes):
         user, added = _passwords(entity, changes)

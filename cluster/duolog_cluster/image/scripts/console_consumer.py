@@ -53,29 +53,29 @@ def run(words: Sequence[str]) -> int:
         "--enable-systest-events": _DECODE,
         "--skip-message-on-error": _DECODE,
     }
-    found = ScriptParser("kafka-console-consumer", "consume", lacking)
-    topics = found.add_mutually_exclusive_group(required=True)
+    parser = ScriptParser("kafka-console-consumer", "consume", lacking)
+    topics = parser.add_mutually_exclusive_group(required=True)
     topics.add_argument("--topic")
     topics.add_argument("--include", "--whitelist", metavar="REGEX")
-    found.add_flags("--from-beginning")
+    parser.add_flags("--from-beginning")
     for flag in ("--group", "--offset", "--isolation-level", "--consumer.config", "--formatter"):
-        found.add_argument(flag)
-    found.add_argument("--partition", type=int, metavar="N")
+        parser.add_argument(flag)
+    parser.add_argument("--partition", type=int, metavar="N")
     for flag in ("--max-messages", "--timeout-ms"):
-        found.add_argument(flag, type=int, default=-1, metavar="N")
+        parser.add_argument(flag, type=int, default=-1, metavar="N")
     for flag in ("--key-deserializer", "--value-deserializer"):
-        found.add_argument(flag, metavar="CLASS")
+        parser.add_argument(flag, metavar="CLASS")
     for flag in ("--formatter-property", "--property", "--command-property", "--consumer-property"):
-        found.add_argument(flag, action="append", default=[], metavar="NAME=VALUE")
-    options = found.parse(words)
+        parser.add_argument(flag, action="append", default=[], metavar="NAME=VALUE")
+    options = parser.parse(words)
     if options.partition is not None and (options.group or options.include):
-        found.error("--partition needs --topic, and cannot be used with --group")
+        parser.error("--partition needs --topic, and cannot be used with --group")
     if options.offset is not None and (options.partition is None or options.from_beginning):
-        found.error("--offset needs --partition, and cannot be used with --from-beginning")
+        parser.error("--offset needs --partition, and cannot be used with --from-beginning")
     if not re.fullmatch("(?i)earliest|latest|[0-9]{1,18}", options.offset or "0"):
-        found.error("--offset must be earliest, latest or a number")
+        parser.error("--offset must be earliest, latest or a number")
     if not (options.formatter or ".DefaultMessageFormatter").endswith(".DefaultMessageFormatter"):
-        found.error(f"the formatter {options.formatter} is not supported: {_DECODE}")
+        parser.error(f"the formatter {options.formatter} is not supported: {_DECODE}")
     deprecated("Option", vars(options), _SUCCESSORS)
     properties = pairs_of("--formatter-property", options.property + options.formatter_property)
     for part in ("key", "value"):

@@ -46,18 +46,18 @@ def run(words: Sequence[str]) -> int:
         "--line-reader": "`duolog produce -J` reads whole records, and --encode uses a registry",
         "--reader-config": "use --reader-property NAME=VALUE",
     }
-    found = ScriptParser("kafka-console-producer", "produce", lacking)
-    found.add_argument("--topic", required=True)
-    found.add_argument("--compression-codec", nargs="?", const="gzip")
-    found.add_argument("--producer.config", metavar="FILE")
+    parser = ScriptParser("kafka-console-producer", "produce", lacking)
+    parser.add_argument("--topic", required=True)
+    parser.add_argument("--compression-codec", nargs="?", const="gzip")
+    parser.add_argument("--producer.config", metavar="FILE")
     for flag in ("--reader-property", "--property", "--command-property", "--producer-property"):
-        found.add_argument(flag, action="append", default=[], metavar="NAME=VALUE")
+        parser.add_argument(flag, action="append", default=[], metavar="NAME=VALUE")
     for flag in _PROPERTIES:
-        found.add_argument(flag, dest=flag, metavar="N")
+        parser.add_argument(flag, dest=flag, metavar="N")
     # `produce` reports each failure, and retries until its timeout.
-    found.add_flags("--sync")
-    found.add_argument("--message-send-max-retries", type=int, metavar="N", help="has no effect")
-    options = found.parse(words)
+    parser.add_flags("--sync")
+    parser.add_argument("--message-send-max-retries", type=int, metavar="N", help="has no effect")
+    options = parser.parse(words)
     deprecated("Warning:", vars(options), _SUCCESSORS)
     given = vars(options)
     options.connection.command_config = given["producer.config"] or options.command_config

@@ -33,16 +33,18 @@ _OFFSETS_HEAD: Final = (
 def run(words: Sequence[str]) -> int:
     """Run the script, and return its exit status. Raises Error."""
     lacking = {"--validate-regex": "`duolog group list` shows the groups"}
-    found = ScriptParser("kafka-consumer-groups", "group", lacking)
-    found.add_actions("--list", "--describe", "--delete", "--reset-offsets", "--delete-offsets")
-    found.add_argument("--group", action="append", default=[])
-    found.add_argument("--topic", action="append", default=[], dest="topics", metavar="TOPIC[:N,N]")
+    parser = ScriptParser("kafka-consumer-groups", "group", lacking)
+    parser.add_actions("--list", "--describe", "--delete", "--reset-offsets", "--delete-offsets")
+    parser.add_argument("--group", action="append", default=[])
+    parser.add_argument(
+        "--topic", action="append", default=[], dest="topics", metavar="TOPIC[:N,N]"
+    )
     for flag in ("--state", "--type"):
-        found.add_argument(flag, nargs="?", const="")
-    found.add_argument("--timeout", type=int, metavar="MS", help="has no effect")
-    found.add_flags("--all-groups", "--all-topics", "--members", "--offsets", "--verbose")
-    found.add_flags("--execute", "--dry-run", "--export")
-    where = found.add_mutually_exclusive_group()
+        parser.add_argument(flag, nargs="?", const="")
+    parser.add_argument("--timeout", type=int, metavar="MS", help="has no effect")
+    parser.add_flags("--all-groups", "--all-topics", "--members", "--offsets", "--verbose")
+    parser.add_flags("--execute", "--dry-run", "--export")
+    where = parser.add_mutually_exclusive_group()
     targets = []
     for flag in ("--to-earliest", "--to-latest", "--to-current"):
         targets.append(where.add_argument(flag, action="store_true"))
@@ -50,25 +52,25 @@ def run(words: Sequence[str]) -> int:
         targets.append(where.add_argument(flag, type=int, metavar="N"))
     for flag in ("--to-datetime", "--by-duration", "--from-file"):
         targets.append(where.add_argument(flag))
-    found.set_defaults(from_group=None)
-    options = found.parse(words)
+    parser.set_defaults(from_group=None)
+    options = parser.parse(words)
     if options.action != "list" and bool(options.group) == options.all_groups:
-        found.error(f"--{options.action} takes one of --group and --all-groups")
+        parser.error(f"--{options.action} takes one of --group and --all-groups")
     if options.verbose and not options.members:
-        found.error("--verbose is supported only with --members")
+        parser.error("--verbose is supported only with --members")
     if options.action == "delete" and options.topics:
-        found.error("--delete deletes whole groups: use --delete-offsets with --topic")
+        parser.error("--delete deletes whole groups: use --delete-offsets with --topic")
     if options.action == "delete-offsets" and not (options.topics and options.group):
-        found.error("--delete-offsets needs --group and --topic")
+        parser.error("--delete-offsets needs --group and --topic")
     if options.action == "reset-offsets":
         if all(getattr(options, each.dest) is each.default for each in targets):
-            found.error(f"give one of {', '.join(each.option_strings[0] for each in targets)}")
+            parser.error(f"give one of {', '.join(each.option_strings[0] for each in targets)}")
         if not (options.topics or options.all_topics or options.from_file):
-            found.error("--reset-offsets needs --topic or --all-topics")
+            parser.error("--reset-offsets needs --topic or --all-topics")
         if options.execute and options.dry_run:
-            found.error("give only one of --execute and --dry-run")
+            parser.error("give only one of --execute and --dry-run")
         if options.from_file and len(options.group) != 1:
-            found.error("--from-file needs exactly one --group")
+            parser.error("--from-file needs exactly one --group")
     run_async(_run(options))
     return 0
 

@@ -41,26 +41,26 @@ def run(words: Sequence[str]) -> int:
         "--delete-config": "use `duolog topic alter TOPIC -d NAME`",
         "--topic-id": "`duolog topic describe TOPIC` shows the id of a topic",
     }
-    found = ScriptParser("kafka-topics", "topic", lacking)
-    found.add_zookeeper()
-    found.add_actions("--list", "--create", "--describe", "--alter", "--delete")
-    found.add_argument("--topic", help="a name; except with --create, a regular expression")
-    found.add_argument("--partitions", type=int, default=-1)
-    found.add_argument("--replication-factor", type=int, default=-1)
-    found.add_argument("--replica-assignment", type=_assignment, metavar="ID:ID,ID:ID,...")
-    found.add_argument("--config", action="append", default=[], metavar="NAME=VALUE")
-    found.add_flags("--if-exists", "--if-not-exists", "--exclude-internal")
-    found.add_flags("--topics-with-overrides", *_FILTERS)
-    options = found.parse(words)
+    parser = ScriptParser("kafka-topics", "topic", lacking)
+    parser.add_zookeeper()
+    parser.add_actions("--list", "--create", "--describe", "--alter", "--delete")
+    parser.add_argument("--topic", help="a name; except with --create, a regular expression")
+    parser.add_argument("--partitions", type=int, default=-1)
+    parser.add_argument("--replication-factor", type=int, default=-1)
+    parser.add_argument("--replica-assignment", type=_assignment, metavar="ID:ID,ID:ID,...")
+    parser.add_argument("--config", action="append", default=[], metavar="NAME=VALUE")
+    parser.add_flags("--if-exists", "--if-not-exists", "--exclude-internal")
+    parser.add_flags("--topics-with-overrides", *_FILTERS)
+    options = parser.parse(words)
     for flag in ("--topics-with-overrides", *_FILTERS):  # --delete would ignore the filter
         if options.action != "describe" and getattr(options, flag[2:].replace("-", "_")):
-            found.error(f"{flag} needs --describe")
+            parser.error(f"{flag} needs --describe")
     if options.topic is None and options.action not in ("list", "describe"):
-        found.error(f"--{options.action} needs --topic")
+        parser.error(f"--{options.action} needs --topic")
     if options.action == "alter" and (options.config or options.replication_factor != -1):
-        found.error("--alter changes only --partitions: use `duolog topic alter` with -c or -r")
+        parser.error("--alter changes only --partitions: use `duolog topic alter` with -c or -r")
     if options.action == "alter" and options.partitions == -1:
-        found.error("--alter needs --partitions")
+        parser.error("--alter needs --partitions")
     try:
         run_async(_run(options))
     except Error as error:

@@ -30,16 +30,16 @@ class NextRecord(NamedTuple):
     batch_bytes: int = 0
 
 
-def batches_of(found: kb.FetchPartitionResponse) -> Iterator[tuple[int, BatchHeader, bool]]:
+def batches_of(fetched: kb.FetchPartitionResponse) -> Iterator[tuple[int, BatchHeader, bool]]:
     """Yield the place and the header of each batch, and whether its transaction was aborted."""
-    coming = sorted(found.aborted_transactions, key=lambda each: -each.first_offset)
+    coming = sorted(fetched.aborted_transactions, key=lambda each: -each.first_offset)
     aborted: set[int] = set()
-    for at, header in iter_headers(found.records):
+    for at, header in iter_headers(fetched.records):
         while coming and coming[-1].first_offset <= header.last_offset:
             aborted.add(coming.pop().producer_id)
         yield at, header, header.is_transactional and header.producer_id in aborted
         with contextlib.suppress(CorruptBatchError):
-            if (marker := decode_marker(found.records, at, header)) and not marker.is_committed:
+            if (marker := decode_marker(fetched.records, at, header)) and not marker.is_committed:
                 aborted.discard(header.producer_id)
 
 
@@ -50,7 +50,7 @@ async def next_records(
     by_position: dict[Position, NextRecord] = {}
     by_leader: defaultdict[int, dict[Position, kb.FetchPartition]] = defaultdict(dict)
     for tp, offset in positions:
-        wanted = kb.FetchPartition(*tp, -1, offset, -1, -1, 4096)
+        wanted = _wanted(tp, offset, max_bytes=4096)
         by_leader[cluster.metadata.leader_of(*tp)][tp, offset] = wanted
 
     async def read(leader_id: int, left: dict[Position, kb.FetchPartition]) -> None:
@@ -58,15 +58,15 @@ async def next_records(
             async with asyncio.timeout(ANSWER_SECONDS):
                 while asked := {key[0]: key for key in left}:  # one position of each partition
                     parts = tuple([left[key] for key in asked.values()])
-                    request = kb.FetchRequest(-1, -1, 0, 0, 4 << 20, 1, 0, -1, "", parts)
+                    request = _request(parts)
                     for each in (await cluster.call_node(leader_id, kb.FETCH, request)).partitions:
                         part = left.pop(key := asked[each[:2]])
                         if each.error_code:
                             continue
                         first = await _first_record(each, part.fetch_offset)
                         if first.timestamp_ms is None and first.offset < each.last_stable_offset:
-                            size = min(part[-1] * 16, 1 << 20)
-                            left[key] = kb.FetchPartition(*key[0], -1, first.offset, -1, -1, size)
+                            size = min(part.partition_max_bytes * 16, 1 << 20)
+                            left[key] = _wanted(key[0], first.offset, max_bytes=size)
                         else:
                             by_position[key] = first
 
@@ -74,14 +74,42 @@ async def next_records(
     return by_position
 
 
-async def _first_record(found: kb.FetchPartitionResponse, offset: int) -> NextRecord:
-    for at, header, is_aborted in batches_of(found):
+def _wanted(tp: TopicPartition, offset: int, max_bytes: int) -> kb.FetchPartition:
+    return kb.FetchPartition(
+        topic=tp.topic,
+        partition=tp.partition,
+        current_leader_epoch=-1,
+        fetch_offset=offset,
+        last_fetched_epoch=-1,
+        log_start_offset=-1,
+        partition_max_bytes=max_bytes,
+    )
+
+
+def _request(partitions: tuple[kb.FetchPartition, ...]) -> kb.FetchRequest:
+    """Return the fetch of a consumer with `read_committed` that neither waits nor has a session."""
+    return kb.FetchRequest(
+        replica_id=-1,
+        replica_epoch=-1,
+        max_wait_ms=0,
+        min_bytes=0,
+        max_bytes=4 << 20,
+        isolation_level=1,
+        session_id=0,
+        session_epoch=-1,
+        rack_id="",
+        partitions=partitions,
+    )
+
+
+async def _first_record(fetched: kb.FetchPartitionResponse, offset: int) -> NextRecord:
+    for at, header, is_aborted in batches_of(fetched):
         if header.records_count and not (is_aborted or header.is_control):
             if header.max_timestamp - header.base_timestamp < 1000:  # exact enough without decoding
                 first = max(offset, header.base_offset)
                 return NextRecord(first, header.max_timestamp, header.codec, header.size_bytes)
             if records := await asyncio.to_thread(
-                decode_records, found.records, at, start_offset=offset, max_bytes=MAX_BATCH_BYTES
+                decode_records, fetched.records, at, start_offset=offset, max_bytes=MAX_BATCH_BYTES
             ):
                 record = records[0]
                 return NextRecord(record.offset, record.timestamp, header.codec, header.size_bytes)

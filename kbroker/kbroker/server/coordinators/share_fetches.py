@@ -155,14 +155,9 @@ class DelayedShareFetch:
         if self._awaited_count:
             return
         self._reads_left = MAX_READS
-        missing_bytes = min(self._request.min_bytes, self._room_bytes)
-        counts = missing_bytes > 1 and not (self._is_expired or self._deliveries)
-        for key, shared, window in ready if counts else ():
-            try:
-                missing_bytes -= self._available_bytes(shared, window, missing_bytes)
-            except (BrokerError, StorageError, OSError) as error:
-                self._problems[key] = self._failure(shared, error)
-        for key, shared, window in () if counts and missing_bytes > 0 else ready:
+        if self._lacks_min_bytes(ready):
+            ready.clear()
+        for key, shared, window in ready:
             try:
                 self._take(key, shared, window)
             except (BrokerError, StorageError, OSError) as error:
@@ -172,6 +167,18 @@ class DelayedShareFetch:
         if not self._reads_left and not self._deliveries:
             wake = partial(self._sources.partitions.purgatory.on_changed, self._session)
             asyncio.get_running_loop().call_soon(wake)
+
+    def _lacks_min_bytes(self, ready: list[tuple[PartitionId, SharePartition, Window]]) -> bool:
+        """Return whether the fetch must wait, because these partitions have too few bytes."""
+        missing_bytes = min(self._request.min_bytes, self._room_bytes)
+        if missing_bytes <= 1 or self._is_expired or self._deliveries:
+            return False
+        for key, shared, window in ready:
+            try:
+                missing_bytes -= self._available_bytes(shared, window, missing_bytes)
+            except (BrokerError, StorageError, OSError) as error:
+                self._problems[key] = self._failure(shared, error)
+        return missing_bytes > 0
 
     def _confirm(self, shared: SharePartition, window: Window) -> None:
         """Wait for the next snapshot if there are records, so that an idle fetch writes nothing."""
