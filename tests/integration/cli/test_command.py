@@ -230,12 +230,12 @@ async def test_the_range_of_consumed_records(duolog: Shell) -> None:
 async def test_a_missing_topic_is_reported_immediately(
     duolog: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    wrong = await duolog.fails("produce", "no good", given=b"a\n")
+    assert "topic 'no good' is invalid: use only" in wrong
     monkeypatch.setattr("duolog_cluster.cli.records.produce._TOPIC_SECONDS", 0.05)
     assert "topic 'nowhere'" in await duolog.fails("consume", "nowhere")
     missing = await duolog.fails("produce", "nowhere", given=b"a\n")
     assert "topic 'nowhere' does not exist" in missing
-    wrong = await duolog.fails("produce", "no good", given=b"a\n")
-    assert "topic 'no good' is invalid: use only" in wrong
 
 
 async def test_unacknowledged_records_cause_an_error(duolog: Shell) -> None:
