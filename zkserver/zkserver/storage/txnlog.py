@@ -568,9 +568,7 @@ class TxnLog:
                 start = end
                 buffers = encode_group(marker, kept, last_zxid, zxid_of(kept[-1]), HEADER_BYTES)
                 last_zxid = zxid_of(kept[-1])
-                fresh = self._copy(file, start, buffers)
-                file.close()
-                file = fresh
+                file = self._replace(file, start, buffers)
                 end = start + sum(map(len, buffers))
             shorten(file, end, Reason.COPIED)
             file.sync()
@@ -599,8 +597,11 @@ class TxnLog:
         publish(self._files, path)
         self._files.sync_dir(folder)
 
-    def _copy(self, file: File, size_bytes: int, tail: Sequence[bytes]) -> File:
-        """Atomically replace a file by its first `size_bytes` bytes followed by `tail`."""
+    def _replace(self, file: File, size_bytes: int, tail: Sequence[bytes]) -> File:
+        """Atomically replace a file by its first `size_bytes` bytes followed by `tail`.
+
+        Closes `file`, and returns the new one.
+        """
         temporary = open_temporary(self._files, file.path)
         try:
             position = 0
@@ -612,6 +613,7 @@ class TxnLog:
             temporary.sync()
         finally:
             temporary.close()
+        file.close()  # Windows renames no file onto an open one
         publish(self._files, file.path)
         self._files.sync_dir(self._directory)
         return self._files.open(file.path)

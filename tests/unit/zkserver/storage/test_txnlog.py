@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 import pytest
 
+from duolog_cluster.sim.disk import SimDisk
 from duolog_protocol.errors import (
     CorruptRecordError,
     DataDirectoryError,
@@ -282,6 +283,13 @@ def test_truncation_deletes_exactly_the_records_after_the_zxid() -> None:
         assert open_directory(disk.copy())[1] == expected
         more = fill(data, [2], epoch=3)
         assert open_directory(disk.copy())[1] == expected + more
+
+
+def test_truncation_inside_a_group_renames_no_file_onto_an_open_one() -> None:
+    data, _ = open_directory(SimDisk(random.Random(0), checks_open_files=True))
+    records = fill(data, [3])
+    data.log.truncate_to(make_zxid(1, 2))
+    assert list(data.log.read_from(0)) == records[:2]
 
 
 def test_a_file_that_somebody_has_deleted_does_not_end_the_purge() -> None:
