@@ -242,7 +242,8 @@ class FilePool:
 class PooledFile:
     """Implements `File`. Every method can raise the errors of opening a file.
 
-    The local variable `held` keeps the descriptor open during a call.
+    The local variable `held` keeps the descriptor open during a call. A call that fails deletes
+    it, because the traceback of a stored error would otherwise keep the file open.
     """
 
     __slots__ = ("_fingerprints", "_held", "_pool", "_sync_errno", "_sync_lock", "path")
@@ -259,16 +260,25 @@ class PooledFile:
     def _hold(self) -> _Descriptor:
         return self._held or self._pool._reopen(self)
 
-    def pread(self, size_bytes: int, position: int) -> bytes:
+    def _use(self, call: Callable[[File], T]) -> T:
         held = self._hold()
-        return held.file.pread(size_bytes, position)
+        try:
+            return call(held.file)
+        finally:
+            del held
+
+    def pread(self, size_bytes: int, position: int) -> bytes:
+        return self._use(lambda file: file.pread(size_bytes, position))
 
     def pread_cached(self, size_bytes: int, position: int) -> bytes | bytearray | None:
         try:
             held = self._hold()
         except OSError:
             return None
-        return held.file.pread_cached(size_bytes, position)
+        try:
+            return held.file.pread_cached(size_bytes, position)
+        finally:
+            del held
 
     def pwrite(self, data: Buffer, position: int) -> None:
         held = self._held or self._hold()
@@ -278,47 +288,46 @@ class PooledFile:
             if error.errno not in NO_SPACE or not self._pool.make_room(self.path):
                 raise
             held.file.pwrite(data, position)
+        finally:
+            del held
 
     def pwritev(self, buffers: Sequence[Buffer], position: int) -> None:
-        held = self._hold()
-        self._pool.with_space(self.path, lambda: held.file.pwritev(buffers, position))
+        def write(file: File) -> None:
+            self._pool.with_space(self.path, lambda: file.pwritev(buffers, position))
+
+        self._use(write)
 
     def pwritev_durably(self, buffers: Sequence[Buffer], position: int) -> None:
-        held = self._hold()
-        held.file.pwritev_durably(buffers, position)
+        self._use(lambda file: file.pwritev_durably(buffers, position))
 
     def begin_sync(self, position: int, size_bytes: int) -> None:
-        held = self._hold()
-        held.file.begin_sync(position, size_bytes)
+        self._use(lambda file: file.begin_sync(position, size_bytes))
 
     def truncate(self, size_bytes: int) -> None:
-        held = self._hold()
-        held.file.truncate(size_bytes)
+        self._use(lambda file: file.truncate(size_bytes))
 
     def preallocate(self, size_bytes: int) -> None:
-        held = self._hold()
-        held.file.preallocate(size_bytes)
+        self._use(lambda file: file.preallocate(size_bytes))
 
     def is_allocated(self) -> bool:
-        held = self._hold()
-        return held.file.is_allocated()
+        return self._use(lambda file: file.is_allocated())
 
     def size(self) -> int:
-        held = self._hold()
-        return held.file.size()
+        return self._use(lambda file: file.size())
 
     def fingerprints(self) -> tuple[object, ...]:
-        held = self._hold()
-        return held.file.fingerprints()
+        return self._use(lambda file: file.fingerprints())
 
     def sync(self) -> None:
         """See `File`. After one failure all syncs fail: the system reports it only once."""
-        held = self._hold()
+        self._use(self._sync)
+
+    def _sync(self, file: File) -> None:
         with self._sync_lock:
             if self._sync_errno:
                 raise OSError(self._sync_errno, os.strerror(self._sync_errno), self.path)
             try:
-                held.file.sync()
+                file.sync()
             except OSError as error:
                 self._sync_errno = error.errno or errno.EIO
                 self._pool._on_failed_sync(error)

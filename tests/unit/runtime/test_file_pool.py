@@ -64,6 +64,27 @@ def test_after_a_failed_sync_no_sync_of_the_file_succeeds():
     assert pool.has_failed_sync
 
 
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda file: file.pwrite(b"a", 0),
+        lambda file: file.pwritev([b"a"], 0),
+        lambda file: file.sync(),
+    ],
+)
+def test_a_stored_error_keeps_no_file_open(call):
+    disk = SimDisk(random.Random(0), checks_open_files=True)
+    pool = FilePool(disk, 1)
+    pool.mkdir("/old")
+    file = pool.open("/old/a", create=True)
+    disk.faults = DiskFaults(fail_at_write=disk.write_count + 1, fail_at_sync=1)
+    with pytest.raises(OSError, match="Input/output error") as stored:
+        call(file)
+    pool.rename("/old", "/new")
+    assert stored.tb is not None
+    assert pool.list("/new") == ["a"]
+
+
 @pytest.mark.parametrize("has_backup", [False, True])
 def test_a_large_file_is_freed_in_steps_unless_it_has_another_name(tmp_path, has_backup):
     with (tmp_path / "a").open("wb") as file:
