@@ -36,6 +36,7 @@ async def offsets(duolog: Shell, *words: str) -> list[list[int | None]]:
     return [[each["committed"], each["new"]] for each in found]
 
 
+@pytest.mark.slow
 async def test_the_commands_and_metrics_show_a_share_group(duolog: Shell) -> None:
     await duolog("topic", "create", "t", "-p", "1")
     servers = duolog.cluster.bootstrap_servers

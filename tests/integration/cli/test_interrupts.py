@@ -71,6 +71,7 @@ def interrupted(*words: str, after: bytes) -> bytes:
         process.communicate()
 
 
+@pytest.mark.slow
 def test_ctrl_c_ends_a_producer_without_a_broker() -> None:
     words = ("produce", "t", "-b", "127.0.0.1:1")
     assert b"Traceback" not in interrupted(*words, after=b"waiting for a broker")

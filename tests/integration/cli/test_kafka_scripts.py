@@ -92,6 +92,7 @@ def test_a_group_without_offsets_does_not_stop_a_reset(run):
     assert (status, output.split()[4:]) == (0, ["b", "t", "0", "0"])
 
 
+@pytest.mark.slow
 def test_the_timeout_ends_the_wait_for_a_missing_partition(run):
     with BlockingCluster(topics={"t": 1}) as cluster:
         start = f"kafka-console-consumer --bootstrap-server {cluster.bootstrap_servers}"

@@ -87,6 +87,7 @@ def test_help_lists_every_setting(module: str) -> None:
             assert f"--{flag}" in ended.stdout, name
 
 
+@pytest.mark.slow
 @pytest.mark.one_loop
 async def test_a_port_or_a_directory_in_use_is_reported(zk: Daemon, tmp_path: Path) -> None:
     ended = await asyncio.to_thread(
@@ -167,6 +168,7 @@ async def test_settings_come_from_a_file_the_environment_and_flags(
     assert await broker.stop() == 0, broker.last_words
 
 
+@pytest.mark.slow
 @pytest.mark.one_loop
 async def test_the_daemons_run_on_the_event_loop_of_asyncio(tmp_path: Path) -> None:
     loop = ["--loop", "asyncio"]

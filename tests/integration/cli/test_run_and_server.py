@@ -27,6 +27,7 @@ from .process_support import in_background
 ROOT = Path(__file__).resolve().parents[3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("number", "status"), [(signal.SIGTERM, 7), (signal.SIGKILL, -9)])
 def test_run_leaves_nothing_after_a_signal(tmp_path, number, status):
     script = "trap 'exit 7' TERM; tail -f /dev/null & echo $KAFKA_BOOTSTRAP_SERVERS; wait"

@@ -74,6 +74,7 @@ async def test_offsets_are_found_by_time_and_sought(kafka, topic):
             await take(consumer, 1)
 
 
+@pytest.mark.slow
 async def test_errors_of_the_broker_reach_the_caller(kafka, admin, name):
     await admin.create_topics(NewTopic(name, 1, topic_configs={"max.message.bytes": 1000}))
     async with Producer(**kafka) as producer:

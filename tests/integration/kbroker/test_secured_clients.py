@@ -106,6 +106,7 @@ async def test_acls_are_selected_and_deleted(cluster):
         assert await admin.delete_acls(AclFilter("bob")) == [last]
 
 
+@pytest.mark.slow
 async def test_throttled_clients_complete_their_work():
     async with Cluster(broker_settings={"controller_quota_window_num": 1}) as cluster:
         async with Admin(**cluster.client_settings()) as admin:

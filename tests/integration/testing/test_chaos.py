@@ -110,6 +110,7 @@ def test_a_rebalance_spares_a_reader_with_the_same_client_id(cluster):
     assert ["for 'g'" in each for each in cluster.chaos_faults()] == [True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "assignor", ["range", pytest.param("cooperative-sticky", marks=pytest.mark.long)]
 )
@@ -190,6 +191,7 @@ def test_a_retry_lands_behind_a_later_batch(cluster):
     assert (finding.kind, finding.is_note) == ("reordered", True)
 
 
+@pytest.mark.slow
 def test_a_stall_outlasts_a_short_timeout(cluster):
     cluster.set_chaos(1, only="stall@produce.1.1")
     assert send(cluster, "a", **{"message.timeout.ms": 1000, "linger.ms": 0}) != [None]
@@ -372,6 +374,7 @@ def test_a_worker_starts_as_in_a_shell(cluster, tmp_path):
     assert [each.split()[-1] for each in cluster.worker_failures()] == ["4", "127"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "assignor", ["range", pytest.param("cooperative-sticky", marks=pytest.mark.long)]
 )
