@@ -17,6 +17,9 @@ from tests.harness.ports import free_prefixes
 SECONDS = 90
 PROGRAMS = {"zkserver": "zkserver", "kbroker": "kbroker", "duolog": "duolog_cluster"}
 
+LAG_COLUMN = 5
+"""Index of the lag in a row of `duolog zk status`."""
+
 
 class Machine:
     """A directory with the files of the document, and a shell in which the commands work."""
@@ -81,7 +84,8 @@ class Machine:
 def pattern(expected: str) -> re.Pattern[str]:
     """Compile the expected output to a pattern.
 
-    "..." matches any lines. The leader, and the numbers in a row, may differ.
+    "..." matches any lines. The leader, and the numbers in a row, may differ. A lag is unknown
+    until the follower has applied the first transaction of a new leader.
     """
     pieces = []
     for line in expected.splitlines():
@@ -95,6 +99,8 @@ def pattern(expected: str) -> re.Pattern[str]:
                 words.append("(?:leader|follower)")
             elif re.fullmatch("0x[0-9a-f]+", word):
                 words.append("0x[0-9a-f]+")
+            elif is_row and number == LAG_COLUMN and word.isdecimal():
+                words.append(r"(?:\d+|\?)")
             elif is_row and number and word.isdecimal():
                 words.append(r"\d+")
             else:
