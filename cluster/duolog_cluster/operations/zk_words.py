@@ -15,6 +15,8 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Final, NamedTuple
 
+from duolog_runtime.name_lookup import require_well_formed
+
 WORD_SECONDS: Final = 2.0
 MAX_ANSWER_BYTES: Final = 1024 * 1024
 _NOT_SERVING: Final = "not currently serving requests"
@@ -59,6 +61,7 @@ async def ask(host: str, port: int, word: str, timeout: float = WORD_SECONDS) ->
 
     Raises OSError; a timeout is one too.
     """
+    require_well_formed(host)
     async with asyncio.timeout(timeout):
         reader, writer = await asyncio.open_connection(host, port)
         try:

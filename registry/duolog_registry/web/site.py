@@ -16,6 +16,7 @@ from aiohttp.typedefs import Middleware
 
 from duolog import AuthenticationFailedError, AuthorizationError, GroupIdNotFoundError
 from duolog_protocol import errors
+from duolog_runtime.name_lookup import require_well_formed
 
 from ..errors import RegistryError
 from .requests import Next
@@ -71,6 +72,7 @@ async def listening(
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.5)
     await runner.setup()
     try:
+        require_well_formed(listener.host)
         await web.TCPSite(runner, listener.host, listener.port, ssl_context=listener.tls).start()
         host = f"[{listener.host}]" if ":" in listener.host else listener.host
         yield f"{'https' if listener.tls else 'http'}://{host}:{runner.addresses[0][1]}"

@@ -93,3 +93,16 @@ async def test_failed_lookup_does_not_hide_an_error_of_tls(monkeypatch):
         port = server.sockets[0].getsockname()[1]
         with pytest.raises(ssl.SSLError):
             await connect_to(Closing, "member", port, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+
+
+@pytest.mark.parametrize("host", ["a..invalid", ".invalid", "a" * 64 + ".invalid", "\udcff"])
+async def test_a_malformed_name_fails_like_an_unknown_one(host):
+    with pytest.raises(socket.gaierror, match="is malformed") as raised:
+        await connect_to(Closing, host, 1)
+    assert raised.value.errno == socket.EAI_NONAME
+    assert repr(host) in str(raised.value)
+
+
+@pytest.mark.parametrize("host", ["a" * 63 + ".example.", "zk_1", "bücher.example", "::1", ""])
+def test_an_unusual_name_is_not_malformed(host):
+    assert not name_lookup.is_malformed(host)

@@ -6,7 +6,7 @@ import asyncio
 from typing import Final
 
 from duolog_runtime.logs import Logger
-from duolog_runtime.name_lookup import addresses_of
+from duolog_runtime.name_lookup import addresses_of, is_malformed
 
 WAIT_SECONDS: Final = 60.0
 PAUSE_SECONDS: Final = 1.0
@@ -15,6 +15,8 @@ _HINT: Final = "correct this server's entry in servers, or set peer_listen_on_al
 
 async def wait_for_name(host: str, stop: asyncio.Event, log: Logger) -> None:
     """Return once the name resolves, `stop` is set, or the time is up, also during a lookup."""
+    if is_malformed(host):
+        return  # the attempt to listen reports the name
     waits = [asyncio.create_task(_until_resolved(host, log)), asyncio.create_task(stop.wait())]
     try:
         ended, _ = await asyncio.wait(

@@ -90,6 +90,6 @@ async def _any_resolves_to(names: list[str], address: str) -> bool:
 async def _resolves_to(name: str, address: str) -> bool:
     try:
         found, _ = await addresses_of(name)
-    except (OSError, ValueError):  # ValueError: an invalid name
+    except OSError:
         return False
     return address in map(_normalized, found)

@@ -135,7 +135,7 @@ class OutgoingLink(Link):
     async def _connect(self, host: str, port: int) -> None:
         try:
             await connect_to(self._protocol, host, port)
-        except (OSError, ValueError) as error:  # ValueError: an invalid host name
+        except OSError as error:
             self._fail(error)
         else:
             await self._check_host(host)

@@ -17,6 +17,7 @@ from duolog.admin.batches import Brokers
 from duolog.brokers.connection import parse_servers
 from duolog.core.zk_session import parse_hosts
 from duolog_runtime.connection import describe_os_error
+from duolog_runtime.name_lookup import require_well_formed
 
 from .credentials import ConnectionOptions
 from .notices import NOTICE_S, notice, say
@@ -131,6 +132,7 @@ async def problem_of(addresses: Sequence[Address]) -> str | None:
     problem = "no address"
     for host, port in addresses:
         try:
+            require_well_formed(host)
             async with asyncio.timeout(_PROBE_S):
                 _, writer = await asyncio.open_connection(host, port)
         except TimeoutError:

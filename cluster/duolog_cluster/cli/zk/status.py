@@ -23,6 +23,7 @@ from duolog import ZkClient
 from duolog.core.zk_session import parse_hosts
 from duolog_protocol.errors import ConfigError, Error
 from duolog_protocol.zk.zk_messages import COMMAND_CLIENT_NAME
+from duolog_runtime.name_lookup import require_well_formed
 from zkserver.zab.members import Member, parse_config
 
 from ...operations.zk_words import WORD_SECONDS, Reach, ServerState, address_of, ask, state_of
@@ -172,6 +173,7 @@ async def _resolved(address: Address) -> set[tuple[Any, ...]]:
     """Resolve an address, so that different names of one server compare equal."""
     host, port = address
     with contextlib.suppress(OSError):
+        require_well_formed(host)
         loop = asyncio.get_running_loop()
         found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         return {(each[4][0], port) for each in found}
