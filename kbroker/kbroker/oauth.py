@@ -11,12 +11,14 @@ from contextlib import suppress
 from http.client import HTTPException
 from typing import Any, Final
 from urllib.error import HTTPError
+from urllib.parse import urlsplit
 from urllib.request import urlopen
 
 import jwt
 
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.clocks import Clock
+from duolog_runtime.name_lookup import require_well_formed
 from duolog_runtime.text_files import encoding_of
 
 from .access.sasl import LoggedIn, LoginError
@@ -117,6 +119,7 @@ class TokenVerifier:
 
     def _load(self) -> None:
         try:
+            require_well_formed(urlsplit(self._url).hostname or "")
             with urlopen(self._url, timeout=_TIMEOUT_SECONDS) as response:
                 data = response.read(_MAX_BYTES)
             self._keys = _usable_keys(json.loads(data.decode(encoding_of(data))))

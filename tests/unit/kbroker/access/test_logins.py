@@ -216,6 +216,18 @@ async def test_keys_come_over_http_and_survive_a_failure_of_the_issuer(tmp_path)
             assert [await log_in(5000), await log_in(5000), answers] == ["", "", []]
 
 
+@one_loop
+async def test_a_malformed_host_of_the_issuer_is_named(tmp_path):
+    issuer = TokenIssuer(tmp_path)
+    url = {"sasl_oauthbearer_jwks_endpoint_url": "http://issuer..invalid/keys"}
+    async with secured(tmp_path, **issuer.broker_settings | url) as world:
+        link = await world.kafka()
+        await link.ask(17, 1, Mechanism="OAUTHBEARER")
+        await link.ask(36, 1, AuthBytes=f"n,,\1auth=Bearer {issuer.token('carol')}\1\1".encode())
+        [reason] = world.logged("authentication_failed", "reason")
+        assert "'issuer..invalid' is malformed" in reason
+
+
 def expired_client(files):
     """Return the context of a client whose certificate is trusted, but has expired."""
     authority = Authority.create("old")
