@@ -43,6 +43,10 @@ from .samples import calls_of
 from .set_aside import first_epoch, read_copy, uncommitted_batches
 
 _IN_FLIGHT: Final = 1_000
+_UNCHECKED: Final = (
+    "The records are already written, and a repeat leaves their values. If other producers wrote "
+    "the same keys during the restore, have them write those keys once more."
+)
 _CORRECTIONS: Final = 10
 _WHOLE_LOGS: Final = ("unassigned", "stray")
 """Causes of copies whose topic may have been created again, so that their offsets mean nothing."""
@@ -234,13 +238,11 @@ class Restore:
         for _ in range(_CORRECTIONS):
             written: dict[bytes | None, int] = {}
             await self._produce(records, written.__setitem__)
-            start, end = end, await self._stable_end(consumer)
-            overtaken: dict[bytes | None, Record] = {}
-            async for record in self._read(consumer, start, end):
-                if record.offset < written.get(record.key, -1):
-                    overtaken[record.key] = record
-                elif record.offset > written.get(record.key, end):
-                    overtaken.pop(record.key, None)
+            try:
+                start, end = end, await self._stable_end(consumer)
+                overtaken = await _overtaken(self._read(consumer, start, end), written)
+            except Error as error:
+                raise Error(f"{error}\n{_UNCHECKED}") from error
             if not overtaken:
                 return
             records = _each_of(list(overtaken.values()))
@@ -293,6 +295,21 @@ def _commit_of(record: Record) -> tuple[OffsetKey, OffsetValue] | None:
     if decoded and isinstance(decoded[0], OffsetKey) and isinstance(decoded[1], OffsetValue):
         return decoded[0], decoded[1]
     return None
+
+
+async def _overtaken(
+    records: AsyncIterator[Record], written: dict[bytes | None, int]
+) -> dict[bytes | None, Record]:
+    """Return the values that the restore has replaced. `written` has its offsets, by key."""
+    overtaken: dict[bytes | None, Record] = {}
+    async for record in records:
+        if record.key not in written:
+            continue
+        if record.offset < written[record.key]:
+            overtaken[record.key] = record
+        elif record.offset > written[record.key]:
+            overtaken.pop(record.key, None)
+    return overtaken
 
 
 async def _each_of(records: list[Record]) -> AsyncIterator[Record]:

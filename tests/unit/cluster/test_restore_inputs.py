@@ -177,6 +177,25 @@ async def test_retention_during_the_comparison_does_not_make_present_records_mis
         await statuses(world)
 
 
+async def test_a_failed_check_after_the_write_warns_of_older_values():
+    world = partition(settings=COMPACT)
+
+    async def send(topic, value, **_):
+        """Store the record after another producer's value, which retention removes at once."""
+        world.records = [stored(COPY_START + 1, value)]
+        world.log_start_offset = COPY_START + 1
+        world.end = world.stable_end = COPY_START + 2
+        return mock.AsyncMock(return_value=world.records[0])()
+
+    copy = m.SetAsideCopy("name", *KEY, "dropped", COPY_START, 0, -1)
+    producer = nullcontext(SimpleNamespace(send=send))
+    restore = Restore(
+        world, 1, copy, new_consumer=world.consumer, new_producer=lambda: producer, timeout=5
+    )
+    with pytest.raises(Error, match=r"(?s)lost the records.*already written.*once more"):
+        await restore.run(NOW, executes=True)
+
+
 async def restored_offsets(current=None, topic_id=TOPIC_ID):
     """Restore offset 7 of a group in the topic `TOPIC_ID`, and return the committed offsets."""
     admin = mock.AsyncMock()
