@@ -88,7 +88,8 @@ def test_a_send_opens_its_batch_without_a_thread_switch(cluster):
         with mock.patch.object(thread, "call", wraps=thread.call) as switches:
             for number in range(400):
                 producer.send("many", b"", partition=number % 40)
-            stored = producer.send_and_wait("many", b"", partition=0)
+            with thread.lock:  # a result that arrives just before the wait would cost a switch
+                stored = producer.send_and_wait("many", b"", partition=0)
         assert switches.call_count == 0 and stored.offset >= 10
         assert producer.metrics().buffer_bytes == 39 * 16_384
 
