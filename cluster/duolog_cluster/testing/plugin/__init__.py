@@ -20,4 +20,14 @@ class _Unrewritten:
         return PathFinder.find_spec(name, path) if name.partition(".")[0] in PACKAGES else None
 
 
-sys.meta_path.insert(0, _Unrewritten())
+def precede_pytest() -> None:
+    """Put duolog's finders before the one that each run of pytest installs."""
+    others = [each for each in sys.meta_path if not isinstance(each, _Unrewritten)]
+    sys.meta_path[:] = [_Unrewritten(), *others]
+    if "duolog_protocol" in sys.modules:  # otherwise its import makes this call
+        from duolog_protocol.compiled import find_binaries_first
+
+        find_binaries_first()
+
+
+precede_pytest()
