@@ -124,7 +124,7 @@ class Session:
         self._stamp = {
             "script": sys.argv[0].rpartition("/")[2],
             "at": time.strftime("%Y-%m-%dT%H:%M:%S%z"),
-            "commit": _commit(),
+            "commit": describe_commit(),
             "disk": str(arguments.disk or REAL),
             "machine": self._before._asdict(),
         }
@@ -341,12 +341,18 @@ def _number(value: float) -> str:
     return f"{value:,.0f}" if abs(value) >= 100 else f"{value:.3g}"
 
 
-def _commit() -> str:
-    done = subprocess.run(
-        ["git", "describe", "--always", "--dirty"],
-        cwd=HERE,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    return done.stdout.strip() or "unknown"
+def describe_commit(directory: Path = HERE) -> str:
+    """Name the measured commit, with "-dirty" if a tracked file differs from it.
+
+    The output of `publish` doesn't count, or each script would make the next one's commit dirty.
+    """
+
+    def git(*words: str) -> str:
+        command = ["git", *words]
+        done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+        return done.stdout.strip()
+
+    commit = git("describe", "--always") or "unknown"
+    without_output = [":/", ":!published", ":!README.md", ":!ratios.svg"]
+    changes = git("status", "--porcelain", "--untracked-files=no", "--", *without_output)
+    return f"{commit}-dirty" if changes else commit
