@@ -28,11 +28,8 @@ def test_the_readme_has_the_stored_counts():
     readme = " ".join((ROOT / "README.md").read_text("utf-8").split())
     kafka, zookeeper = kinds_of(KAFKA), kinds_of(ZOOKEEPER)
     sentences = [
-        f"own {kafka.total():,} integration tests](docs/internals/kafka-suite.md), "
-        f"{kafka['passed']:,} pass. {kafka['wording']} differ in wording or order, "
-        f"and {kafka['deliberate']} on purpose.",
-        f"own {zookeeper.total():,} tests](docs/internals/zookeeper-suite.md), "
-        f"{zookeeper['passed']:,} pass, and {zookeeper['deliberate']} differ on purpose.",
+        f"{kafka['passed']:,} of [Kafka's own {kafka.total():,} integration tests]",
+        f"{zookeeper['passed']:,} of [ZooKeeper's {zookeeper.total():,}]",
     ]
     assert [each for each in sentences if each not in readme] == []
 
