@@ -25,6 +25,11 @@ def write_page(directory):
     return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stderr
 
 
+def describe_commit(directory):
+    code = "import sys, bench.common.session as s; print(s.describe_commit(sys.argv[1]), end='')"
+    return subprocess.check_output([sys.executable, "-c", code, directory], cwd=ROOT, text=True)
+
+
 def change_shapes(directory, change):
     path = directory / "published/shapes.json"
     run = json.loads(path.read_text())
@@ -37,6 +42,20 @@ def test_the_page_and_the_chart_match_the_stored_results(copy):
     for name in ("README.md", "ratios.svg"):
         expected = (copy / name).read_text("utf-8")
         assert (BENCH / name).read_text("utf-8") == expected, "run `python -m bench.page`"
+
+
+@pytest.mark.slow
+def test_published_results_do_not_make_the_commit_dirty(copy):
+    (copy / "script.py").write_text("")
+    git = ["git", "-c", "user.name=test", "-c", "user.email=test@example.org"]
+    for words in ("init", "add .", "commit --no-gpg-sign -m start", "tag --no-sign -m v1 v1"):
+        subprocess.run([*git, *words.split()], cwd=copy, capture_output=True, check=True)
+
+    change_shapes(copy, lambda run: run.update(rows=[]))
+    assert describe_commit(copy) == "v1"
+
+    (copy / "script.py").write_text("changed = True")
+    assert describe_commit(copy) == "v1-dirty"
 
 
 def test_each_original_was_warm():
