@@ -47,7 +47,7 @@ class ListenError(ConfigError):
     """A server cannot open its port. `errno` is the operating system's reason."""
 
     def __init__(self, field: str, port: int, host: str, cause: OSError, hint: str = "") -> None:
-        remedy = _LISTEN_REMEDIES.get(cause.errno, "use one of this machine's own addresses")
+        remedy = _LISTEN_REMEDIES.get(cause.errno, "check that this is a local address")
         rule = f"cannot listen on this port at {host}: {cause.strerror or cause} ({remedy})"
         super().__init__(field, port, f"{rule}. {hint}" if hint else rule)
         self.errno = cause.errno

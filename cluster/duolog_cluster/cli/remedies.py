@@ -1,4 +1,4 @@
-"""What to do about an error that a server has returned to a command.
+"""Remedies that the commands add to the servers' errors.
 
 A server only states the facts, because it answers every kind of client. The advice here is in terms
 of the `duolog` command, and also applies to Apache's servers.

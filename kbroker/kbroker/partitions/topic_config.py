@@ -134,7 +134,7 @@ class TopicConfig:
     message_format_version: str = setting(
         "3.0-IV1", problem=_format_problem, broker="log.message.format.version"
     )
-    """Format of stored records. No effect: it is always format 2, as in Kafka 3."""
+    """Format of stored records. Ignored, because kbroker always stores format 2."""
     message_timestamp_after_max_ms: int = setting(
         INT64_MAX, 0, kafka=LONG, broker="log.message.timestamp.after.max.ms"
     )

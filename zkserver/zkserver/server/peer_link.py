@@ -277,7 +277,7 @@ class OutgoingLink(Link, PeerLinkId):
 
     def eof_received(self) -> None:
         """Called by the loop when the other server has closed the connection."""
-        self.abort(ConnectionLostError("the other server has closed the connection"))
+        self.abort(ConnectionLostError("the other server closed the connection"))
         self.on_closed(self.close_reason)
 
     def on_closed(self, reason: BaseException | None) -> None:
@@ -381,7 +381,7 @@ class IncomingLink(ServerLink, PeerLinkId):
 
     def eof_received(self) -> None:
         """Called by the loop when the other server has closed the connection."""
-        self.abort(ConnectionLostError("the other server has closed the connection"))
+        self.abort(ConnectionLostError("the other server closed the connection"))
         self.on_closed(self.close_reason)
 
     def on_closed(self, reason: BaseException | None) -> None:

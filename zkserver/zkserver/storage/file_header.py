@@ -64,7 +64,7 @@ def decode_header(
     DataDirectoryError for another version, server or ensemble.
     """
     if len(data) < HEADER_BYTES:
-        raise CorruptRecordError(path, len(data), "the file ends inside its header")
+        raise CorruptRecordError(path, len(data), "the file's header is truncated")
     fields = data[: _FIELDS.size]
     found_magic, version, _, server_id, ensemble_id, number, marker = _FIELDS.unpack(fields)
     if found_magic != magic:

@@ -254,7 +254,7 @@ class JuteReader:
         while have < size:
             chunk = next(self._chunks, None)
             if chunk is None:
-                raise self.damaged(f"the data ends inside a field of {size} bytes")
+                raise self.damaged(f"a field of {size} bytes is truncated")
             pieces.append(chunk)
             have += len(chunk)
         self._base += self._at

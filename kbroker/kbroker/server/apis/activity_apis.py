@@ -1,4 +1,4 @@
-"""The handler of DescribeActivity, and the notes that other handlers of groups take for it."""
+"""Handles DescribeActivity, and records the group activity that it reports."""
 
 from __future__ import annotations
 

@@ -69,7 +69,7 @@ class LossHistory:
             self.directory_epoch, self.crash_epoch = map(int, epochs)
             self.log_epochs = {(topic, int(number)): int(epoch) for topic, number, epoch in logs}
         except ValueError as error:
-            raise CheckpointFormatError(self._path, 3, "a row or a number is missing") from error
+            raise CheckpointFormatError(self._path, 3, "a row is missing or invalid") from error
         if last_boot_id != boot_id and not was_clean:
             self.crash_epoch = THIS_EPOCH
         if last_boot_id != boot_id or lost:

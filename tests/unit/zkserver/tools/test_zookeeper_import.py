@@ -339,7 +339,7 @@ def test_no_server_starts_on_an_interrupted_import(tmp_path: Path) -> None:
     ("kind", "body", "problem"),
     [
         (99, b"", "unknown transaction type 99"),
-        (1, zk.create_body("/x", b"", 1)[:-5], "the data ends inside a field"),
+        (1, zk.create_body("/x", b"", 1)[:-5], "bytes is truncated"),
         (1, zk.create_body("/x", b"", 1) + b"abc", "3 bytes after the last field"),
         (1, zk.create_body("relative", b"", 1), "must start with /"),
         (1, zk.create_body("/x", b"", 1, acl=((32, "world", "anyone"),)), "permissions 32"),
