@@ -49,10 +49,11 @@ def allowance(
 ) -> Allowance:
     """Return what retention and compaction may remove from a topic on this broker.
 
-    `own` has the topic's settings here, and `others` has the defaults of the other brokers, which
-    may differ. `overridden` names the settings that the topic has itself, for which no default
-    matters.
+    Brokers can have different defaults, and none knows which are right, so the values that keep the
+    most records apply. `own` has the topic's settings here, and `others` has the defaults of the
+    other brokers. `overridden` names the settings that the topic sets itself.
     """
+    # Work out the settings that this topic would have on each of the other brokers.
     configs = [own]
     for defaults in others:
         inherited = {name: value for name, value in defaults.items() if name not in overridden}
@@ -62,6 +63,7 @@ def allowance(
             return Allowance()  # a default that this release cannot read permits nothing
 
     # Any broker can become a replica, so only what all of them would remove may be removed.
+    # Compaction uses our own settings, so no broker may want to keep tombstones or records longer.
     may_compact = all(
         config.is_compacted
         and config.delete_retention_ms <= own.delete_retention_ms
@@ -69,6 +71,7 @@ def allowance(
         for config in configs
     )
 
+    # Retention deletes nothing unless all brokers enable it, and then the largest limits apply.
     if not all(config.has_retention for config in configs):
         return Allowance(may_compact=may_compact)
     return Allowance(

@@ -21,11 +21,12 @@ def changed_settings(
     type_of: Callable[[str], ConfigType],
     defaults: Mapping[str, str],
 ) -> dict[str, str]:
-    """Return the settings after the changes. Does not check the new values.
+    """Return the settings after a request to alter configs. Does not check the new values.
 
-    If `is_replacing`, the changes replace all current settings. `defaults` has the initial value
-    of a list that is not set yet, for changes that append to it or subtract from it. Raises
-    InvalidRequestError, InvalidConfigError, and ConfigError from `type_of`.
+    With `is_replacing` (AlterConfigs), the changes replace all current settings; otherwise
+    (IncrementalAlterConfigs) they modify them. `defaults` has the initial value of a list that is
+    not set yet, for changes that append to it or subtract from it. Raises InvalidRequestError,
+    InvalidConfigError, and ConfigError from `type_of`.
     """
     names = [change.name for change in changes]
     if len(set(names)) != len(names):

@@ -120,19 +120,20 @@ def fate_of(
     """Decide whether to delete or keep a log that is no longer assigned to this broker.
 
     A missing assignment can be an accident, so records are deleted only on one of the `orders`,
-    which the controller writes when it deletes a topic or moves a replica away. Controllers of
-    earlier releases write none (`are_orders_recorded`).
+    which the controller writes when it deletes a topic or moves a replica away.
+    `are_orders_recorded` is false while the controller may be of a release that writes none. Each
+    KEEP result sets the log aside for an operator, and they differ only in the reason.
 
     `state` is that of the log's partition, if its topic id still exists. `is_metadata_older` means
-    that zkserver was restored from a backup, so its moves say nothing about this log.
+    that zkserver was restored from a backup, so its reassignments say nothing about this log.
     """
     # An order without a partition covers the whole topic.
     topic_orders = [order for order in orders if order.topic_id == log.topic_id]
     if any(order.partition < 0 for order in topic_orders):
         return Fate.DELETE_WITH_TOPIC
 
-    # The order of a move covers only the directory that it names, and only a log from before that
-    # move.
+    # An order from a reassignment covers only the data directory that it names, and only a log from
+    # before that move: the other replicas are known to have just the earlier records.
     is_moved = any(
         (order.partition, order.directory_id) == (log.partition, log.directory_id)
         and log.last_epoch < order.leader_epoch
@@ -148,6 +149,8 @@ def fate_of(
         )
         return Fate.KEEP_DROPPED if may_be_last_copy and log.has_records else Fate.DELETE_AFTER_MOVE
 
+    # No order applies, so any records are kept. A "stray" log was probably dropped on purpose, by a
+    # controller that writes no orders; an "unassigned" one has no such explanation.
     if not log.has_records:
         return Fate.DELETE_EMPTY
     return Fate.KEEP_UNASSIGNED if are_orders_recorded or is_metadata_older else Fate.KEEP_STRAY

@@ -28,6 +28,7 @@ def requested_levels(image: MetadataImage, updates: Sequence[FeatureUpdate]) -> 
         if upgrade_type not in (1, 2, 3):
             raise _refused(f"upgrade type {upgrade_type} is unknown: use 1 (upgrade)")
         if name == METADATA_VERSION:
+            # kbroker derives this level and doesn't store it, so a request can only confirm it.
             if level != wanted.metadata_version:
                 raise _refused(
                     f"{name} cannot be set to {level}, because its level (currently "
@@ -35,8 +36,9 @@ def requested_levels(image: MetadataImage, updates: Sequence[FeatureUpdate]) -> 
                     "transaction.version"
                 )
         elif name == ELIGIBLE_LEADERS:
-            # Both levels are accepted and change nothing. Scripts turn this feature off because
-            # Kafka then lets them set min.insync.replicas for a broker.
+            # Eligible leader replicas (KIP-966) are always on, so neither level changes anything.
+            # Level 0 is accepted for scripts, which in Kafka must turn the feature off before they
+            # can set min.insync.replicas for a broker.
             if level not in (0, 1):
                 raise _refused(f"the level of {name} must be 0 or 1, not {level}")
         elif name in LACKING:

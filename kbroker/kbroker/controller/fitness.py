@@ -16,10 +16,13 @@ from .metadata_image import BrokerInfo
 def with_fitness(brokers: Mapping[int, BrokerInfo], controller_id: int) -> dict[int, BrokerInfo]:
     """Set `is_unreachable` and `has_hung_disk`, which make a broker the last choice as a leader.
 
-    Brokers probe each other, and publish the results in their registrations (`links`). A silent
-    broker has not shown that it is alive, so its reports are ignored.
+    Brokers probe each other, and publish the results in their registration znodes (`links`). A
+    silent broker is registered but has not yet shown that it is alive, so its reports are ignored.
     """
     live = [broker for broker in brokers.values() if not broker.is_silent]
+
+    # Failure detection removes brokers that stop answering. One that its peers have never reached
+    # stays registered, because it can still be a useful follower, but it should not lead.
     unreachable = {
         broker_id
         for broker_id, broker in brokers.items()
@@ -29,8 +32,9 @@ def with_fitness(brokers: Mapping[int, BrokerInfo], controller_id: int) -> dict[
     # For a broken link between two other brokers, the end with more failed links is to blame.
     unreachable |= _worse_ends([broker for broker in live if broker.broker_id not in unreachable])
 
-    # A late sync alone proves nothing, because all disks may be slow. A broker with a working disk
-    # must have outpaced it, by completing several syncs meanwhile. Reports name broker epochs.
+    # An overdue fsync alone proves nothing, because all disks may be slow. A broker with a working
+    # disk must have "outpaced" the slow one, by completing several fsyncs meanwhile. The reports
+    # identify brokers by broker epoch, not by id.
     outpaced: set[int] = set()
     for broker in live:
         if broker.links is not None and not broker.is_disk_overdue:

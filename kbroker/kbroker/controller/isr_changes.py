@@ -25,10 +25,10 @@ def isr_change(
     brokers: Mapping[int, BrokerInfo],
     min_isr: int = 1,
 ) -> StateChange:
-    """Return the state with a new ISR; `partition` is the newest known state.
+    """Validate a leader's request to change the ISR, and return the partition state to write.
 
-    `leader` has the id and the leader epoch of the broker that requests the change. Members that
-    stay keep their broker epochs: one that has restarted meanwhile does not count as in sync.
+    `partition` is the newest known state, and `partition_epoch` is the version on which the request
+    is based. `leader` has the requester's broker id and leader epoch.
     Raises BrokerError: FENCED_LEADER_EPOCH, INVALID_UPDATE_VERSION, INELIGIBLE_REPLICA.
     """
     name = f"{key.topic}-{key.partition}"
@@ -43,7 +43,8 @@ def isr_change(
     assert leader[0] in isr, (leader, isr)
     assert set(isr) <= set(partition.replicas), (isr, partition.replicas)
 
-    # Each member is stored with the broker epoch in which it joined.
+    # Each member is stored with the broker epoch in which it joined (KIP-903). Members that stay
+    # keep theirs, so that an election can tell who has restarted since and may have lost records.
     epochs = dict(zip(partition.isr, partition.isr_epochs, strict=False))
     for member in isr:
         if member in partition.isr:

@@ -96,26 +96,28 @@ def next_election(
 ) -> Election:
     """Return the leader and the ISR that an existing partition should have.
 
-    The leader stays if it is in `isr_with_current_epoch`. Otherwise the leader is, in this order:
-    another member of that list; a member that has registered again with a complete log; an eligible
-    leader replica with a complete log; the result of `_by_comparison`; if `unclean`, that of
-    `unclean_election`. A broker that stops or has `handicaps` leads only if no better one
-    can. Without a candidate the partition has no leader, and the ISR stays unchanged, because
-    its members have all acknowledged records.
+    Candidates are tried in the order of how certain it is that they hold every acknowledged record.
+    Without a candidate the partition has no leader, and the ISR stays unchanged, because it shows
+    which replicas to wait for.
 
-    `loses_unsynced`: the topic acknowledges records before they are synced, so a member has no
-    complete log after a failure of its machine.
+    `brokers` has the registered brokers, and `unclean` permits an unclean election as a last
+    resort. `loses_unsynced` means that the topic acknowledges records before the fsync, so a
+    replica can lose some when its machine fails.
     """
+    # The minimum is capped at the replication factor, not counting replicas still being added.
     min_isr = min(min_isr, len(partition.replicas) - len(partition.adding_replicas))
 
-    # Members that have kept their registration since they joined the ISR have lost nothing.
-    # `_available` leaves out those that are stopping or cannot write, if it can spare them.
+    # ISR members that have kept their registration since they joined have lost nothing.
+    # `_available` leaves out those that are stopping or cannot write, if it can spare them. The
+    # leader stays if it is among the rest, unless another has a healthier disk or network.
     isr = _available(isr_with_current_epoch(partition, brokers), brokers, min_isr)
     if isr:
         return _with_leader(partition.replicas, isr, brokers, staying=partition.leader_id)
 
-    # All members have restarted or are down, so the question is whose log can be trusted. A log is
-    # complete if its broker reports no loss since the broker epoch in which it joined the ISR.
+    # All members have restarted or are down, so the question is whose log can be trusted. Only
+    # brokers that have shown that they are alive count. `joined` maps the ISR and the eligible
+    # leader replicas (KIP-966) to the broker epochs in which they joined the ISR. A log is
+    # "complete" if its broker reports no loss since then, or if there is no other copy to prefer.
     brokers = _answering(brokers)
     joined = _joined_epochs(partition)
     is_alone = len(partition.replicas) == 1
@@ -126,13 +128,13 @@ def next_election(
         and (is_alone or brokers[member].has_log_since(epoch, loses_unsynced=loses_unsynced))
     ]
 
-    # It is also proven if the broker has only stopped cleanly since. After a kill, a broker cannot
-    # tell its own directory from an older backup.
+    # A complete log is "proven" if its broker has only had clean shutdowns since. After a kill
+    # (`kill_epoch`), a broker cannot tell its own directory from a backup taken while it ran.
     proven = [member for member in complete if joined[member] >= brokers[member].kill_epoch]
 
     isr = _available([member for member in proven if member in partition.isr], brokers, min_isr)
-    # An eligible replica (KIP-966) is not preferred to an unproven member of the ISR, which can
-    # have more `acks=1` records.
+    # One proven eligible replica is next, but only if no ISR member has a complete log: even an
+    # unproven member can have more `acks=1` records.
     if not isr and set(complete).isdisjoint(partition.isr):
         isr = _available(proven, brokers, 1)[:1]
     if not isr:
@@ -153,18 +155,21 @@ def unclean_election(partition: PartitionImage, brokers: Mapping[int, BrokerInfo
     Brokers report their log ends in their registrations. While a report is missing, only a proven
     replica is elected: one that has neither been killed nor lost its log since it was in sync.
     """
+    # The candidates have shown that they are alive, and don't report a log that they cannot open
+    # (NO_LOG). Stopping brokers count only if all candidates are stopping.
     brokers = _answering(brokers)
     answering = [replica for replica in partition.replicas if replica in brokers]
     with_log = [replica for replica in answering if brokers[replica].log_end != NO_LOG]
     live = _available(with_log, brokers, None)
     ends = _log_ends(live, brokers)
 
-    # Among equal logs, the oldest data directory wins, and then a replica that was last in sync.
+    # This order breaks ties between equal logs. The broker that has had its data the longest comes
+    # first, and then ISR members and eligible leader replicas (KIP-966). Duplicates do no harm.
     order = [replica for replica in _joined_epochs(partition) if replica in live]
     order = sorted([*order, *live], key=lambda replica: brokers[replica].directory_epoch)
 
-    # A missing report could reveal a longer log. A proven replica of an earlier release sends none,
-    # and is trusted without it.
+    # A report that is still awaited could reveal a longer log. If none is awaited, a replica
+    # without one runs an earlier release that won't send it, and wins anyway if it is proven.
     if any(_is_awaited(brokers[replica]) for replica in live):
         order = [replica for replica in order if is_proven(partition, brokers[replica])]
     elif ends:
@@ -207,12 +212,14 @@ def _with_leader(
 def _by_comparison(
     partition: PartitionImage, unproven: Sequence[int], brokers: Mapping[int, BrokerInfo]
 ) -> Sequence[int]:
-    """Return the replicas with the best log; none while a better one can still appear.
+    """Choose a new ISR by comparing log ends, after all its members have restarted or gone down.
 
-    `unproven` has the members whose logs are complete, unless they were restored from old copies.
+    Returns no replicas if the election must wait. Brokers report their log ends in their
+    registrations. The members (`joined`) are the ISR and the eligible leader replicas (KIP-966),
+    each with the broker epoch in which it joined the ISR.
 
-    Brokers report their log ends in their registrations. The members (`joined`) are the ISR and the
-    eligible leader replicas, each with the broker epoch in which it joined the ISR.
+    `unproven` has the running members whose logs seem complete. That needs checking, because a
+    broker that was killed cannot tell whether its directory was replaced with an older backup.
     """
     joined = _joined_epochs(partition)
     ends = _log_ends([replica for replica in partition.replicas if replica in brokers], brokers)
@@ -223,18 +230,22 @@ def _by_comparison(
         members = [replica for replica in best if replica in joined]
         return [member for member in members if _has_all_newest(brokers[member])][:1]
 
-    # If zkserver was restored from a backup, replicas outside its ISR can have newer records.
-    # Without such a replica, a sole member has nobody to be compared with.
+    # If zkserver was restored from a backup, replicas outside its ISR can have newer records. A
+    # broker that accepts such a restore sets `is_ahead` and renews its `directory_epoch`, so the
+    # comparison of epochs shows that no member has joined the ISR since then.
     newest_epoch = max(joined.values())
     ahead = [
         replica
         for replica in ends
         if brokers[replica].is_ahead and brokers[replica].directory_epoch > newest_epoch
     ]
+
+    # A sole member has nobody to be compared with.
     if len(joined) == 1 and not ahead:
         return unproven
 
-    # One log alone could be an old backup, so wait until there is another to compare it with.
+    # One log alone could be an old backup. Wait for the reports that running members still owe, and
+    # for two logs that seem complete. A single one is enough only if every member is back.
     present = joined.keys() & brokers.keys()
     reported = {replica: ends[replica] for replica in unproven if replica in ends}
     if any(_is_awaited(brokers[replica]) for replica in present):
@@ -244,8 +255,9 @@ def _by_comparison(
     if not has_enough_reports or awaits_second_log:
         return ()
 
-    # Another replica's longer log counts only if it has the same history. A log that has left the
-    # ISR, or an older copy, can end with records that were replaced since.
+    # A "rival" is any other replica with a longer log. Unless it is `ahead`, it must be a member
+    # with an undamaged log that ends in the same leader epoch. A log that has left the ISR, or an
+    # older copy, can end with records that were replaced since.
     longest = max(reported.values())
     rivals = {}
     for replica, end in ends.items():

@@ -125,8 +125,9 @@ class BrokerLifecycle(NamedTuple):
     def step(self, event: Event) -> tuple[BrokerLifecycle, tuple[LifecycleEffect, ...]]:
         """Return the next state of this broker's registration, and the work for the caller.
 
-        A broker is FENCED until it registers, JOINING until it has applied the metadata, and then
-        SERVING. ROUND_BEGUN means that it has a session and starts to read the metadata.
+        A broker is FENCED until it registers in zkserver, JOINING until it has applied the
+        metadata, and then SERVING. While FENCED or JOINING it rejects records, with `refusal` as
+        the reason. Events that don't apply to the current stage are ignored.
         """
         stage = self.stage
         if isinstance(event, Registered):
@@ -135,8 +136,9 @@ class BrokerLifecycle(NamedTuple):
         if isinstance(event, Fenced):
             return self._fenced(event.reason)
 
-        # zkserver may have been restored from a backup during an interruption, so its metadata is
-        # suspect until the broker compares it with the data directory.
+        # zkserver may have been restored from a backup while the connection was INTERRUPTED.
+        # `must_compare` makes the broker check for that against its data directory before it trusts
+        # the metadata. COMPARING says that this check has begun.
         if event is Signal.INTERRUPTED or event is Signal.COMPARING:
             return self._replace(must_compare=event is Signal.INTERRUPTED), ()
 
@@ -144,16 +146,18 @@ class BrokerLifecycle(NamedTuple):
             serving = self._replace(stage=BrokerStage.SERVING, refusal=None, was_suspended=False)
             return serving, (LifecycleEffect.SERVE,)
 
-        # While it is disconnected from zkserver, a broker asks its peers whether it was replaced.
+        # While it is disconnected from zkserver (SUSPENDED), a broker asks the other brokers
+        # whether they have replaced it (WATCH_PEERS), until it has current metadata again.
         if stage is BrokerStage.SERVING:
             if event is Signal.SUSPENDED and not self.was_suspended:
                 return self._replace(was_suspended=True), (LifecycleEffect.WATCH_PEERS,)
-            # With `must_compare`, the connection has changed after this metadata was read.
+            # With `must_compare`, there was another interruption, so this metadata may be stale.
             if event is Signal.METADATA_APPLIED and self.was_suspended and not self.must_compare:
                 return self._replace(was_suspended=False), (LifecycleEffect.END_WATCH,)
 
-        # A serving broker outlives its session, so that an outage of zkserver stops no client. It
-        # is fenced once it has a new session, and then registers again.
+        # A serving broker keeps leading and following without a session, so that an outage of
+        # zkserver stops no client. It is fenced once it has a new session (ROUND_BEGUN), and then
+        # registers again. A joining broker has no roles to keep, so it is fenced at once.
         if event is Signal.SESSION_LOST and stage is BrokerStage.SERVING:
             effects = LifecycleEffect.KEEP_ROLES, LifecycleEffect.WATCH_PEERS
             return self._replace(stage=BrokerStage.SESSION_LOST), effects

@@ -173,10 +173,12 @@ class Liveness:
         self._trusted_at_ticks: dict[int, int] = {}
 
     def step(self, event: LivenessEvent) -> bool:
-        """Update the evidence against the other brokers, which this one probes regularly.
+        """Update the failure detector, which judges the other brokers by probing them regularly.
 
-        Returns whether the control task must run: to publish a changed report in this broker's
-        registration, to act on a dead broker, or to read the registrations again.
+        Its conclusions are the `dead` brokers, the `unreached` ones that have never answered, and a
+        `report` of failing ones, which this broker publishes in its registration znode. Returns
+        whether to wake the task that talks to zkserver, so that it acts on a changed conclusion or
+        reads the registrations again.
         """
         if isinstance(event, Probed):
             evidence = self.watched[event.broker_id]
@@ -186,7 +188,8 @@ class Liveness:
                 if was_sound:
                     return False  # the usual case, which changes no conclusion
 
-                # A failed link works again. Others may follow, so they get more time.
+                # A failed link works again, so the network may be recovering. Restart the wait
+                # after which the other failed links are reported as lasting failures.
                 self._repaired_at_ticks = self._now_ticks
         elif isinstance(event, Tick):
             self._on_tick(event)
@@ -198,8 +201,8 @@ class Liveness:
         before = self.dead, self.report, self.unreached
         self._conclude()
 
-        # A broker that is reported as failing must reply in its own registration. When its time is
-        # up, only a fresh read of the registrations can show that the reply is missing.
+        # A broker that is reported as failing has REPLY_TICKS to reply in its own registration, or
+        # it counts as dead. Only a fresh read after that time can show that the reply is missing.
         is_reply_due = any(peer.owed_reply_ticks == REPLY_TICKS for peer in self.watched.values())
         if is_reply_due and isinstance(event, Tick):
             return True
@@ -261,22 +264,30 @@ class Liveness:
             peer.owed_reply_ticks = 0
 
     def _on_tick(self, tick: Tick) -> None:
-        """Advance the timeouts. They count ticks, so a pause of this process expires none."""
+        """Advance the timers with which this broker detects failures of the other brokers.
+
+        A tick is a sixth of `broker.session.timeout.ms`. The timers count ticks instead of reading
+        a clock, so that a pause of this process doesn't make its peers look dead.
+        """
         self._now_ticks += 1
+
+        # Probe timeouts count against a peer only while we reach zkserver: we may be cut off.
         self._connected_ticks = self._connected_ticks + 1 if tick.reaches_zkserver else 0
 
-        # Stalls are remembered for a while: a follower that stalls at two leaders blames neither.
+        # Remember for QUIET_TICKS which leaders have left our fetches unanswered. If there are
+        # several, the fault is probably ours, and we report none of them.
         if self._now_ticks > self._last_stall_ticks + QUIET_TICKS:
             self._stalled_ids.clear()
 
         for broker_id, peer in self.watched.items():
-            # An answered probe resets this count. Probes that are only late reveal a slow peer.
+            # An answered probe resets this count. A probe that is late, but has not yet failed
+            # (`is_unanswered`), is noted for the warning about slow links.
             peer.unanswered_ticks += 1
             if peer.unanswered_ticks >= MISSED_TICKS and not peer.is_unanswered:
                 peer.late_ticks.append(self._now_ticks)
 
-            # A peer that is reported as failing must reply in its registration. Its time runs only
-            # while we reach zkserver, which may otherwise be down for the peer too.
+            # A peer that is reported as failing must reply in its registration znode, or it counts
+            # as dead. The timer starts over if we lose zkserver, as the peer may have lost it too.
             owes_reply = tick.reaches_zkserver and self._owes_reply(peer)
             peer.owed_reply_ticks = peer.owed_reply_ticks + 1 if owes_reply else 0
             peer.is_reply_late &= owes_reply
@@ -295,15 +306,20 @@ class Liveness:
                 self._stalled_ids.add(broker_id)
 
     def _on_metadata(self, image: MetadataImage, me: BrokerInfo) -> None:
-        """Choose the brokers to probe from freshly read registrations. `me` is this broker's."""
+        """Update the failure detector from freshly read broker registrations; `me` is our own.
+
+        `watched` maps each broker that we probe to our observations of it (`Evidence`). The
+        registrations also carry the brokers' reports about each other, and no broker is declared
+        dead unless those are current.
+        """
         has_registered_again = self._me is not None and self._me.epoch != me.epoch
         self._image = image
         self._me = me
         self._has_current_reports = True
 
         # Evidence belongs to one registration, so a broker that registers again starts clean. A
-        # silent one, which has not rewritten its registration since ours began, is not probed: its
-        # znode may come from a backup of another cluster.
+        # running broker rewrites its znode when it sees ours. Until then it is "silent", and we
+        # don't start probing it: its znode may come from a backup of another cluster.
         previous = self.watched
         self.watched = {}
         for broker_id, broker in image.brokers.items():
@@ -311,8 +327,8 @@ class Liveness:
             if evidence is not None and evidence.broker.epoch == broker.epoch:
                 evidence.broker = broker
 
-                # A suspect must reply in its registration. Only a read after the deadline, such as
-                # this one, may count as proof that it has not.
+                # A broker that is reported as failing has REPLY_TICKS to reply in its registration.
+                # Lateness is decided here, because an older read could have missed a timely reply.
                 evidence.is_reply_late = evidence.owed_reply_ticks >= REPLY_TICKS
                 self.watched[broker_id] = evidence
             elif broker_id != me.broker_id and not broker.is_silent:
@@ -337,16 +353,20 @@ class Liveness:
             peers = filter(holds, self.watched.values())
             return tuple(sorted(peer.broker.epoch for peer in peers))
 
+        # Peers that have never answered a probe are "unreached"; those that stopped are "overdue".
         self.unreached = epochs(lambda peer: peer.is_unanswered and not peer.was_reached)
         self.report = report = LinkReport(
             overdue=epochs(self._is_overdue),
-            # If fetches from several leaders stall, the fault is probably ours.
+            # A stalled leader answers probes but not fetches. If several have stalled recently, the
+            # fault is probably ours.
             stalled=epochs(
                 lambda peer: peer.is_stalled and self._stalled_ids == {peer.broker.broker_id}
             ),
             # Naming those who report us is our reply: it shows that we still reach zkserver.
             witnesses=tuple(reporter.epoch for reporter in self._reporters_of(self._me)),
+            # These links have been down for so long that our word alone marks them as broken.
             long_missed=epochs(self._is_long_missed),
+            # These peers have waited for one fsync while our disk has completed several.
             outpaced=epochs(lambda peer: self.has_hung_disk(peer.broker.broker_id)),
         )
 
@@ -355,8 +375,8 @@ class Liveness:
             if (death := self._verdict(evidence)) is not None:
                 self.dead[broker_id] = death
 
-            # Network and disk faults tend to recur, so the broker stays suspect for a while. A port
-            # that refuses connections shows only that the process has exited.
+            # Network and disk faults tend to recur, so automatic preferred-leader elections skip
+            # the broker for QUIET_TICKS. A refused connection shows only that its process exited.
             has_fault = death or report.names(evidence.broker) or evidence.broker.has_hung_disk
             if has_fault and not evidence.is_refusing:
                 self._trusted_at_ticks[broker_id] = self._now_ticks + QUIET_TICKS

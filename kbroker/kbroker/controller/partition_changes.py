@@ -41,6 +41,7 @@ def plan_partitions(
     max_count: int = MAX_NEW_PARTITIONS,
 ) -> dict[int, tuple[int, ...]] | AdminRefusal:
     """Return the replicas of each partition that a CreatePartitions request adds."""
+    # The partition count determines which partition holds a group or a transactional id.
     if topic.name in INTERNAL_TOPICS:
         text = (
             f"cannot add partitions to {topic.name}: the coordinators would no longer find their "
@@ -58,8 +59,9 @@ def plan_partitions(
             f"{max_count}, not {request.partition_count}.",
         )
 
-    # New partitions get the replication factor of partition 0, and continue its rotation over the
-    # brokers.
+    # As in Kafka, new partitions get the replication factor of partition 0 (after any reassignment
+    # in progress). To continue the topic's round-robin, placement counts from that partition's
+    # first broker, or from the next one if it is down.
     first_replicas = topic.partitions[0].assignment.target
     numbers = range(count, request.partition_count)
     if request.assignments is None:
@@ -83,7 +85,7 @@ def _assignment_problem(
     replicas: list[tuple[int, ...]], added: int, factor: int, image: MetadataImage
 ) -> str | None:
     """Return why the replicas given for `added` new partitions are invalid, or None."""
-    # Stopped brokers are members too, but each partition needs at least one running replica.
+    # The cluster's members include stopped brokers, which may be given replicas too.
     unknown = sorted({broker for brokers in replicas for broker in brokers} - member_ids(image))
     if unknown:
         return f"Unknown broker(s) in replica assignment: {', '.join(map(str, unknown))}."
@@ -101,6 +103,8 @@ def _assignment_problem(
                 f"Inconsistent replication factor between partitions: partition 0 has {factor} "
                 f"replicas, a new one has {len(brokers)}"
             )
+
+        # At least one of the replicas must be on a running broker.
         if problem := assignment_problem(brokers, image):
             return f"A new partition {problem}"
     return None
@@ -129,6 +133,7 @@ def requested_election(
         code = KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION
         return AdminRefusal(code, "The partition does not exist.")
 
+    # Each branch runs its election, and prepares the error in case that finds no leader.
     rules = defaults.of(image.topics[topic])
     if election_type == ElectionType.PREFERRED:
         preferred = partition.replicas[0]
@@ -145,7 +150,8 @@ def requested_election(
         code = KafkaErrorCode.PREFERRED_LEADER_NOT_AVAILABLE
         text = f"the preferred leader, broker {preferred}, is not available or not in sync"
     else:
-        # Even an order for an unclean election loses no records if a clean one is possible.
+        # The request permits an unclean election, but a clean one is tried first because it loses
+        # no records. `brokers_for` adds what each broker has reported about this partition's log.
         is_needed = partition.leader_id not in image.brokers
         brokers = image.brokers_for(topic, number)
         election = next_election(
@@ -165,6 +171,8 @@ def requested_election(
 
     if not is_needed:
         return AdminRefusal(KafkaErrorCode.ELECTION_NOT_NEEDED, "Leader election not needed.")
+
+    # NO_STATE marks a new partition, whose first leader the controller has yet to elect.
     if election.leader_id == NO_LEADER or partition.partition_epoch == NO_STATE:
         return AdminRefusal(code, text)
     return state_change(topic, number, partition, election, image, controller_epoch, rules)

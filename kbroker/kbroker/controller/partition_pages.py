@@ -31,7 +31,11 @@ def page_of(
     request: DescribeTopicPartitionsRequest,
     max_partitions: int = MAX_PARTITIONS,
 ) -> DescribeTopicPartitionsResponse:
-    """Return the page that begins at the cursor. Raises InvalidRequestError."""
+    """Return one page of a DescribeTopicPartitions response (KIP-966).
+
+    The request's cursor has the topic and partition at which the page begins, and the response's
+    has those of the next page. A request without topics asks for all. Raises InvalidRequestError.
+    """
     asked = {requested.name for requested in request.topics}
     first_name, first_number = request.cursor or ("", 0)
     if first_number < 0 or (asked and request.cursor and first_name not in asked):
@@ -41,8 +45,8 @@ def page_of(
         )
     names = sorted([name for name in asked or image.topics if name >= first_name])
 
-    # A forbidden topic gets an error only if the client has named it, so that a listing reveals no
-    # names.
+    # A VisibleTopicsRequest comes from a client that may not see every topic. A forbidden topic
+    # gets an error only if the client has named it, so that a listing reveals no names.
     denied: list[DescribedTopic] = []
     if isinstance(request, VisibleTopicsRequest):
         hidden = {name for name in names if not request.is_visible(name)}

@@ -50,6 +50,7 @@ def requested_reassignment(
             KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION, "the partition does not exist"
         )
 
+    # Cancelling is a reassignment back to the replicas from before the one in progress.
     invalid = KafkaErrorCode.INVALID_REPLICA_ASSIGNMENT
     original = partition.assignment.original
     if target is None:
@@ -64,6 +65,8 @@ def requested_reassignment(
             f"the replica list {list(target[:20])} must contain at least one broker, without "
             "duplicates",
         )
+
+    # Stopped brokers are still members. A broker that already has a replica may always keep it.
     members = member_ids(image)
     for broker_id in target:
         if broker_id not in members and broker_id not in partition.replicas:
@@ -79,6 +82,8 @@ def requested_reassignment(
     if assignment == partition.assignment:
         return None
 
+    # Cancelling or replacing a reassignment drops replicas that it had added. `_step` builds the
+    # state to write, and returns None if that would drop the last replicas in sync.
     return _step(image, topic, number, assignment, controller_epoch, defaults) or AdminRefusal(
         invalid,
         f"none of the replicas {list(assignment.replicas)} is in sync, so records would be lost: "
@@ -129,17 +134,20 @@ def _step(
     controller_epoch: int,
     defaults: ElectionRules,
 ) -> StateChange | None:
-    """Return the change to an assignment; None if it would remove the last replicas in sync.
+    """Return the partition state that begins, completes or cancels a reassignment.
 
-    The leader is a live member of the ISR that has not registered again since it joined.
+    Returns None if `assignment` would remove the last replicas in sync. The new ISR has the members
+    that remain assigned, and that have not registered again since they joined it, because a restart
+    may have lost records.
     """
     before = image.topics[topic].partitions[number]
     partition = before.with_assignment(assignment)
     current_isr = isr_with_current_epoch(partition, image.brokers)
     isr = tuple([replica for replica in assignment.replicas if replica in current_isr])
 
-    # Without a live member, the step is safe only if it keeps every replica that could be elected
-    # later.
+    # The leader stays if it can; otherwise the healthiest member takes over. Without a member, the
+    # step is safe only if it keeps every replica that could be elected later: the old ISR and the
+    # eligible leader replicas (KIP-966).
     if isr:
         stays = partition.leader_id in isr
         election = Election(partition.leader_id if stays else fittest(isr, image.brokers), isr)
@@ -151,8 +159,9 @@ def _step(
     rules = defaults.of(image.topics[topic])
     change = state_change(topic, number, partition, election, image, controller_epoch, rules)
 
-    # A new leader epoch keeps brokers from fetching until they know this assignment. The `released`
-    # brokers are ordered to delete their logs.
+    # A new leader epoch keeps a broker from fetching until it knows this assignment, so it cannot
+    # join the ISR and then delete its log because of an older one. The `released` brokers are
+    # ordered to delete their logs.
     return change._replace(
         leader_epoch=max(change.leader_epoch, partition.leader_epoch + 1),
         released=tuple(

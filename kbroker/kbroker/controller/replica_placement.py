@@ -18,10 +18,10 @@ def place_replicas(
 ) -> dict[int, tuple[int, ...]]:
     """Distribute replicas evenly over brokers, and the replicas of one partition over racks.
 
-    `racks` has the rack of each live broker; racks are ignored unless every broker has one. The
-    first replica of each partition is assigned round-robin, starting with broker number
-    `start_index`. The other replicas follow at a distance of `shift`, which grows by one each time
-    all brokers have been used.
+    This is Kafka's `AdminUtils.assignReplicasToBrokers`. `racks` has the rack of each broker; racks
+    are ignored unless every broker has one. The first replica of each partition is assigned
+    round-robin, starting at `start_index`. `shift` determines how far from it the others begin. It
+    grows with each pass over the brokers, so that a leader's partitions get different followers.
     """
     assert 1 <= replication_factor <= len(racks), (replication_factor, racks)
     if None in racks.values():
@@ -35,12 +35,15 @@ def place_replicas(
         if partition and partition % len(brokers) == 0:
             shift += 1
         first = (partition + start_index) % len(brokers)
+
+        # The replicas depend only on these two values, so the result can be reused.
         pattern = first, shift % max(len(brokers) - 1, 1)
         if pattern in by_pattern:  # thousands of partitions have few different lists of replicas
             assignment[partition] = by_pattern[pattern]
             continue
 
-        # A rack gets a second replica only once every rack has one.
+        # Walk around the ring of the other brokers. It alternates between racks, so each unit of
+        # `shift` skips one broker per rack. A rack gets a second replica only once all have one.
         chosen = [brokers[first]]
         used_racks = {racks[brokers[first]]}
         steps = count(shift * rack_count)

@@ -177,10 +177,10 @@ def encode_broker(
     links: LinkReport | None = None,
     is_disk_overdue: bool = False,
 ) -> bytes:
-    """Encode a broker's registration, version 5.
+    """Encode a broker's registration, the JSON in `/brokers/ids/ID`.
 
-    `log_epochs` has the directory epoch and the crash epoch. Kafka has no fields for them, for
-    `lost_logs`, `is_stopping` and the arguments from `holds_features` on.
+    The format is Kafka's version 5, with extra fields in which the broker tells the controller and
+    its peers about the state of its logs, its disk and its connections.
     """
     listeners = listeners or (NamedListener(PLAINTEXT, host, port),)
     value: dict[str, Any] = {
@@ -199,14 +199,16 @@ def encode_broker(
         },
     }
 
-    # The other fields are left out while they have their defaults. `BrokerInfo` describes each.
+    # The other fields are left out while they have their defaults. "holds_features" forbids the
+    # controller to raise the cluster's feature levels on its own.
     if holds_features:
         value["holds_features"] = True
     if rack is not None:
         value["rack"] = rack
 
-    # These broker epochs tell elections since when the logs are complete: the first one with this
-    # directory, and the first after a machine failure, a lost log or a kill.
+    # These broker epochs tell an election whether the broker may have lost records since it joined
+    # an ISR. Each is the first epoch after an event: a new data directory, a failure of the machine
+    # ("crash"), the loss of one partition's log, or any unclean shutdown ("kill").
     if log_epochs is not None:
         value["directory_epoch"], value["crash_epoch"] = log_epochs
     if lost_logs:
@@ -215,12 +217,16 @@ def encode_broker(
         value["stopping"] = True
     if kill_epoch != -1:
         value["kill_epoch"] = kill_epoch
+
+    # "user" is the identity with which this broker connects to brokers that have no authorizer.
     if user is not None:
         value["user"] = user
     if is_full:
         value["disk_full"] = True
 
-    # The controller compares these reports to elect a leader when all replicas have restarted.
+    # The controller compares log ends to elect a leader when all replicas have restarted. A flawed
+    # log lacks records: its row has its start offset if the oldest are missing, and says whether it
+    # still has the newest.
     for (topic_id, number), (leader_epoch, end) in (log_ends or {}).items():
         rows = value.setdefault("log_ends", {}).setdefault(topic_id, [])
         rows.append((number, leader_epoch, *end))
@@ -230,18 +236,23 @@ def encode_broker(
             for key, report in defect_reports.items()
         ]
 
-    # "ahead" means that the directory is newer than a restored zkserver. With "answers", the broker
-    # promises to rewrite this znode as a sign of life whenever another one registers.
+    # "ahead" means that zkserver was restored from a backup older than this data directory, and
+    # "opening" that the broker is still opening its logs and may yet find losses. With "answers",
+    # it promises to rewrite this znode as a sign of life whenever another broker registers.
     if is_ahead:
         value["ahead"] = True
     if is_opening:
         value["opening"] = True
     if answers:
         value["answers"] = True
+
+    # These are the ends of logs before they lost records, so that no new leader reuses offsets.
     if former_ends:
         value["former_ends"] = [(*key, end) for key, end in former_ends.items()]
 
-    # From these observations, the brokers work out which of them are dead or unfit to lead.
+    # From `links` (failing peers), `unreached` (peers that never answered) and an overdue fsync,
+    # the brokers work out which of them are dead or unfit to lead. "cleanup" has the defaults for
+    # retention and compaction, so that no broker deletes what another would keep.
     if links is not None:
         value |= links._asdict()
     if is_disk_overdue:
@@ -253,8 +264,9 @@ def encode_broker(
 def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
     """Decode a broker's registration; its czxid is the broker epoch.
 
-    Most fields are extensions of Kafka's format, and optional because earlier releases lack them.
-    `BrokerInfo` describes each.
+    Most fields extend Kafka's format, and are optional because earlier releases lack them. They
+    describe the broker's logs for leader elections, and its disk and peers for failure detection.
+    Raises CorruptZnodeError.
     """
     path = broker_path(broker_id)
     value = _decode(path, data)
@@ -267,10 +279,13 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
         name: _field(path, _field(path, ranges, name, dict), "max_version", int) for name in ranges
     }
 
+    # These are the broker's defaults for retention and compaction.
     cleanup = _optional(path, value, "cleanup", dict, {})
     written = str(value.get("timestamp"))[:18]
 
-    # A broker cannot know its epoch before the znode exists, so it writes THIS_EPOCH instead.
+    # A broker dates each possible loss of records (a new directory, a machine crash, a kill) by its
+    # first broker epoch afterwards. It cannot know its current epoch before the znode exists, so it
+    # writes the placeholder THIS_EPOCH for that one.
     def log_epoch(name: str) -> int:
         epoch: int = _optional(path, value, name, int, -1)
         return stat.czxid if epoch == THIS_EPOCH else epoch
@@ -278,6 +293,7 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
     def epochs(name: str) -> tuple[int, ...]:
         return tuple(_optional(path, value, name, list, ()))
 
+    # The broker's report on failing peers consists of lists of their broker epochs.
     links = LinkReport(*map(epochs, LinkReport._fields))
     return BrokerInfo(
         broker_id=broker_id,
@@ -294,15 +310,18 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
             for topic, number, epoch in _partition_rows(path, value, "lost_logs", 1)
         },
         features=Features.of(levels),
+        # Whether the controller is forbidden to raise the feature levels on its own.
         holds_features=value.get("holds_features") is True,
         kill_epoch=log_epoch("kill_epoch"),
         is_full=value.get("disk_full") is True,
         log_ends=_log_ends(path, _optional(path, value, "log_ends", dict, {})),
         user=_optional(path, value, "user", str, None),
+        # For logs that lack records: the start if the oldest are lost; whether the newest remain.
         defect_reports={
             (topic_id, number): DefectReport(start, bool(is_whole))
             for topic_id, number, start, is_whole in _partition_rows(path, value, "flawed_logs", 2)
         },
+        # Whether zkserver was restored from a backup older than the broker's data directory.
         is_ahead=value.get("ahead") is True,
         is_opening=value.get("opening") is True,
         # A broker that "answers" rewrites its znode to show newer brokers that it is alive.
@@ -314,6 +333,7 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
         # An empty report says that all peers are fine. An earlier release makes no report.
         links=links if "overdue" in value else None,
         is_disk_overdue=value.get("disk_overdue") is True,
+        # Where logs ended before they lost records, so that no new leader reuses those offsets.
         former_ends={
             (topic_id, number): end
             for topic_id, number, end in _partition_rows(path, value, "former_ends", 1)
@@ -518,7 +538,7 @@ def topic_id_of(topic: str) -> str:
 
 
 def decode_topic(topic: str, data: bytes | None) -> TopicNode:
-    """Decode a topic's id and assignment."""
+    """Decode the id and assignment in `/brokers/topics/TOPIC`. Raises CorruptZnodeError."""
     path = topic_path(topic)
     value = _decode(path, data)
 
@@ -540,6 +560,7 @@ def decode_topic(topic: str, data: bytes | None) -> TopicNode:
     if not replicas:
         raise CorruptZnodeError(path, 0, "it has no partitions")
 
+    # These fields have entries only while a reassignment is in progress.
     moves = value.get("adding_replicas"), value.get("removing_replicas")
     return TopicNode(topic_id, replicas, is_reassigned=any(moves))
 
@@ -556,13 +577,11 @@ def encode_state(
     unproven_epoch: int = -1,
     lost_below: int = 0,
 ) -> bytes:
-    """Encode a partition's state, version 1.
+    """Encode a partition's state znode: Kafka's JSON of version 1, with extra fields.
 
-    Kafka does not have the fields from `isr_epochs` on, and ignores them. Empty ones are left out.
-
-    `isr_epochs` has the broker epoch of each member (KIP-903), and `eligible` the eligible leader
-    replicas (KIP-966). The last three arguments warn followers that the leader may lack records:
-    after an unclean election, after the election of a killed broker, or below an offset.
+    Kafka does not have the fields from `isr_epochs` on, and ignores them. Unset ones are left out.
+    `isr_epochs` has the broker epoch with which each member joined (KIP-903), and `eligible` the
+    eligible leader replicas (KIP-966).
     """
     value: dict[str, Any] = {
         "controller_epoch": controller_epoch,
@@ -576,8 +595,14 @@ def encode_state(
         value["isr_epochs"] = list(isr_epochs)
     if eligible:
         value["eligible"] = eligible
+
+    # A reassigned partition repeats its replicas here, so they are read atomically with the ISR.
     if assignment is not None:
         value["assignment"] = assignment._asdict()
+
+    # These warn followers that the leader may lack records, so that they keep a copy of what they
+    # delete. They are the leader epochs of the last unclean election and of the last "unproven" one
+    # (as of a killed broker), and the offset below which an elected log had lost its records.
     if unclean_epoch >= 0:
         value["unclean_epoch"] = unclean_epoch
     if unproven_epoch >= 0:
@@ -618,8 +643,8 @@ def decode_state(
         isr_epochs=tuple(epochs),
     )
 
-    # These extensions are stored only when set: the eligible leader replicas (KIP-966), and the
-    # traces of elections that may have lost records.
+    # The remaining fields extend Kafka's format too, and are stored only when set. "eligible" has
+    # the id and broker epoch of each eligible leader replica (KIP-966).
     if "eligible" in value:
         pairs = _field(path, value, "eligible", list)
         if not all(_is_row(pair, [int, int]) for pair in pairs):
@@ -627,6 +652,10 @@ def decode_state(
                 path, 0, 'its "eligible" field is not a list of ids with epochs'
             )
         state = state._replace(eligible=tuple(map(tuple, pairs)))
+
+    # These warn followers that the leader may lack records. They are the leader epochs of the last
+    # unclean election and of the last "unproven" one (as of a killed broker), and the offset below
+    # which an elected log had lost its records.
     if "unclean_epoch" in value:
         state = state._replace(unclean_epoch=_number(path, value, "unclean_epoch", 0, _EPOCH_MAX))
     if "unproven_epoch" in value:
@@ -635,7 +664,8 @@ def decode_state(
     if "lost_below" in value:
         state = state._replace(lost_below=_number(path, value, "lost_below", 0, 1 << 63))
 
-    # The state's own assignment overrides the topic's, because it was written with this ISR.
+    # A reassigned partition has its replicas here too. They override the topic's, because they were
+    # written atomically with this ISR. Neither the old nor the new replica set may be empty.
     if "assignment" in value:
         fields = _field(path, value, "assignment", dict)
         assignment = Assignment(

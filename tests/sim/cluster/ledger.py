@@ -128,9 +128,11 @@ class Ledger:
         if state.leader_id not in {-1, *state.isr} or not state.isr.keys() <= set(self.replicas):
             raise self.violation("LeaderInIsr", f"the replicas are {self.replicas}")
 
-        # Electing an incomplete log is legitimate if unclean elections are on, or it is the only
-        # replica, or its loss is hidden (an old backup, restored after a kill) and there may be no
-        # healthy log to compare it with. A restore of zkserver is no excuse.
+        # A leader that was not an undamaged ISR member may legitimately lose records if unclean
+        # elections are on, if it is the only replica, or if its damage is hidden. That means it was
+        # killed and restored from a backup, which only a comparison with a healthy log reveals;
+        # there may be none if another replica is damaged too, or if one replica could commit alone.
+        # After a restore of zkserver (`has_older_metadata`), even these must keep all records.
         is_election = state.leader_epoch > before.leader_epoch >= 0 and state.leader_id >= 0
         is_hidden = state.leader_id in self.hidden & self.damaged.keys() and (
             len(self.damaged) > 1 or (len(before.isr) == 1 and self.min_isr == 1)
@@ -144,6 +146,8 @@ class Ledger:
         for broker_id, epoch in state.isr.items():
             if epoch > self.damaged.get(broker_id, epoch):
                 del self.damaged[broker_id]
+
+        # Every undamaged member of the ISR must store all committed records.
         if not self.is_void:
             self._check_isr()
 
@@ -157,7 +161,7 @@ class Ledger:
         self.target = None
 
     def on_replica(self, broker_id: int, replica: Replica) -> None:
-        """Check a replica whose offsets or role have changed.
+        """Check the simulation's invariants after a replica's offsets or role have changed.
 
         `values` has the committed records, and `_compared` the offset up to which each replica was
         checked. `flipped` has the brokers on which the simulation has flipped a bit, and `damaged`
@@ -171,12 +175,14 @@ class Ledger:
         if self.is_void:
             return
 
-        # Recovery cuts off a last batch with a flipped bit. The ISR may still name that broker, but
-        # only with its old broker epoch.
+        # A replica that isn't in `_compared` was just opened, and recovery may have cut off a last
+        # batch with a flipped bit. The ISR may still name that broker, but only with its old broker
+        # epoch, so it counts as damaged until it joins with a newer one.
         is_cut = replica not in self._compared and log.log_end_offset < len(self.values)
         if is_cut and broker_id in self.flipped and broker_id in self.state.isr:
             self.damaged.setdefault(broker_id, self.state.isr[broker_id])
 
+        # If the topic promises an fsync (`is_synced`), only synced records count as stored.
         self._stored[broker_id] = log.durable_end_offset if self.is_synced else log.log_end_offset
         compared = self._compared.get(replica, 0)
         # The high watermark never falls, except that an empty follower goes back to the start of
@@ -186,7 +192,8 @@ class Ledger:
             raise self.violation("HighWatermarkRises", text)
         self._compared[replica] = high_watermark
 
-        # The first replica to show a batch below its high watermark defines what was committed.
+        # The first replica to show a batch below its high watermark defines what was committed. All
+        # others must have the same bytes, except in a batch that the simulation has corrupted.
         for header, batch in batches_of(log, compared, high_watermark):
             if broker_id in self.flipped and not is_intact(header, batch):
                 continue
@@ -196,6 +203,7 @@ class Ledger:
                 text = f"broker {broker_id} has another batch at {header.base_offset}"
                 raise self.violation("ReplicasAgree", text)
 
+        # Every undamaged ISR member, and the newest leader, must have all committed records.
         self._check_isr()
         if replica.state.is_leader:
             self._check_leader(broker_id, replica)

@@ -116,11 +116,13 @@ class ZkCore:
     def _install_state(self, state: ReplicatedState) -> None:
         """Switch to a new state, and recreate every component that refers to it.
 
-        The state has the znodes and the sessions. `History` keeps its recent changes, and
-        `Preparer` validates writes and turns them into transactions, as ZooKeeper's
-        PrepRequestProcessor does.
+        The state has the znodes and the sessions. It is set at startup, and replaced when a
+        snapshot is loaded or the log is truncated.
         """
         self.state = state
+
+        # The history keeps recent changes, so that a client that reconnects gets the watch events
+        # that it missed. `WaitingRequests` holds requests until earlier ones are answered.
         self._history = History(
             self.config.max_history_events, state.last_applied_zxid, state.changes
         )
@@ -129,6 +131,7 @@ class ZkCore:
             self._reads, self._flow, self._process, self._process_rare
         )
 
+        # Like ZooKeeper's PrepRequestProcessor, this validates writes and makes transactions.
         preparer = Preparer(self.config, state, self._auth.schemes)
         self._preparer = preparer
         self._sessions = Sessions(
@@ -235,15 +238,17 @@ class ZkCore:
                 raise AssertionError(f"unknown event {event!r}")
 
     def _effects(self, requester: Connection | None = None) -> list[CoreEffect]:
-        """Collect the I/O that the server must perform after this step, in order.
+        """Return the I/O that the server must perform, in order, after the core handled an event.
 
-        `requester` is the connection whose requests the step has handled.
+        The core does no I/O itself; it only queues log records, responses and other effects.
+        `requester` is the connection whose requests the event delivered, if any.
         """
         effects: list[CoreEffect] = []
         if self._txn_queue.new_records:
             effects.append(self._txn_queue.take_append())
 
-        # Small responses can be held back to share a send with those of the pending writes.
+        # If the requester still has writes in flight, more responses will follow soon.
+        # `expects_more` lets the server hold back small ones, so that they all share one send.
         for connection in self._to_flush:
             out = connection.out
             if out:
@@ -264,7 +269,7 @@ class ZkCore:
             effects += map(AwaitDrain, self._reads.over_backlog)
             self._reads.over_backlog.clear()
 
-        # These are already effects, which report the watches that were refused.
+        # These effects report the connections that have hit their watch limit for the first time.
         if self._reads.over_watch_limit:
             effects += self._reads.over_watch_limit
             self._reads.over_watch_limit.clear()
@@ -298,11 +303,12 @@ class ZkCore:
         if session is not None and not session.closing:
             self._tracker.touch(session, self._now_ms)
 
-        # The responses are sent at the end of this step.
+        # `_to_flush` is an ordered set of the connections whose output is sent after this event.
         self._to_flush[connection] = None
         requests = event.requests
 
-        # If authentication is required, a request without it is replaced by a refusal.
+        # If the client lacks the required authentication, `admit` replaces its request with an
+        # error reply, and drops the requests behind it.
         if self._auth.enforces:
             requests = self._credentials.admit(connection, requests)
         self._process_batch(connection, requests)
@@ -312,9 +318,11 @@ class ZkCore:
             self._deferred_effects.append(PauseReading(connection))
 
     def _process_batch(self, connection: Connection, requests: list[Request]) -> None:
-        """Process requests in order. Consecutive reads are handled together as one run.
+        """Process a connection's requests so that the replies keep their order.
 
-        A run is answered at once, or waits as a whole for the connection's writes.
+        Writes can be logged at once, but reads `must_wait` while the connection has unanswered
+        requests or too much unsent output. Consecutive reads are handled together as one "run",
+        which is cheaper than handling each alone.
         """
         waiting_requests = self._waiting_requests
         read_keys = self._reads.by_key
@@ -340,7 +348,8 @@ class ZkCore:
                 waiting_requests.add_reads(connection, run)
                 run = []
 
-            # A plain SetData takes a shortcut into the log. All other requests take the full path.
+            # SetData is the most frequent write, so one that is certain to succeed is logged by a
+            # shortcut. `_process` answers, logs or queues any other request.
             if api_key == _SET_DATA_KEY and self._log_fast_set_data(connection, request):
                 must_wait = True
                 continue
@@ -391,13 +400,16 @@ class ZkCore:
             self._process_rare(connection, request)
 
     def _process_rare(self, connection: Connection, request: Request) -> None:
-        """Process a request that is rare or invalid, when no earlier request is outstanding."""
+        """Process a request that is neither an ordinary read nor an ordinary write.
+
+        All earlier requests of the connection have been answered, so it can get its reply at once.
+        """
         api_key, correlation_id, message = request
         if self._credentials.handles(api_key):
             api_key, correlation_id, message = self._credentials.authenticate(connection, request)
 
-        # REFUSED and ANSWERED are placeholders for requests whose outcome is already known, and
-        # whose replies only had to wait for their turn.
+        # REFUSED and ANSWERED are pseudo API keys for a request whose outcome is already known,
+        # such as the authentication above. `message` is then the error or the encoded reply.
         if api_key == REFUSED:
             self._refuse(connection, correlation_id, message)
         elif api_key == ANSWERED:
@@ -492,7 +504,11 @@ class ZkCore:
     # ---- applying ------------------------------------------------------------------------------
 
     def _apply_up_to(self, last_zxid: int) -> None:
-        """Apply the pending Txns up to `last_zxid`, fire their watches, and send the replies."""
+        """Apply the logged transactions up to `last_zxid`, fire watches, and queue the replies.
+
+        An entry has a `connection` only if a client of this server is waiting for it. Its `context`
+        has what the reply needs, such as the error of a failed write or the request of a Sync.
+        """
         assert last_zxid <= self._txn_queue.last_logged_zxid, (
             last_zxid,
             self._txn_queue.last_logged_zxid,
@@ -531,7 +547,8 @@ class ZkCore:
                 if waiting and waiting[0][0] <= connection.completed:
                     self._serve_before_write(connection)
 
-            # A Sync has no transaction. For a write, watch events must precede the response.
+            # An entry without a body is a Sync, which only had to wait for the writes before it.
+            # For a write, watch events must precede the response.
             if body is None:
                 assert connection is not None
                 if not connection.closed:
@@ -544,7 +561,8 @@ class ZkCore:
                 if watches.count and len(changes) > first_change:
                     watches.fire(changes[first_change:], to_flush)
 
-                # A successful SetData takes a shortcut. Txns without an API key need no reply.
+                # A successful SetData is the most frequent write, so its reply is encoded directly.
+                # Transactions without an API key, such as the start of an epoch, need no reply.
                 if api_key == _SET_DATA_KEY and context is None and connection is not None:
                     if not connection.closed:
                         connection.codec.append_stat(connection.out, correlation_id, zxid, result)
@@ -559,16 +577,20 @@ class ZkCore:
                     serve_waiting(connection)
 
         txn_queue.on_applied(applied_count, applied_bytes)
+
+        # Move `changes` to the history, from which reconnecting clients get missed watch events.
         self._history.take_new()
         assert state.last_applied_zxid <= last_zxid, (state.last_applied_zxid, last_zxid)
 
-        # New writes are validated against an overlay of the unapplied changes. Under constant load
-        # the queue never empties, so the overlay must be rebuilt to keep it small.
+        # New writes are validated against an overlay of the unapplied changes (ZooKeeper's
+        # `outstandingChanges`), which is cleaned up when the queue is empty. Under constant load
+        # that never happens, so the overlay must be rebuilt to keep it small.
         if not pending:
             self._preparer.outstanding.drop_applied()
         elif len(self._preparer.outstanding.entries) > MAX_OVERLAY_ENTRIES:
             self._rebuild_overlay()
 
+        # The queue has shrunk, so connections that were paused for backpressure may be read again.
         if self._flow.paused:
             self._resume()
 
@@ -620,10 +642,12 @@ class ZkCore:
     # ---- a full disk ---------------------------------------------------------------------------
 
     def _on_append_refused(self, first_zxid: int) -> None:
-        """Undo all Txns from `first_zxid` on, because the disk is full, and send the errors."""
+        """Fail all transactions from `first_zxid` on, which a full disk kept out of the log."""
         refused = self._txn_queue.roll_back(first_zxid, self.state.last_applied_zxid)
 
-        # New writes must no longer be validated against the changes of the refused ones.
+        # The tree is still unchanged, but new writes must no longer be validated against the
+        # refused ones, and a session that they were opening or closing must be reset. An entry
+        # without a body is a Sync, which has nothing to undo.
         self._preparer.outstanding.clear()
         for write in refused:
             if write.body is not None:
@@ -645,6 +669,7 @@ class ZkCore:
             if connection.waiting and not connection.closed:
                 self._waiting_requests.serve(connection)
 
+        # The queue has room again for connections that were paused for backpressure.
         self._resume()
 
     def _roll_back(self, write: Pending) -> None:

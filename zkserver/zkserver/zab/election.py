@@ -266,13 +266,18 @@ class Looking:
         return notification[:3] == (PeerState.LEADING, self.vote, self.election_round)
 
     def _on_looking(self, sender_id: int, notification: Notification, now_ms: int) -> None:
-        """Process the vote of another server that looks for a leader."""
+        """Process the vote of another LOOKING server, as in ZooKeeper's FastLeaderElection.
+
+        Votes compare by epoch, zxid and server id, and the greater one is better. `_adopt` changes
+        our vote and broadcasts it. The caller then checks `_round_votes` for a quorum.
+        """
         # This vote replaces the sender's last one. The sender gets our votes from now on, even if
         # our log does not list it as a member.
         self._forget(sender_id)
         self._add_recipient(sender_id)
 
-        # If our own candidate sends a worse vote than ours, it has withdrawn or lost history.
+        # If our own candidate sends a worse vote than ours, it has withdrawn or lost history. Votes
+        # can only improve within a round, so dropping that candidate takes a new round.
         _, vote, election_round, names_members = notification
         is_current = election_round >= self.election_round
         if is_current and sender_id == self.vote.server_id and vote < self.vote:
@@ -282,6 +287,9 @@ class Looking:
         if vote == NO_VOTE or election_round < self.election_round:
             self._reply_to(sender_id)
             return
+
+        # Ignore a candidate that we may not support, such as a server that was removed.
+        # `names_members` says whether the sender's log, not just its settings, lists the members.
         if not self._may_vote_for(sender_id, vote, names_members):
             return
 
@@ -315,7 +323,7 @@ class Looking:
             self._decide(confirmation.vote, confirmation.election_round)
 
     def _may_vote_for(self, sender_id: int, vote: Vote, names_members: bool) -> bool:
-        """Return whether this server may adopt a vote.
+        """Return whether this server may support the candidate in a vote that it has received.
 
         An outsider is a candidate that our log does not list as a voter, perhaps because the log
         lacks a reconfiguration. `names_members` says that the sender has its member list from its
@@ -326,19 +334,21 @@ class Looking:
         history = (vote.epoch, vote.zxid)
         own_history = (own.epoch, own.zxid)
 
-        # A new server that may only join an ensemble abstains. A candidate with less history would
-        # fail as leader; if this server may lead, its vote for itself beats that candidate anyway.
+        # An empty server with the setting `join_only` abstains, so that it can't found a second
+        # ensemble. A candidate with less history would fail as leader. That needs checking only if
+        # we are no candidate (`_may_lead`), because our vote for ourselves beats it anyway.
         if self._abstains or (not self._may_lead and history < own_history):
             return False
         if vote.server_id in voters or vote.server_id == self._config.server_id:
             return True
 
-        # The candidate is an outsider. Without more history or a voter's support, it isn't needed,
-        # and may well be a server that was removed.
+        # The candidate is an outsider, and may well be a server that was removed. If we can lead,
+        # we consider it only if it has more history than we do, or if a voter supports it.
         if self._may_lead and history <= own_history and sender_id not in voters:
             return False
 
-        # If this election gets stuck, the flag causes another one that accepts outsiders.
+        # An outsider may be unable to win, so not every election accepts them. If this one gets
+        # stuck, `met_outsiders` causes another one that does.
         self.met_outsiders = True
         if not self._accepts_outsiders:
             return False

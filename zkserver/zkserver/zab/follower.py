@@ -166,17 +166,20 @@ class Follower:
             raise RoleFailed(f"leader {self.leader_id}: {error}") from error
 
     def _handle(self, message: LeaderMessage) -> None:
-        """Process a message from the leader: of the broadcast, a snapshot, or the handshake."""
+        """Process a ZAB message from the leader. Raises RemoteProtocolError or RoleFailed."""
         match message:
             case Proposal():
                 self._on_proposal(message)
             case Commit(zxid):
                 self._on_commit(zxid)
             case Ping(number):
-                # A follower whose disk hangs must leave. The regular pings serve as the timer.
+                # Stop following if our disk hangs, because proposals would pile up in memory. The
+                # leader's regular pings serve as the timer for this check.
                 self._check_disk()
                 self._send(Pong(number))
 
+            # If our log ends before the leader's begins, it sends a snapshot in chunks, which the
+            # ledger has written to disk. `_snapshot_zxid` is 0 outside such a transfer.
             case SnapshotBegin(zxid):
                 self._on_snapshot_begin(zxid)
             case SnapshotChunk(data):
@@ -185,6 +188,7 @@ class Follower:
             case SnapshotEnd():
                 self._on_snapshot_end(message)
 
+            # ZAB's handshake, in the order of its messages.
             case LeaderInfo(epoch):
                 self._on_leader_info(epoch)
             case Truncate(zxid):

@@ -240,7 +240,8 @@ class Leader:
             case Ack(zxid):
                 self._on_ack(learner, zxid)
 
-            # A learner that is catching up gets more of the snapshot or log as it stores them.
+            # Flow control: a learner that is catching up confirms each snapshot chunk or part of
+            # the log that it has stored. ContinueHistory then tells the I/O layer to send more.
             case ChunkStored():
                 expect(learner.stage == LearnerStage.CATCHING_UP, "no snapshot is being sent")
                 self._ledger.effects.append(ContinueHistory(learner.link, stored_zxid=None))
@@ -289,12 +290,14 @@ class Leader:
         # Servers that are not members may connect too, but only a limited number of them.
         self._expect_room_for(server_id)
 
-        # There must be room for a higher epoch, unless this leader already holds the very last one.
+        # The epoch must fit into a zxid, and ours must exceed the learner's. The last possible
+        # epoch is therefore acceptable only if this leader already holds it.
         max_accepted_epoch = self.epoch if self.epoch == ZXID_EPOCH_LAST else ZXID_EPOCH_LAST - 1
         expect(
             message.accepted_epoch <= max_accepted_epoch, "no epoch is left", message.accepted_epoch
         )
 
+        # The learner's release must support the feature level that is recorded in our log.
         level = self._ledger.memberships.level
         expect(
             message.level >= level, "the server is too old for the ensemble's feature level", level
@@ -309,12 +312,14 @@ class Leader:
         for other in duplicates:
             self._drop(other, "the server has connected again")
 
-        # If a quorum keeps timing out and reconnecting, our network is at fault, and we step down.
+        # If a quorum of servers has recently timed out and then reconnected, they are running and
+        # our own network is at fault. This call then raises, so that we step down.
         self._check_stuck_links(learner)
 
         if self.epoch and message.accepted_epoch > self.epoch:
-            # That server cannot follow this leader, and others may have promised the same epoch. If
-            # it is a member, start over with a higher epoch. A non-member must wait until the
+            # That server cannot follow this leader, and others may have promised the same epoch.
+            # `epoch_floor` makes our next term choose a higher one. For a member, step down now
+            # (RoleFailed). A non-member only loses its connection, and must wait until the
             # ensemble's epoch has caught up with its own.
             problem = f"server {server_id} has already accepted epoch {message.accepted_epoch}"
             self._ledger.epoch_floor = max(self._ledger.epoch_floor, message.accepted_epoch)
@@ -587,9 +592,11 @@ class Leader:
     # ---- time -----------------------------------------------------------------------------------
 
     def on_timer(self, now_ms: int) -> None:
-        """Send pings and close silent links. Raises RoleFailed if the term cannot continue."""
+        """Ping the learners and drop unresponsive ones. Raises RoleFailed to step down."""
         if not self.is_established and now_ms >= self._limit_ms:
             raise RoleFailed(f"no quorum was formed within {self._config.init_limit_ms} ms")
+
+        # A leader whose disk hangs steps down, so that the others can elect a working one.
         self._check_disk(now_ms)
 
         if now_ms < self._ping_ms:
@@ -600,13 +607,15 @@ class Leader:
             silent_ms = now_ms - learner.heard_ms
             limit_ms = self._silence_limit_ms(learner)
 
-            # A voter that goes silent and then reconnects reveals a stuck link, and a leader with
-            # too many of those steps down. The silence is noted at two thirds of the limit, because
-            # the learner may time out and reconnect before this server does.
+            # A voter that goes silent and then reconnects was running, so its link was stuck, as
+            # with a wrong MTU. If that happens to a quorum, the leader steps down. The silence is
+            # noted at two thirds of the limit, because the learner may time out before we do.
             is_quiet = 3 * silent_ms >= 2 * limit_ms
             if is_quiet and self._membership.has_voter(learner.server_id):
                 self._stuck.on_silence(learner.server_id, now_ms)
 
+            # A learner that is catching up can answer pings without making progress, so it also has
+            # a time limit for storing what it was sent.
             if silent_ms >= limit_ms:
                 self._drop(learner, f"the server was silent for {silent_ms} ms")
             elif self._has_stalled(learner, now_ms):
@@ -614,6 +623,8 @@ class Leader:
                     learner, f"the server has stored nothing for {now_ms - learner.stored_ms} ms"
                 )
 
+        # Ping every learner that has sent its id. The number changes only when a request needs a
+        # quorum to confirm this leader, so these heartbeats repeat the current one.
         for learner in self._learners.values():
             if learner.stage >= LearnerStage.INTRODUCED:
                 self._send(learner, Ping(self._round))

@@ -72,7 +72,10 @@ def own_id(zookeeper_id: int) -> int:
 
 
 def parse_member(text: str) -> Member:
-    """Parse the description of one member. Raises ValueError."""
+    """Parse an ensemble member in ZooKeeper's `server.ID=...` syntax. Raises ValueError.
+
+    A missing port becomes 0, and an IPv6 address loses its brackets.
+    """
     fields = _MEMBER.fullmatch(text.strip())
     if fields is None:
         raise ValueError(
@@ -91,8 +94,9 @@ def parse_member(text: str) -> Member:
     election_port = int(fields["election"] or 0)
     if election_port > PORT_LAST:
         raise ValueError(f"{text!r}: a port must be from 1 to {PORT_LAST}")
-    # The default election port, such as 3888 for 2888, is stored as 0. Earlier releases wrote the
-    # peer port to mean the default.
+
+    # Elections use the peer port, so the election port is only shown to clients. Its default, such
+    # as 3888 for 2888, is stored as 0. Earlier releases wrote the peer port to mean the default.
     if election_port in (peer_port, _derived_port(peer_port, client_port)):
         election_port = 0
 

@@ -288,9 +288,9 @@ class Peer:
     def _handle(self, event: PeerEvent) -> None:
         """Pass an event to the current role, and to the ledger, which tracks what is on disk.
 
-        An event can arrive after the role that caused it has ended, so most cases check the role.
-        Between two roles, the server is `Draining`: it waits for its outstanding disk writes.
-        Raises RoleFailed to end the current role.
+        The role is Looking, Leader, Follower, or Draining, in which the server waits for the disk
+        writes of its previous role. An event can arrive after the role that caused it has ended, so
+        most cases check the role. Raises RoleFailed to end the current role.
         """
         match event:
             case MessageReceived():
@@ -302,15 +302,18 @@ class Peer:
                 assert isinstance(self._role, Leader), self._role
                 self._role.on_propose(event.records, event.first_zxid, event.last_zxid)
             case HistorySent(link=link, zxid=zxid):
+                # A learner that is catching up has now been sent everything on our disk.
                 if isinstance(self._role, Leader):
                     self._role.on_history_sent(link, zxid)
             case ConfirmLead(token=token):
+                # A request such as Sync needs a quorum to confirm that this server still leads.
                 if isinstance(self._role, Leader) and self._role.is_established:
                     self._role.on_confirm(token)
             case StepDown(reason=reason):
                 if isinstance(self._role, Leader):
                     raise RoleFailed(reason)
             case LogPurged(first_zxid_before=zxid):
+                # Old log files were deleted, so the log now begins after `zxid`.
                 if zxid > self._ledger.log.first_zxid_before:
                     self._ledger.on_purged(zxid)
 
@@ -319,6 +322,8 @@ class Peer:
             case PeerTimerFired():
                 if not isinstance(self._role, Draining):
                     self._role.on_timer(self._now_ms)
+
+                # A leader announces itself to absent members, whose logs may be too old to list it.
                 self._notify_absent_members()
                 self._restart_stuck_election()
 
@@ -334,8 +339,9 @@ class Peer:
                 if isinstance(self._role, Leader | Follower):
                     self._role.on_link_lost(event.link)
 
-            # The remaining events report disk work. The ledger needs them even if the role has
-            # changed.
+            # The remaining events report disk work, which the ledger needs even if the role has
+            # changed. The first two say that ZAB's acceptedEpoch or currentEpoch is durable.
+            # LogRefused means that the disk is full.
             case EpochAccepted(epoch=epoch):
                 self._ledger.on_epoch_accepted(epoch)
                 if isinstance(self._role, Leader | Follower):
@@ -519,16 +525,20 @@ class Peer:
         ledger = self._ledger
         config = self._config
         is_overdue = self._now_ms - self._leaderless_ms >= config.election_restart_ms
+
+        # Voters may lead, and so may a former voter whose removal is not committed yet.
         may_lead = ledger.memberships.may_lead(config.server_id, ledger.committed_zxid)
 
+        # An election that gets stuck is restarted. The caller sets `_waits_for_quorum` afterwards
+        # if this server is to sit out only until it hears from a quorum.
         self._election_round += 1
         self._schedule_restart_check()
         self._is_candidate = is_candidate
         self._waits_for_quorum = False
 
-        # Outsiders are candidates that this log doesn't list as voters, perhaps because it is out
-        # of date. They are accepted only after a long time without a leader, and not if the
-        # previous election has already tried them, because they may be unable to win.
+        # Outsiders are candidates that our log doesn't list as voters, perhaps because it is out of
+        # date. They may be unable to win, so a candidate accepts them only after a long time
+        # without a leader, and not twice in a row. `Looking` always accepts them if we can't lead.
         role = Looking(
             config,
             self.membership,
@@ -555,17 +565,20 @@ class Peer:
             return
 
         # This server can't win if it hears no quorum, or if only servers with a different member
-        # list have elected it. The latter shows in learners that keep waiting for it to lead.
+        # list have elected it. Those servers connect as "early learners" while our own election is
+        # still undecided, so a long wait of theirs reveals the second case.
         waited_ms = self._now_ms - self._early_since_ms if self._early_learners else 0
         is_elected_elsewhere = waited_ms >= _ELECTED_ELSEWHERE_MS
         has_failed = is_elected_elsewhere or not role.has_heard_quorum
 
-        # A viable candidate gains from a restart only if it has seen votes for outsiders, which its
-        # log doesn't list as voters: elections take turns accepting and rejecting those.
+        # A candidate that can still win gains from a restart only if it has seen votes for
+        # "outsiders", servers that its log doesn't list as voters. Elections alternate between
+        # accepting and rejecting such votes, so the next one may end differently.
         if self._is_candidate and not has_failed and not role.met_outsiders:
             self._schedule_restart_check()
             return
 
+        # Disconnecting the waiting servers sends them back to the election.
         if is_elected_elsewhere:
             for link in list(self._early_learners):
                 self._close_early_learner(
@@ -610,7 +623,8 @@ class Peer:
         self._elected = decision
         self._elected_ms = self._now_ms
 
-        # Servers that decided sooner may have connected already, expecting this one to lead.
+        # Servers that decided sooner may have connected already, expecting this one to lead. Their
+        # messages were buffered: a leader processes them now, and a follower hangs up.
         waiting = self._early_learners
         self._early_learners = {}
         if decision.leader_id != self._config.server_id:
