@@ -130,8 +130,9 @@ class PartitionCoordinator:
     ) -> None:
         """Apply one record of the offsets topic, after its append or while the log is replayed.
 
-        A `Commit` has all offsets of one request. An offset `InTransaction` stays pending until the
-        `Marker` that ends its transaction.
+        A `Commit` has all offsets of one request, and its `layout` names their group and
+        partitions. An offset `InTransaction` stays pending until the `Marker` that ends its
+        transaction. Any other record is a key and a value, where None is a tombstone.
         """
         # An append can complete after this broker has stopped being the coordinator.
         if self._is_abandoned:
@@ -154,7 +155,8 @@ class PartitionCoordinator:
 
         key, value = record
         if isinstance(key, KindKey):
-            # Only the replay gets here: live consumer and share groups update their own state.
+            # This is the state of a consumer group (KIP-848) or a share group. Only the replay gets
+            # here, because those groups update their own state while they run.
             assert isinstance(value, bytes)
             self._restore(key, value)
         elif isinstance(key, OffsetKey):
@@ -265,7 +267,11 @@ class PartitionCoordinator:
         client: ClientIdentity,
         reply: Callable[[ConsumerGroupHeartbeatResponse], None],
     ) -> None:
-        """Serve a valid heartbeat of the consumer protocol. The first one creates the group."""
+        """Serve a validated ConsumerGroupHeartbeat (KIP-848). The first one creates the group.
+
+        The group changes in memory at once, and queues its records for the offsets topic.
+        `when_stored` calls back once the queued records are acknowledged, or with an error code.
+        """
 
         def refuse(code: KafkaErrorCode) -> None:
             reply(ConsumerGroupHeartbeatResponse(int(code), error_message=None))
@@ -327,8 +333,9 @@ class PartitionCoordinator:
         if group.is_empty:
             group.become_classic_group()
 
-        # Earlier records must reach the log first: if their append were retried later, it could
-        # overwrite the record of the generation that this request starts.
+        # Records that the group has queued, such as those of a change of protocol, must reach the
+        # log first. If their append were retried later, it could overwrite the record of the
+        # generation that this request starts.
         if group.is_becoming_classic or group.has_failed_append:
             group.when_stored(retry)
         else:
@@ -380,10 +387,12 @@ class PartitionCoordinator:
         """Commit offsets, and reply once the log has acknowledged them.
 
         If `producer` gives a producer id and epoch, the offsets take effect when that producer's
-        transaction commits. `source` identifies the client in the group's history.
+        transaction commits. `source` identifies the client for the group's commit history, which is
+        kept in memory to help explain why records were skipped or read twice.
         """
-        # Oversized metadata fails only its own partition. A repeated commit, which comes from
-        # the fast path, never has metadata, and reuses the encoded keys in its `repetition`.
+        # Oversized metadata fails only its own partition. A `RepeatedCommit` needs no such check:
+        # it is a connection's earlier request with new offsets and no metadata. Its `repetition`
+        # caches the `layout`, which is what all commits for the same partitions have in common.
         accepted: Sequence[OffsetCommitPartition] = request.partitions
         repetition = request.repetition if type(request) is RepeatedCommit else None
         if repetition is None and any(map(attrgetter("metadata"), accepted)):
@@ -397,7 +406,8 @@ class PartitionCoordinator:
             group = self._get_or_create(request.group_id)
             problem = OK
         else:
-            # The special class lets the codec choose the error code for the version of the request.
+            # A member is committing to an unknown group. Version 9 and later have their own error
+            # code for that, which the encoder substitutes when it sees this class.
             refusal = self._commit_response(request, KafkaErrorCode.ILLEGAL_GENERATION)
             reply(UnknownGroupCommit(*refusal))
             return
@@ -438,7 +448,8 @@ class PartitionCoordinator:
             reply(self._commit_response(request, KafkaErrorCode.INVALID_REQUEST))
             self._forget_if_unused(group)
         else:
-            # Pending offsets keep the group alive, and make fetches of stable offsets retry.
+            # Until `on_written` runs, these offsets are pending: they keep the group from being
+            # dropped, and an OffsetFetch with `require_stable` has to retry.
             offsets.add_pending(commit.layout.distinct_names)
 
     def _has_valid_metadata(self, partition: OffsetCommitPartition) -> bool:
@@ -497,7 +508,8 @@ class PartitionCoordinator:
             reply(KafkaErrorCode.NON_EMPTY_GROUP)
             return
 
-        # This deletes the records of a consumer or share group. The rest is the same for all types.
+        # Converting a consumer or share group queues tombstones for the records of its type. Once
+        # those are stored, `delete_rest` can treat every group as a classic one.
         group.become_classic_group()
         classic = group.protocol
 
@@ -507,6 +519,7 @@ class PartitionCoordinator:
             elif group.protocol is not classic or not group.is_empty:
                 reply(KafkaErrorCode.NON_EMPTY_GROUP)  # a member joined in the meantime
             else:
+                # Pending members have been given an id, but have not joined with it yet.
                 classic.forget_pending_members()
                 self._delete_offsets(group, group.offsets.partitions(), reply, with_group=True)
 
@@ -554,6 +567,8 @@ class PartitionCoordinator:
         The server calls this periodically for every group, and that call also deletes a group with
         neither members nor offsets. A call with `deleted_topics` keeps such a group, as Kafka does.
         Those names are needed to recognize offsets that were stored without a topic id.
+
+        `may_expire` is false while the broker's clock seems wrong, so that no offset expires early.
         """
         group = self.groups.get(group_id)
         if group is None or self._is_abandoned:
@@ -561,6 +576,7 @@ class PartitionCoordinator:
 
         is_periodic = not deleted_topics
         if is_periodic:
+            # A group's type can have obsolete state of its own, such as a share group's progress.
             group.protocol.clean_up()
             if group.protocol.can_expire and not group.offsets:
                 self._expire(group)
@@ -570,6 +586,8 @@ class PartitionCoordinator:
         if may_expire:
             retention_ms = self._context.settings.offsets_retention_ms
             expired = group.expired_partitions(self._context.clock.wall_ms(), retention_ms)
+
+        # Orphans are offsets whose topic is gone. They are logged in case an operator needs them.
         orphaned = self._report_orphans(group, deleted_topics)
 
         # A failure needs no handling, because the next periodic call tries again.

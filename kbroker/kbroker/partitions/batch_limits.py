@@ -47,9 +47,11 @@ class BatchLimits:
     def check(
         self, batch: bytearray, records: Buffer, wall_ms: int, is_in_transaction: bool
     ) -> BatchHeader | Refusal:
-        """Check a client's batch. `batch` is a copy of `records`, and may be corrected.
+        """Check a producer's batch against the topic's settings. Returns its header or a refusal.
 
-        Raises what `check_client_records` raises.
+        `batch` is a writable copy of `records`, in which a wrong maximum timestamp is corrected.
+        `is_in_transaction` means that the batch is verified as part of a transaction (KIP-890). A
+        corrupt batch or an invalid record raises the error of `check_client_records`.
         """
         size = len(batch)
         if self._internal_topic is not None:

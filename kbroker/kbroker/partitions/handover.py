@@ -111,6 +111,9 @@ class Handover:
         elif self.stage is HandoverStage.PAUSED and has_expired:
             self._enter(HandoverStage.REVOKING, now_ms)
 
+        # The caller revokes the offer with a write to zkserver. If that write does not succeed, the
+        # leader eventually resumes anyway, so that an outage of zkserver does not block producers.
+        # It gives up sooner when disconnected, counting from `_connected_ms`.
         if has_zkserver:
             self._connected_ms = now_ms
         is_revoking = self.stage is HandoverStage.REVOKING

@@ -211,8 +211,9 @@ class ProducerStates:
         sequence = header.base_sequence
         producer = self._producers.get(producer_id)
         if producer is None:
-            # The exception: an earlier batch of this producer was seen during the verification of
-            # its transaction, and later ones must not overtake its retry (KAFKA-14920).
+            # There is one exception. If a producer's first batch fails the check with the
+            # transaction coordinator, later batches must not overtake its retry (KAFKA-14920).
+            # `_expected` has the lowest sequence that was seen during such checks.
             expected_epoch, lowest = self._expected.get(producer_id, (-1, sequence))
             has_gap = expected_epoch == epoch and sequence > lowest
             return KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER if has_gap else None
@@ -299,7 +300,8 @@ class ProducerStates:
         producer = producers.pop(producer_id, None)
         if producer is None:
             producer = _Producer(header.producer_epoch)
-            self._expected.pop(producer_id, None)  # its first batch can no longer be overtaken
+            # The sequence that was noted to keep its first batches in order is no longer needed.
+            self._expected.pop(producer_id, None)
         elif producer.epoch != header.producer_epoch:
             producer.epoch = header.producer_epoch
             producer.batches = []
@@ -309,6 +311,7 @@ class ProducerStates:
         producer.was_active = True
         producer.packed = b""
 
+        # A transaction's first batch opens it, and its marker ends it.
         if header.attributes & (TRANSACTIONAL_BIT | CONTROL_BIT):
             self._replay_transaction(producer, header)
 
@@ -378,7 +381,9 @@ class ProducerStates:
             # This shows that the checkpoint is out of date, although the log has not grown.
             self.idle_changes_count += 1
 
-        # The first sequences expected of producers that have not appended yet expire likewise.
+        # `_expected` has the first sequence of each transactional producer that has sent a batch
+        # but has appended none yet. These entries expire too, counting from the first call that
+        # sees them.
         self._expected_ms = {
             producer_id: self._expected_ms.get(producer_id, now_ms)
             for producer_id in self._expected
@@ -462,7 +467,7 @@ class ProducerStates:
     # ---- snapshots and checkpoints -------------------------------------------------------------
 
     def snapshot(self) -> list[ProducerEntry]:
-        """Return one row per remembered batch; the batches of a producer are oldest first."""
+        """Return the rows of a producer snapshot: each producer's recent batches, oldest first."""
         rows: list[ProducerEntry] = []
         for producer_id, producer in self._producers.items():
             transaction_fields = (producer.coordinator_epoch, producer.current_txn_first_offset)
@@ -479,7 +484,8 @@ class ProducerStates:
                 for batch in producer.batches
             )
 
-            # A producer known only from a transaction marker still needs a row for its epochs.
+            # A producer known only from a transaction marker still needs a row for its epochs. The
+            # four fields that describe a batch get placeholders.
             if not producer.batches:
                 rows.append(
                     (
@@ -531,10 +537,11 @@ class ProducerStates:
         return [producer.packed or producer.pack(key) for key, producer in self._producers.items()]
 
     def unpacking(self, data: bytes) -> Iterator[None]:
-        """Replace the state with a result of `pack`, yielding often so that other work can run.
+        """Load the state from a checkpoint, yielding often so that other work can run.
 
-        The data has two counts, the ended transactions whose markers may be above the high
-        watermark, the idle time of each producer, and then the producers.
+        `data` comes from `pack`. It has two counts, the recently ended transactions, the idle time
+        of each producer, and then the producers. An ended transaction is needed because it holds
+        back the last stable offset until the high watermark passes its marker.
         """
         yield from self._clearing()
         producers_count, ended_count = _COUNTS.unpack_from(data)
@@ -545,7 +552,7 @@ class ProducerStates:
         idle_since = idle_times.unpack_from(data, position)
         position += idle_times.size
 
-        # A producer's first byte is the number of its rows.
+        # Each producer is a head and a row per recent batch. Its first byte counts the rows.
         rows_count = 0
         for idle_since_ms in idle_since:
             end = position + _HEAD_BYTES + data[position] * _ROW_BYTES

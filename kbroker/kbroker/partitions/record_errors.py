@@ -31,11 +31,13 @@ _MAX_CHUNKS: Final = 64
 def record_errors(
     batch: bytes | bytearray | memoryview, key: TopicPartition, config: TopicConfig, wall_ms: int
 ) -> tuple[int, tuple[RecordError, ...]]:
-    """Return the error code of a refused batch and the errors of its records.
+    """Find the invalid records of a refused batch, so the producer can report them (KIP-467).
 
-    The code is 0 if the batch has an error as a whole, and its records have none.
+    Returns an error code for the batch, and the errors of its records. The code is 0 if no single
+    record is found at fault, and the caller then keeps its original error.
     """
-    # Only the start of a large batch is decoded, which bounds the cost of a bad request.
+    # Only the start of a large batch is decoded, because this runs in the event loop. After each
+    # step, `walk` has the keys and timestamps of the next chunk of records.
     records: list[tuple[bytes | None, int]] = []
     try:
         header = read_header(batch, 0)

@@ -227,13 +227,13 @@ class Log:
     ) -> AppendInfo:
         """Append complete batches in one write, or in several if they need new segments.
 
-        The batches have their offsets and leader epochs, and are checked. Each buffer contains one
-        or more of them; `headers` contains the headers of all buffers in order. The log keeps the
-        buffers, so they must not change; memoryviews are copied. The batches are not durable yet
-        (`flush_target`). A new rule also needs a condition in the shortcut `append_one`.
+        The caller has validated the batches, and set their offsets and leader epochs. Each buffer
+        contains one or more of them; `headers` contains the headers of all buffers in order. The
+        log keeps the buffers, so they must not change; memoryviews are copied. Nothing is synced
+        here. `append_one` bypasses this method, so any check added here must be covered there too.
 
-        Raises OutOfOrderAppendError and DiskFullError, after which the log is as before, and
-        LogOfflineError.
+        Raises OutOfOrderAppendError or DiskFullError, after which the log is as before. For any
+        other I/O error, `refuse` takes the log offline and raises LogOfflineError.
         """
         if self.offline is not None:
             raise self.offline
@@ -290,7 +290,7 @@ class Log:
         return AppendInfo(base_offset, end_offset, size_bytes, rolled)
 
     def append_one(self, batch: Buffer, header: BatchHeader, wall_ms: int) -> bool:
-        """Do what `append` does, faster, for one batch. Returns whether a segment was sealed."""
+        """Append one batch, with a shortcut for the usual case. Returns whether the log rolled."""
         offset = header.base_offset
         delta = header.last_offset_delta
         active: Segment = self.segments.active
@@ -315,6 +315,8 @@ class Log:
 
         active.modified_ms = wall_ms
         self.log_end_offset = active.end_offset
+
+        # An idempotent producer's sequence numbers are remembered to recognize its retries.
         if header.producer_id >= 0:
             self.producers.replay(header)
 
@@ -384,9 +386,12 @@ class Log:
             damage.add(start_offset, CorruptRecordError(error.filename, 0, "the file is missing"))
             raise
 
-        # The caller reads the bytes later, and checks what the checksum does not cover: the leader
-        # epochs, and the offsets, which may have gaps if the log is or was compacted.
+        # So far the batches are only located, and the caller reads their bytes later. `Expected`
+        # lets it check their leader epochs, which the checksum does not cover, and report damage.
+        # The generation reveals a truncation in between.
         epochs = self.epochs.epochs_of(start_offset, located.end_offset)
+
+        # A log that is or was compacted can have emptied control batches, which the read replaces.
         is_compacted = (
             self.config.compaction is not None or start_offset < self.checkpoints.cleaned_offset
         )
@@ -413,7 +418,8 @@ class Log:
                 f"{timestamp_ms} is neither a timestamp nor a special value from -1 to -6"
             )
 
-        # The search runs in steps, and a truncation between two of them invalidates it.
+        # The search yields its disk reads to another thread, so the log can be truncated in
+        # between. `generation` counts truncations, and `guarded` stops the search after one.
         self.check_online()
         generation = self.unsynced.generation
 
@@ -706,6 +712,8 @@ class Log:
     ) -> None:
         """Append batches with one write per segment, and start new segments as needed."""
         buffers = split_batches(batches, headers)
+
+        # `group` collects the batches for the active segment, until one does not fit.
         group: list[Buffer] = []
         group_headers: list[BatchHeader] = []
         group_bytes = 0
@@ -723,7 +731,8 @@ class Log:
                     group_headers = []
                     group_bytes = 0
 
-                # An index holds 31-bit relative offsets, which a gap from compaction can exceed.
+                # The new segment normally starts at the log's end. After a huge gap from compaction
+                # it starts at the batch, because an index holds 31-bit relative offsets.
                 would_overflow = header.last_offset - self.log_end_offset >= 2**31
                 self._roll(header.base_offset if would_overflow else self.log_end_offset, wall_ms)
 
@@ -755,7 +764,8 @@ class Log:
         old = self.segments.active
         assert base_offset > old.base_offset, (base_offset, old.base_offset)
 
-        # A snapshot of the producers at each segment's start lets recovery skip older segments.
+        # The leader epochs, the indexes (`seal`), the aborted transactions and a snapshot of the
+        # producers are written first, so that recovery need not rebuild them from older segments.
         path = producer_snapshot.snapshot_path(self.directory, base_offset)
         try:
             self.epochs.write_new()
@@ -772,6 +782,7 @@ class Log:
                 created_ms=wall_ms,
             )
         except OSError:
+            # The old segment stays active, so the files that describe its end would become stale.
             old.sealed = False
             for leftover in (path, *old.index_paths()):
                 with suppress(OSError):

@@ -48,7 +48,7 @@ class Appends:
         self._validator = validator
 
     def append(self, batches: list[PartitionBatch], acks: int) -> list[Appended]:
-        """Append the batches of a Produce request on the fast path.
+        """Append the batches of an ordinary Produce request, bypassing the slower normal handler.
 
         Raises FallBack, always before the first append, to leave an unusual request to the normal
         handler: for example, one with a truncated batch or a batch that needs another codec.
@@ -72,7 +72,8 @@ class Appends:
                     raise FallBack
                 batch.key = replica.key  # dictionaries find the identical object faster
 
-        # Decompressing and checking records has a time budget, and falls back if that is used up.
+        # `_walk` decompresses and checks the records. That blocks the event loop, so it raises
+        # FallBack once the time allowed for this turn of the loop is used up.
         if is_compressed:
             self._walk(batches)
 

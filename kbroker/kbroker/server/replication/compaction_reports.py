@@ -167,8 +167,8 @@ class CompactionReports:
         """Tell the leader how far this follower has compacted, and apply its purge offsets.
 
         Tombstones may be removed only below the purge offset, up to which all replicas have
-        compacted. A paused replica fetches nothing until it has the leader's answer. Returns false
-        if some partitions need a retry.
+        compacted. A follower pauses, for example in a new leader epoch, until the leader's answer
+        shows that it has missed no tombstone. Returns false if some partitions need a retry.
         """
         # Without a compacted log, there is nothing to exchange.
         all_followed = self._followed.values()
@@ -176,6 +176,7 @@ class CompactionReports:
         if not any(has_purge_offset(replica.log) or replica.is_paused for replica in replicas):
             return True
 
+        # Report the paused replicas, and those whose progress the leader does not know yet.
         due = [
             followed for followed in all_followed if followed.replica.is_paused or followed.is_due()
         ]
@@ -189,12 +190,15 @@ class CompactionReports:
             try:
                 answers = await self._ask(calls, leader, [followed.report() for followed in asked])
             except Error:
-                self._report_all_again()  # the leader counts a lost answer as delivered
+                # The leader sends each change only once, even if its answer is lost. Reporting all
+                # partitions again makes it repeat their offsets.
+                self._report_all_again()
                 return False
 
             has_more = max(len(asked), len(answers)) >= MAX_PARTITIONS
 
-            # A partition that remains in `asked` has had no usable answer.
+            # A usable answer confirms that the leader knows the progress in `asked`. The partitions
+            # that remain there need a retry.
             for answer in answers:
                 followed = self._followed.get((answer.topic, answer.partition))
                 if followed is not None and self._apply(
@@ -233,12 +237,14 @@ class CompactionReports:
         if (answer.topic_id, answer.leader_epoch) != (replica.topic_id, replica.state.leader_epoch):
             return False
 
-        # A paused replica waits for the leader to check its present log, which takes a report.
+        # A paused replica has stopped fetching until the leader has checked its log. An unsolicited
+        # answer is no such check, because the leader has not seen where the log ends.
         needs_own_request = replica.is_paused and not is_asked
         if log.is_truncating or needs_own_request:
             return False
 
-        # A follower that has missed a tombstone would keep the deleted key, so it must start over.
+        # None means that the leader may have removed tombstones that this follower has not fetched.
+        # The follower would keep those keys forever, so it must copy the log again.
         offset = follower_purge_offset(
             offsets_of(log),
             leader_compacted=answer.compacted_offset,

@@ -305,10 +305,13 @@ class ConsumerFetches:
         partitions, so that only changed (`due`) partitions are read. It also holds the fetch
         session (KIP-227), if there is one.
         """
+        # `attachments` holds the state that lasts as long as the client's connection.
         attachment = context.attachments.get(self)
         subscription = (
             attachment if isinstance(attachment, _Subscription) and attachment.is_open else None
         )
+
+        # A full fetch lists all its partitions, and an incremental one only the changes.
         if request.session_epoch in {0, NO_SESSION}:
             subscription = self._subscribe(request, context, subscription)
         else:
@@ -356,10 +359,11 @@ class ConsumerFetches:
         A subscription remembers fetch offsets and the answers for idle partitions, so that those
         are not read again. Returns None if this request must use a temporary one instead.
         """
+        # A consumer in a broker's rack may be redirected to a follower (KIP-392).
         if request.rack_id and self.replicas.brokers_in(request.rack_id):
             return None  # the preferred replica can change while the partition does not
         if subscription is not None and subscription.fetch is not None:
-            return None  # the native protocol allows several fetches at a time
+            return None  # in use: duolog's own protocol allows concurrent fetches
 
         is_new_session = request.session_epoch == 0
         if subscription is None:
@@ -374,8 +378,9 @@ class ConsumerFetches:
             subscription.close()
             return None
 
-        # A full request ends the old session (KIP-227). Its response includes the remembered
-        # answers, so a new session counts them as reported.
+        # A full request ends the old session (KIP-227). Incremental responses omit the offsets that
+        # the consumer knows (`reported`, by topic and partition). A new session starts with those
+        # of the remembered answers, because the response to this request includes them.
         subscription.session_id = 0
         if is_new_session:
             subscription.session_id = self._last_id = self._last_id % _LAST_NUMBER + 1

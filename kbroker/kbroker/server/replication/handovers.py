@@ -67,6 +67,8 @@ class Handovers:
         once this broker has paused its appends and the ISR has every record. The broker then offers
         the partition epoch on which the controller's write must be conditional.
         """
+        # The controller lists the handovers that it no longer wants, so that appends can resume. In
+        # both of its lists, an entry's first two fields are the topic and the partition.
         start_ms = self._clock.now_ms()
         for withdrawn in request.withdrawn:
             if running := self._running.get(withdrawn[:2]):
@@ -140,7 +142,8 @@ class Handovers:
             handover.step(state, end_offset, now_ms, has_zkserver=self._has_zkserver)
 
             if handover.stage is HandoverStage.REVOKING:
-                # Rewriting the partition's state makes the controller's conditional write fail.
+                # The offer is a partition epoch, on which the controller's write is conditional.
+                # Writing the same ISR again raises that epoch, so the controller's write fails.
                 self._isrs.change(self._table.replicas[key], state.renewal())
             elif handover.stage is HandoverStage.ENDED:
                 # Produce requests that were held during the pause can now be answered.

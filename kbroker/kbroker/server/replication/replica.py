@@ -376,7 +376,7 @@ class Replica:
     def append(
         self, records: Buffer, acks: int, wall_ms: int, origin: Origin | None = None
     ) -> Appended:
-        """Check and append one batch.
+        """Check one batch, assign its offsets, and append it to the log as the leader.
 
         `origin` is None for a producer outside a transaction. Otherwise the batch belongs to a
         verified transaction or comes from a coordinator. The caller waits for the acknowledgement.
@@ -434,11 +434,13 @@ class Replica:
             log_append_time_ms=wall_ms if sets_time else -1,
             log_start_offset=log.log_start_offset,
             leader=state.leader,
+            # This identifies the current unbroken period of leadership. If it ends before the
+            # acknowledgement, the batch may have been truncated.
             tenure=state.tenure,
         )
 
-        # A transaction's batch can need a sync even if the topic does not, which `_sync_end_offset`
-        # then records.
+        # If the transaction log is synced, a transaction's batches must be too, whatever their
+        # topic's setting. `_note_transactions` then raises `_sync_end_offset` to cover this batch.
         if origin is not None:
             self._note_transactions([header])
 
@@ -526,10 +528,11 @@ class Replica:
         only_stable: bool = False,
         near: Container[int] = (),
     ) -> Read:
-        """Read complete batches up to the high watermark, or up to the last stable offset.
+        """Read batches for a consumer, up to the high watermark or the last stable offset.
 
-        `near` has the brokers in the rack of a consumer that may read from followers (KIP-392).
-        Raises StorageError, OSError.
+        `only_stable` means `read_committed`. `near` has the brokers in the rack of a consumer that
+        may read from followers (KIP-392). A refusal is a result without records (`unread`). Raises
+        StorageError, OSError.
         """
         state = self.state
         log = self.log
@@ -540,6 +543,7 @@ class Replica:
 
         # A follower caches new batches in memory only if consumers have read from it in this epoch.
         self._consumed_epoch = state.leader_epoch
+
         epoch = request.current_leader_epoch
         if epoch != leader.leader_epoch and (problem := state.epoch_problem(epoch)) is not None:
             return unread(problem, leader)
@@ -559,11 +563,13 @@ class Replica:
                     last_stable_offset=self.last_stable_offset,
                 )
 
-        # A consumer that has read a newer epoch than the leader's has offsets of another history.
+        # If the consumer has read a newer epoch than the leader's, its offset refers to records
+        # that this log never had.
         is_ahead = request.last_fetched_epoch > leader.leader_epoch and state.is_leader
         if is_ahead or not log_start_offset <= offset <= log.log_end_offset:
             return self._out_of_range()
 
+        # If an in-sync follower in the consumer's rack has this offset, redirect the consumer.
         stable_offset = self.last_stable_offset
         if near and (nearest := state.nearest_follower(near, offset)) >= 0:
             return Read(
@@ -622,7 +628,10 @@ class Replica:
     def list_offset(
         self, request: ListOffsetsPartition, *, only_stable: bool = False
     ) -> Steps[ListOffsetsPartitionResponse]:
-        """Find an offset by timestamp. Raises StorageError, OSError."""
+        """Answer ListOffsets for this partition. `only_stable` means `read_committed`.
+
+        The generator yields its disk reads for another thread to run. Raises StorageError, OSError.
+        """
         state = self.state
         problem = state.epoch_problem(request.current_leader_epoch)
         if problem is not None or not state.is_leader:
@@ -641,7 +650,8 @@ class Replica:
         if state.leader != leader:
             return no_offset(request, KafkaErrorCode.NOT_LEADER_OR_FOLLOWER)
 
-        # A new leader could report an earlier end than its predecessor did (KIP-207).
+        # A new leader's high watermark can lag behind its predecessor's (KIP-207). Until it has
+        # caught up, the latest offset could go backwards, and "not found" could be wrong.
         depends_on_end = record is None or request.timestamp_ms == LATEST_TIMESTAMP
         if depends_on_end and not is_end_known:
             return no_offset(request, code or KafkaErrorCode.OFFSET_NOT_AVAILABLE)
@@ -676,12 +686,15 @@ class Replica:
     def read_as_follower(
         self, replica_id: int, request: FetchPartition, max_bytes: int, *, min_one_batch: bool
     ) -> Read:
-        """Read complete batches up to the end of the log, or report where the logs diverge.
+        """Serve a follower's fetch on the leader: read batches, or report where the logs diverge.
 
+        Unlike a consumer, a follower reads past the high watermark, up to the end of the log.
         Raises StorageError, OSError.
         """
         log = self.log
         leader = self.state.leader
+
+        # The sender must be a follower of this broker in the current leader epoch.
         problem = self._follower_problem(replica_id, request)
         if problem is not None:
             return unread(problem, leader)

@@ -92,7 +92,10 @@ class UnassignedLogs:
         return {key: (facts, None) for key, facts in facts_by_key.items() if facts is not None}
 
     def _read(self, key: TopicPartition) -> UnassignedLog | None:
-        """Describe a closed log from its files. Returns None if it is absent, or belongs here."""
+        """Read the facts that decide whether a closed, unassigned log is deleted or kept.
+
+        Returns None if there is no such directory, or if it has a log that this broker should open.
+        """
         files = self._logs.files
         name = f"{key.topic}-{key.partition}"
         path = f"{self._logs.directory}/{name}"
@@ -111,8 +114,8 @@ class UnassignedLogs:
         if (self._is_assigned(key) and is_own and not is_misplaced) or not files.exists(path):
             return None
 
-        # An order to delete a moved replica names its data directory. A log without a matching
-        # label gets no directory id, so that no such order applies to it.
+        # When the controller moves a replica away, its order to delete the log names the data
+        # directory. A log without a matching label gets no directory id, so no such order applies.
         epochs = epoch_cache.read_entries(files, f"{path}/{epoch_cache.FILE_NAME}")
         return UnassignedLog(
             topic_id,
@@ -128,10 +131,13 @@ class UnassignedLogs:
         return state is not None and self._broker_id in state.replicas
 
     def release(self, closed: Mapping[TopicPartition, Closed]) -> None:
-        """Delete the logs or set them aside, with one write of the checkpoints.
+        """Delete or keep the logs that are no longer assigned here, and drop their checkpoints.
 
-        Records are deleted only if the controller has ordered that. The fates in `_CAUSES` set a
-        log aside instead, which renames its directory and keeps it for an operator.
+        A missing assignment can be an accident, so `fate_of` lets records be deleted only on the
+        controller's explicit order. The outcomes in `_CAUSES` set a log aside instead, which
+        renames its directory and keeps it for an operator.
+
+        `closed` has the facts about each log, and the log itself if it was open.
         """
         logs = self._logs
         to_delete: dict[Reason, dict[TopicPartition, Log | None]] = {}
@@ -144,9 +150,9 @@ class UnassignedLogs:
                 is_metadata_older=self._is_metadata_older,
             )
 
-            # If a foreign or empty log is where an assigned one with records used to be, those
-            # records are lost. The next registration says so, and elections then distrust this
-            # replica.
+            # The partition can be assigned here although its directory has a foreign or empty log.
+            # If the checkpoint shows that it once had synced records, those are lost. The broker's
+            # next registration says so, and elections then distrust this replica.
             is_unexplained = fate in (Fate.DELETE_EMPTY, Fate.KEEP_UNASSIGNED)
             if is_unexplained and log is None and self._is_assigned(key) and logs.was_synced(key):
                 with logs.failures.recording_failed_syncs():

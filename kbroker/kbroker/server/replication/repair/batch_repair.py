@@ -66,7 +66,11 @@ class BatchRepair:
         return True
 
     async def _patch(self, offset: int, source: BrokerInfo) -> int:
-        """Overwrite the damage at an offset with a replica's batches; return the bytes written."""
+        """Overwrite the damage at an offset with a replica's batches; return the bytes written.
+
+        `Patch` compares the local segment with the same batches from the broker `source`, and
+        collects the differences. Raises MismatchError if they cannot safely be written.
+        """
         log = self._replica.log
         worker = self._logs.workers.search
         log.check_online()
@@ -99,11 +103,13 @@ class BatchRepair:
                     worker, partial(patch.take, bytes(response.records))
                 )
 
-            # A truncation, a compaction or retention may have changed the log during the waits.
+            # The log may have been closed during the waits.
             log.check_online()
 
-            # The patch is also refused if recovery has built producer state from the damaged bytes
-            # that it would change, because that state would stay wrong.
+            # The patch is refused if it changes nothing, if another job is using the files, or if
+            # the log has changed meanwhile (`generation` counts truncations and repairs). It is
+            # also refused if recovery may have built producer state from the damaged bytes, because
+            # that state would stay wrong.
             facts = PatchFacts(
                 has_differences=patch.size_bytes > 0,
                 changes_state=patch.changes_state,

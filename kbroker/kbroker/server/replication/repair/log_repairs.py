@@ -75,9 +75,11 @@ class LogRepairs:
     async def perform_due(self) -> set[str]:
         """Run the repairs that damaged or incomplete logs need under the current metadata.
 
-        Returns the topics whose logs the caller must open again, or give their roles.
+        A state machine for each replica (`_faults`) chooses the repair. Returns the topics whose
+        replicas the caller must reopen, or make leaders or followers again.
         """
-        # An unusable replica must stop fetching, or it could join the ISR.
+        # A replica with a defect worse than invalid batches must stop fetching, or it could join
+        # the ISR.
         unusable = [key for key, health in self._faults.healths.items() if not health.may_take_role]
         for key in sorted(unusable):
             replica = self._replicas.get(key)
@@ -99,6 +101,7 @@ class LogRepairs:
         due = self._faults.due_effects()
         for key in [key for key, effect in due if effect is Effect.PATCH]:
             if self._replication is None:
+                # Without connections to other brokers, the patch fails at once.
                 self._faults.on_patched(self._replicas[key], False)
             else:
                 self._replication.patch(self._replicas[key], self._faults.on_patched)
@@ -122,7 +125,7 @@ class LogRepairs:
                 self._faults.step(key, Done.RESUMED)
 
     async def _set_aside(self, keys: list[TopicPartition]) -> None:
-        """Rename defective logs and keep them, so that empty ones can copy their leaders'."""
+        """Rename and keep defective logs, so that their replicas can fetch everything again."""
         # A log that has only missed tombstones (TOO_OLD) is intact. `prepare` marks it so that it
         # can be put back if it wins an election before the new copy is complete.
         intact = {
@@ -142,8 +145,9 @@ class LogRepairs:
             if key in intact:
                 self._replacements.prepare(intact[key])
 
-            # An outdated log has records that the leader lacks, so the partition has dropped them.
-            # For the others, the leader is expected to have every record.
+            # The cause later helps decide whether the renamed log may be deleted. DROPPED means
+            # that the partition has continued without some of its records. DAMAGED means that the
+            # leader is expected to have them all.
             cause = Cause.DROPPED if key in outdated else Cause.DAMAGED
             self._logs.set_log_aside(key, logs.get(key), cause)
             emptied.append(key)
@@ -175,7 +179,11 @@ class LogRepairs:
     def _defects_of(
         self, key: TopicPartition, opened: OpenedLog, partition: PartitionImage, config: TopicConfig
     ) -> Iterator[tuple[LogDefect, object]]:
-        """Yield the defects of a log that has just been opened, with their reasons."""
+        """Yield the defects of a log that has just been opened, with their reasons.
+
+        BATCH means an invalid batch, START and END that the oldest or newest records are missing,
+        and OUTDATED that the log may have records that the leader lacks.
+        """
         log = opened.log
         high_watermark = self._logs.high_watermark(key)
         for error in log.damage.places.values():
@@ -187,6 +195,8 @@ class LogRepairs:
         # The other defects matter only if another replica could have a better log.
         if len(partition.replicas) == 1:
             return
+
+        # Recovery has cut the log off at damage, although synced records followed.
         if opened.loss is not None:
             yield LogDefect.END, opened.loss
 
@@ -196,7 +206,8 @@ class LogRepairs:
             yield LogDefect.END, f"the log ends at {log.log_end_offset}, before {high_watermark}"
 
         # `is_ahead` means that zkserver was restored from a backup older than this directory. If
-        # the partition already has a leader, it has continued without this log.
+        # the partition already has a live leader that has not restarted since its election, it has
+        # continued without this log.
         is_led = partition.leader_id in isr_with_current_epoch(
             partition, self._table.image.live_brokers
         )

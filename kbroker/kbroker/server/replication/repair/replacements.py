@@ -138,9 +138,9 @@ class Replacements:
         Truncating is not enough: compaction may have removed a record in favor of a later one that
         the election has dropped.
 
-        The caller opens the logs afterwards. `while_room` stops when the disk is full: a replica
-        that is not yet removed then stays queued, and a removed one reopens its old log and asks to
-        start over again.
+        The caller opens the new, empty logs afterwards. `while_room` runs a function for each
+        partition in the disk thread, and stops if the disk is full. The remaining replicas keep
+        their old logs, and try again later.
         """
         prepared: list[TopicPartition] = []
         emptied: list[TopicPartition] = []
@@ -153,6 +153,7 @@ class Replacements:
 
         await self._work.while_room(keys, prepare_one)
 
+        # The replicas must be out of service before their directories are renamed.
         logs = {key: self._remove(key) for key in prepared}
         for topic, partition in prepared:
             self._log.warning(
@@ -162,8 +163,8 @@ class Replacements:
         # Once its directory is renamed, the partition gets an empty log, to which the old
         # checkpoints and defects don't apply.
         def set_one_aside(key: TopicPartition) -> None:
-            # The log is intact, but DAMAGED is the cause for records that the leader should have
-            # too. Those that the election has dropped are split off once the copy is complete.
+            # The log is intact, but the label DAMAGED lets it be deleted once the new log proves to
+            # have its records. Those that the election has dropped are split off before that.
             self._logs.set_log_aside(key, logs[key], Cause.DAMAGED)
             emptied.append(key)
 
@@ -238,8 +239,9 @@ class Replacements:
     def _release(self, replica: Replica, copy: Copy) -> None:
         """Stop keeping an old log for elections, now that its replacement is in sync.
 
-        The old log (the fallback) was renamed when the replica began to fetch everything again. It
-        now becomes an ordinary set-aside copy, which is deleted once it proves redundant.
+        `copy` is the old log, which was renamed when the replica began to fetch everything again.
+        Until now it was the fallback, to be put back if the replica won an unclean election. From
+        now on, it may be deleted once a comparison shows that the new log has its records.
         """
         log = replica.log
         set_aside = self._logs.set_aside
@@ -270,6 +272,7 @@ class Replacements:
             if error is not None:
                 self._logs.failures.on_background_error("set_aside_not_checked", error)
 
+        # This keeps the next metadata update from treating the old log as a fallback again.
         self._releasing.add(copy.name)
         with suppress(StorageError):  # raised if the thread is already closed
             self._logs.workers.upkeep.submit(release, released)

@@ -219,12 +219,15 @@ class ReplicaFaults:
         ends: dict[tuple[str, int], tuple[int, LogEnd]] = {}
         reports: dict[tuple[str, int], DefectReport] = {}
         image = self._table.image
+
+        # A registration has a limited size. The remaining logs follow after these elections.
         for key in sorted(self._awaiting_election)[:MAX_LOG_ENDS]:
             state = image.partition(*key)
             health = self.health(key)
             replica = self._table.replicas.get(key)
 
-            # A log with a loss is left out until a new registration has told the controller of it.
+            # A log that has lost records is left out until the broker has registered again, which
+            # tells the controller of the loss.
             if state is None or not health.may_compete(self._registered_epoch):
                 continue
 
@@ -236,7 +239,8 @@ class ReplicaFaults:
                 # replica wins, so that one's end counts.
                 ends[name] = state.leader_epoch, self._fallback_ends[key]
             elif not (log := replica.log).is_truncating:
-                # A log whose segments have all vanished must not compete with their epoch.
+                # `missing_from` is set if the oldest segment files have vanished. If no record is
+                # left, the log must not win on the epoch of records that it no longer has.
                 is_emptied = log.missing_from is not None and not log.size_bytes
                 end = LogEnd(-1 if is_emptied else log.last_record_epoch, log.log_end_offset)
                 ends[name] = state.leader_epoch, end

@@ -154,10 +154,11 @@ class SetAsideUpkeep:
         return replica if replica is not None and replica.topic_id == copy.topic_id else None
 
     def _served(self, copy: Copy, replica: Replica) -> Served | None:
-        """Describe a replica's log, for the comparison that decides whether a copy is redundant.
+        """Describe the live log, for the comparison that decides whether `copy` can be deleted.
 
-        A copy is a directory of records that a repair has moved out of the log. The result tells
-        the comparison which of those records the log may lack without that being a loss.
+        A copy is a directory of records that a repair has moved out of the log. It is redundant if
+        the log has each of those records, or lacks it for a harmless reason: it was deleted on
+        purpose (`deleted`), compacted away (`epochs`), or never acknowledged (`settled_epochs`).
 
         Returns None while the log may lack committed records on its disk.
         """
@@ -191,9 +192,11 @@ class SetAsideUpkeep:
         # sole replica, the gap may be the damage itself.
         was_fetched_again = is_same_history and role is not Role.ONLY_REPLICA
 
-        # An epoch is settled if it has ended and no election since could have lost records: what
-        # the log lacks of it was never acknowledged. That is certain only if this process made the
-        # copy (`is_new`), because a restore of zkserver can hide an unclean election.
+        # A leader epoch is settled if it has ended and no election since could have lost records,
+        # so the log has all its acknowledged records. The risky elections are the unclean ones, and
+        # the unproven ones, which relied on the disk of a killed broker. This reasoning holds only
+        # if this process made the copy (`is_new`), because a restore of zkserver can hide an
+        # unclean election.
         is_settled = copy.is_new and was_fetched_again
         first_epoch = max(state.unclean_epoch, state.unproven_epoch)
         return Served(
