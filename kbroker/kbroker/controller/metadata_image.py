@@ -248,7 +248,8 @@ class PartitionImage(NamedTuple):
     unclean_epoch: int = -1
     """Leader epoch of the last unclean election; -1 if there was none."""
     unproven_epoch: int = -1
-    """Leader epoch of the last election that has relied on a disk after a kill; -1 if none has."""
+    """Leader epoch of the last election that had to trust a log after a kill, a loss or a restore;
+    -1 if there was none."""
     lost_below: int = 0
     """An elected log has lacked the records below this offset, although nobody deleted them."""
 
