@@ -44,8 +44,8 @@ def plan_partitions(
     # The partition count determines which partition holds a group or a transactional id.
     if topic.name in INTERNAL_TOPICS:
         text = (
-            f"cannot add partitions to {topic.name}: the coordinators would no longer find their "
-            "records"
+            f"cannot add partitions to the internal topic {topic.name}: the coordinators rely on "
+            "its partition count to find their records"
         )
         return AdminRefusal(KafkaErrorCode.INVALID_REQUEST, text)
 

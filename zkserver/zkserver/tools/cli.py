@@ -176,8 +176,8 @@ def _parser() -> argparse.ArgumentParser:
     each.add_argument(
         "--assume-committed",
         action="store_true",
-        help="with --retain 1, also delete the older state that an ensemble member would need to "
-        "roll back uncommitted writes",
+        help="with --retain 1, treat all writes as committed and delete the older snapshots and "
+        "logs; this server can then no longer roll back uncommitted writes",
     )
 
     each = tool(

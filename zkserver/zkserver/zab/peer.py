@@ -616,12 +616,13 @@ class Peer:
         if decision is None:
             return
 
-        # If this term fails, the next election needs a higher round, and must know whether this one
-        # has already tried outsiders (candidates that our log doesn't list as voters).
+        # If this term fails, the next election needs a higher round. It also rejects outsiders
+        # (candidates that our possibly outdated log doesn't list as voters) if this one accepted
+        # them, so that the same failure doesn't repeat forever.
         self._election_round = max(self._election_round, decision.election_round)
         self._considered_outsiders = role.considered_outsiders
         self._elected = decision
-        self._elected_ms = self._now_ms
+        self._elected_ms = self._now_ms  # a short term will delay the next election
 
         # Servers that decided sooner may have connected already, expecting this one to lead. Their
         # messages were buffered: a leader processes them now, and a follower hangs up.
@@ -633,6 +634,7 @@ class Peer:
                 self._ledger.effects.append(CloseLink(link, "this server is not the leader"))
             return
 
+        # `_stuck` outlives each term, because it looks for links that time out repeatedly.
         leader = Leader(self._config, self._ledger, self._stuck, self._now_ms)
         self._role = leader
         try:

@@ -54,14 +54,14 @@ def _parser() -> argparse.ArgumentParser:
 
     listing = subcommand(
         "list",
-        "list the set-aside copies on all brokers",
+        "list the logs that brokers have set aside instead of deleting them",
         "The 'missing' column shows how many of a copy's records are not in the live partition.",
     )
     listing.add_argument("--json", action="store_true", help="print JSON")
     listing.set_defaults(action=_list)
     restore = subcommand(
         "restore",
-        "write missing records back from a set-aside copy (dry run without --execute)",
+        "restore missing records from a log that was set aside (dry run without --execute)",
         "Restored records get new offsets. Newer values in compacted topics and newer group "
         "offsets are never overwritten, and uncommitted transactions are skipped.",
     )
