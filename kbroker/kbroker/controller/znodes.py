@@ -602,7 +602,7 @@ def encode_state(
 
     # These warn followers that the leader may lack records, so that they keep a copy of what they
     # delete. They are the leader epochs of the last unclean election and of the last "unproven" one
-    # (as of a killed broker), and the offset below which an elected log had lost its records.
+    # (after a kill, loss or restore), and the offset below which an elected log had lost records.
     if unclean_epoch >= 0:
         value["unclean_epoch"] = unclean_epoch
     if unproven_epoch >= 0:
@@ -654,8 +654,8 @@ def decode_state(
         state = state._replace(eligible=tuple(map(tuple, pairs)))
 
     # These warn followers that the leader may lack records. They are the leader epochs of the last
-    # unclean election and of the last "unproven" one (as of a killed broker), and the offset below
-    # which an elected log had lost its records.
+    # unclean election and of the last "unproven" one (after a kill, loss or restore), and the
+    # offset below which an elected log had lost records.
     if "unclean_epoch" in value:
         state = state._replace(unclean_epoch=_number(path, value, "unclean_epoch", 0, _EPOCH_MAX))
     if "unproven_epoch" in value:

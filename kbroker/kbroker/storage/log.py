@@ -229,8 +229,8 @@ class Log:
 
         The caller has validated the batches, and set their offsets and leader epochs. Each buffer
         contains one or more of them; `headers` contains the headers of all buffers in order. The
-        log keeps the buffers, so they must not change; memoryviews are copied. Nothing is synced
-        here. `append_one` bypasses this method, so any check added here must be covered there too.
+        log keeps the buffers, so they must not change; memoryviews are copied. The batches are not
+        durable yet. `append_one` bypasses this method, so any check added here belongs there too.
 
         Raises OutOfOrderAppendError or DiskFullError, after which the log is as before. For any
         other I/O error, `refuse` takes the log offline and raises LogOfflineError.
@@ -387,8 +387,8 @@ class Log:
             raise
 
         # So far the batches are only located, and the caller reads their bytes later. `Expected`
-        # lets it check their leader epochs, which the checksum does not cover, and report damage.
-        # The generation reveals a truncation in between.
+        # lets it check their offsets and leader epochs, which the checksum does not cover, and
+        # report damage. The generation reveals a truncation in between.
         epochs = self.epochs.epochs_of(start_offset, located.end_offset)
 
         # A log that is or was compacted can have emptied control batches, which the read replaces.

@@ -179,7 +179,7 @@ class Follower:
                 self._send(Pong(number))
 
             # If our log ends before the leader's begins, it sends a snapshot in chunks, which the
-            # ledger has written to disk. `_snapshot_zxid` is 0 outside such a transfer.
+            # ledger queues for the disk. `_snapshot_zxid` is 0 outside such a transfer.
             case SnapshotBegin(zxid):
                 self._on_snapshot_begin(zxid)
             case SnapshotChunk(data):

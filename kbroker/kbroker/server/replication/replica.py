@@ -569,7 +569,7 @@ class Replica:
         if is_ahead or not log_start_offset <= offset <= log.log_end_offset:
             return self._out_of_range()
 
-        # If an in-sync follower in the consumer's rack has this offset, redirect the consumer.
+        # Redirect a consumer in another rack to an in-sync follower there that has this offset.
         stable_offset = self.last_stable_offset
         if near and (nearest := state.nearest_follower(near, offset)) >= 0:
             return Read(

@@ -194,9 +194,9 @@ class SetAsideUpkeep:
 
         # A leader epoch is settled if it has ended and no election since could have lost records,
         # so the log has all its acknowledged records. The risky elections are the unclean ones, and
-        # the unproven ones, which relied on the disk of a killed broker. This reasoning holds only
-        # if this process made the copy (`is_new`), because a restore of zkserver can hide an
-        # unclean election.
+        # the unproven ones, which had to trust a log after a kill, a loss or a restore. This
+        # reasoning holds only if this process made the copy (`is_new`), because a restore of
+        # zkserver can hide an unclean election.
         is_settled = copy.is_new and was_fetched_again
         first_epoch = max(state.unclean_epoch, state.unproven_epoch)
         return Served(
