@@ -17,7 +17,10 @@ _REMEDIES: Final[dict[type[Exception], str]] = {
     errors.InvalidReplicationFactorError: "choose another factor, or start more brokers",
     errors.InvalidPartitionsError: "choose another number; a topic can grow, but never shrink",
     errors.GroupIdNotFoundError: "`duolog group list` shows the existing groups",
-    errors.SecurityDisabledError: "to use ACLs, set authorizer.class.name=StandardAuthorizer",
+    errors.SecurityDisabledError: (
+        "to use ACLs, set authorizer.class.name=StandardAuthorizer and list yourself in "
+        "super.users; clients without an ACL are then denied"
+    ),
     errors.LeaderNotAvailableError: _CHECK_HEALTH,
     errors.BrokerNotAvailableError: _CHECK_HEALTH,
     errors.CoordinatorNotAvailableError: _CHECK_HEALTH,
