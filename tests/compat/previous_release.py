@@ -33,7 +33,6 @@ EXPECTED = {}
 LEFT_OUT = {
     "test_the_guides_for_contributors_name_only_existing_files": "checks the former source tree",
     "test_all_members_are_found_from_any_of_them": "its helper reads a private attribute",
-    "test_deleted_records_and_topics_leave_the_state": "reads the group coordinator's internals",
 }
 
 

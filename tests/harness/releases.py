@@ -7,7 +7,7 @@ from contextlib import redirect_stdout
 from . import ROOT
 from .downloads import prepared, run
 
-PREVIOUS = "0028ac6c"
+PREVIOUS = "f61d22fd"
 
 
 def unpack(folder):
