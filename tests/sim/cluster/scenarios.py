@@ -225,7 +225,8 @@ async def only_stale_replica_runs(scene: Scene) -> None:
     scene.cut(scene.machines(2), scene.machines(3))
     await scene.write()
     scene.kill(scene.brokers[2])
-    await scene.world.sleep(MOMENT_SECONDS)
+    await scene.until("ClusterRecovers", lambda: scene.ledger.state.leader_id == 2)
+    await scene.world.sleep(0.5)  # the stale replica reports its log end
 
 
 @scenario
@@ -278,13 +279,14 @@ async def _delay_expansion(scene: Scene) -> None:
 
 @scenario
 async def former_controller_writes(scene: Scene) -> None:
-    """An election of the controller reaches zkserver after its replacement (KAFKA-6082)."""
+    """A controller's new leader epoch reaches zkserver after its replacement (KAFKA-6082)."""
     await scene.begin(2, 3)
-    await scene.reassign(3, 2)
     scene.stall(scene.machines(1), scene.machines(2, 3), 1.8)
     await scene.world.sleep(0.8)
     scene.stall(scene.machines(1), scene.zk, 1.0)
-    scene.request("preferred election", scene.admin.elect_leaders)
+
+    # This keeps the leader. Moving it would need a handover, which the stall prevents.
+    scene.request("reassignment", scene.reassign, 3, 2)
     await scene.world.sleep(1.0)
 
 

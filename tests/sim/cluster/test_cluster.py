@@ -67,3 +67,13 @@ def test_scenario_has_no_violation(name: str) -> None:
 def test_the_election_of_a_replica_that_lost_its_tail_is_found() -> None:
     found = find("cluster", "lost_tail_is_elected")
     assert found is not None and found.violation.startswith("StrongIsr:")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "invariant"),
+    [("always_unclean", "StrongIsr:"), ("controller_not_fenced", "OneController:")],
+)
+def test_a_forbidden_election_is_found(name: str, invariant: str) -> None:
+    found = find("cluster", name)
+    assert found is not None and found.violation.startswith(invariant)
