@@ -307,7 +307,7 @@ BENCHMARKS = {
     "replication": ("--only start", _RDKAFKA),
     "access": ("--connections 20 --seconds 1",),
     "failover": ("duolog --times 1",),
-    "planned": ("--only-duolog --rate 20",),
+    "planned": ("--only-duolog --rate 20", "DUOLOG_KAFKA_LIBS"),
     "overload": ("--seconds 1 --connections 200 --factors 2",),
     "scale": ("--topics 2 --partitions 10 --idle-seconds 1",),
     "growth": ("--partitions 1000",),
