@@ -281,12 +281,13 @@ async def _delay_expansion(scene: Scene) -> None:
 async def former_controller_writes(scene: Scene) -> None:
     """A controller's new leader epoch reaches zkserver after its replacement (KAFKA-6082)."""
     await scene.begin(2, 3)
+    await scene.reassign(3, 2)
     scene.stall(scene.machines(1), scene.machines(2, 3), 1.8)
     await scene.world.sleep(0.8)
     scene.stall(scene.machines(1), scene.zk, 1.0)
 
     # This keeps the leader. Moving it would need a handover, which the stall prevents.
-    scene.request("reassignment", scene.reassign, 3, 2)
+    scene.request("reassignment", scene.reassign, 2, 3)
     await scene.world.sleep(1.0)
 
 
