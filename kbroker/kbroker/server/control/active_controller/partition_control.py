@@ -146,6 +146,9 @@ class PartitionControl:
         self._link.check_controller()
         times_named = Counter([request.topic for request in requests])
 
+        assigned = [each.replicas for request in requests for each in request.assignments or ()]
+        await self._link.catch_up_on_brokers(assigned)
+
         def failed(request: NewPartitions, code: int, text: str) -> TopicResult:
             return TopicResult(request.topic, int(code), text)
 
@@ -279,6 +282,7 @@ class PartitionControl:
         targets = {
             ElectionPartition(each.topic, each.partition): each.replicas for each in partitions
         }
+        await self._link.catch_up_on_brokers(filter(None, targets.values()))
 
         def begin(image: MetadataImage, at: ElectionPartition) -> StateChange | AdminRefusal | None:
             writer, state, target = self._writer, image.partition(*at), targets[at]

@@ -56,6 +56,11 @@ class TopicControl:
         self._link.check_controller()
         times_named = Counter([each.name for each in requests])
 
+        assigned = [each.replicas for request in requests for each in request.assignments]
+        factor = self._settings.number("default.replication.factor")
+        needed = max((_factor_of(each, factor) for each in requests), default=0)
+        await self._link.catch_up_on_brokers(assigned, needed)
+
         async def work(part: Sequence[NewTopicRequest]) -> list[CreateTopicResponse]:
             self._link.check_controller()
             plans = self._plan(part, times_named)
@@ -78,7 +83,7 @@ class TopicControl:
     ) -> list[TopicPlan | AdminRefusal]:
         settings, image = self._settings, self._link.image
         defaults, partitions = settings.topic_defaults, int(settings.value("num.partitions"))
-        factor = int(settings.value("default.replication.factor"))
+        factor = settings.number("default.replication.factor")
         plans: list[TopicPlan | AdminRefusal] = []
         for each in requests:
             if times_named[each.name] > 1:
@@ -90,8 +95,7 @@ class TopicControl:
             ):
                 plans.append(AdminRefusal(KafkaErrorCode.INVALID_TOPIC_EXCEPTION, problem))
                 continue
-            has_default = each.replication_factor == -1 and not each.assignments
-            request = each._replace(replication_factor=factor) if has_default else each
+            request = each._replace(replication_factor=_factor_of(each, factor))
             plan = decide.plan_topic(request, image, defaults, partitions, self._rng)
             plans.append(plan)
             if isinstance(plan, TopicPlan):  # the next names must not collide with this one
@@ -168,6 +172,11 @@ class TopicControl:
         except (Error, ControllerLost) as error:
             return DeleteTopicResponse(name, topic.topic_id, link.code_of(error), text_of(error))
         return DeleteTopicResponse(name, topic.topic_id, 0, None)
+
+
+def _factor_of(request: NewTopicRequest, default: int) -> int:
+    has_default = request.replication_factor == -1 and not request.assignments
+    return default if has_default else request.replication_factor
 
 
 def _response(request: NewTopicRequest, plan: TopicPlan | AdminRefusal) -> CreateTopicResponse:

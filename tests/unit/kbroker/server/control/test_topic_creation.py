@@ -15,6 +15,9 @@ from duolog_protocol.broker.admin_messages import (
     DESCRIBE_RESOURCES,
     ConfigResource,
     DescribeResourcesRequest,
+    NewPartitionReplicas,
+    NewPartitions,
+    NewReplicas,
 )
 from duolog_protocol.broker.cluster_messages import (
     DESCRIBE_TOPIC_PARTITIONS,
@@ -223,3 +226,44 @@ async def test_a_repeated_name_is_checked_once(cluster):
             request = DescribeTopicPartitionsRequest((TopicName("t"),) * 50, 10, None)
             await client.ask(DESCRIBE_TOPIC_PARTITIONS, request)
     assert has_leaders.call_count == 2
+
+
+def create(control, partitions, factor, *assignments):
+    request = kb.NewTopicRequest("u", partitions, factor, assignments, ())
+    return control.create_topics((request,), 0, False)
+
+
+@pytest.mark.parametrize(
+    "use_broker",
+    [
+        lambda control: create(control, 1, 2),
+        lambda control: create(control, -1, -1, kb.ReplicaAssignment(0, (1002,))),
+        lambda control: control.create_partitions(
+            (NewPartitions("t", 2, (NewPartitionReplicas((1002,)),)),), 0, False
+        ),
+        lambda control: control.reassign((NewReplicas("t", 0, (1001, 1002)),), 0),
+    ],
+    ids=["replication factor", "assignment", "new partition", "reassignment"],
+)
+async def test_a_controller_that_is_behind_finds_a_broker_that_has_just_joined(
+    cluster, monkeypatch, use_broker
+):
+    control = cluster.brokers[0].server.control
+    topic = kb.NewTopicRequest("t", -1, -1, (kb.ReplicaAssignment(0, (1001,)),), ())
+    await control.create_topics((topic,), 0, False)
+
+    link = control.link
+    monkeypatch.setattr(link.changes, "_on_changed", lambda: None)
+    await link.refresh()
+    link.image = link.image._replace(brokers={1001: link.image.brokers[1001]}, members={})
+
+    (result,) = await use_broker(control)
+    assert result.error_code == 0
+
+
+async def test_a_request_for_too_many_replicas_causes_no_round(cluster, monkeypatch):
+    control = cluster.brokers[0].server.control
+    monkeypatch.setattr(control.link, "refresh", refresh := mock.AsyncMock())
+    (result,) = await create(control, 1, 3)
+    assert result.error_code == KafkaErrorCode.INVALID_REPLICATION_FACTOR
+    refresh.assert_not_called()
