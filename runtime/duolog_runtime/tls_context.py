@@ -660,7 +660,7 @@ def _require_pem(field: str, path: str, content: bytes, what: str, whose: str) -
     if f"{what}-----".encode() not in content:
         remedy = f"add {whose} to the file, or convert the file with openssl if it is in DER format"
         raise ConfigError(field, path, f"contains no {what.lower()} in PEM format: {remedy}")
-    if not re.search(rb"-----BEGIN [\w ]+-----\s*[\r\n]", content):
+    if not re.search(rb"-----BEGIN [\w ]+-----[^!-~]*[\r\n]", content):
         rule = "has lost its line breaks: give BEGIN and END their own lines, with no literal \\n"
         raise ConfigError(field, path, rule)
 

@@ -206,3 +206,9 @@ def test_a_pem_file_without_line_breaks_is_named_as_such(tmp_path, separator):
     path.write_text(ssl.DER_cert_to_PEM_cert(b"any").replace("\n", separator) + "\n")
     with pytest.raises(ConfigError, match="has lost its line breaks"):
         client_tls_context(ca_file=str(path))
+
+
+def test_a_no_break_space_does_not_hide_the_line_breaks_of_a_pem_file(tmp_path):
+    path = tmp_path / "ca.pem"
+    path.write_text((TLS / "ca.pem").read_text().replace("-\n", "-\xa0\n"), encoding="utf-8")
+    assert client_tls_context(ca_file=str(path)).get_ca_certs(binary_form=True) == [AUTHORITY]
