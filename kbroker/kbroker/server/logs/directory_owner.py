@@ -23,7 +23,7 @@ from ...storage.directory.text_files import (
     read_meta_properties,
     write_meta_properties,
 )
-from ...storage.removal import is_file_of_log
+from ...storage.removal import may_be_log
 
 
 def partitions_in(files: Files, directory: str) -> list[TopicPartition]:
@@ -31,18 +31,9 @@ def partitions_in(files: Files, directory: str) -> list[TopicPartition]:
     found: list[TopicPartition] = []
     for name in files.list(directory):
         topic, dash, number = name.rpartition("-")
-        if dash and number.isdecimal() and _may_be_log(files, f"{directory}/{name}"):
+        if dash and number.isdecimal() and may_be_log(files, f"{directory}/{name}"):
             found.append(TopicPartition(topic, int(number)))
     return found
-
-
-def _may_be_log(files: Files, path: str) -> bool:
-    """An operator's folder can have a partition's name, such as `backup-2024`."""
-    try:
-        names = files.list(path)
-    except OSError:
-        return files.exists(path)  # opening the log reports the error
-    return not names or any(map(is_file_of_log, names))
 
 
 def checked_owner(files: Files, directory: str, broker_id: int) -> MetaProperties | None:

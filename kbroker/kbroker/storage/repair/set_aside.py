@@ -158,7 +158,10 @@ class SetAside:
             if name not in self._begun:
                 with suppress(NotADirectoryError, FileNotFoundError, PermissionError):
                     is_known = name in known and (known[name].size_bytes or known[name].is_new)
-                    found[name] = known[name] if is_known else self._read(name)
+                    if is_known:
+                        found[name] = known[name]
+                    elif removal.may_be_log(self.files, self.path_of(name)):
+                        found[name] = self._read(name)
         self.copies = found
 
     def add_directory(self, name: str, cause: Cause) -> None:

@@ -9,6 +9,7 @@ from duolog_cluster.sim.disk import PowerLoss, SimDisk
 from duolog_protocol.errors import DiskFullError
 from duolog_runtime.steps import run_now
 from kbroker.storage.log_types import LogConfig
+from kbroker.storage.removal import Reason
 from kbroker.storage.repair.comparison import Served, missing_records
 from kbroker.storage.repair.salvage import Cursor, batches_in, read_page
 from kbroker.storage.repair.set_aside import Cause, SetAside
@@ -216,3 +217,16 @@ def test_delete_records_keeps_a_copy_whose_batches_are_all_invalid():
     store.files.flip(f"{DIRECTORY}/{9:020d}.log", 70, 0x01)
     set_aside.move_segments(name, [f"{DIRECTORY}/{9:020d}.log"])
     assert not set_aside.delete_before(name, Position(9, 99))
+
+
+def test_a_deleted_copy_is_gone_although_a_foreign_file_keeps_its_directory():
+    store, log, set_aside = filled()
+    log.abandon()
+    set_aside.add_directory("t-0", Cause.DROPPED)
+    (name,) = set_aside.copies
+    store.files.open(f"data/{name}/.DS_Store", create=True).close()
+
+    set_aside.remove(name, Reason.OPERATOR)
+    set_aside.load()
+    assert not set_aside.copies
+    assert store.files.list(f"data/{name}") == [".DS_Store"]
