@@ -223,6 +223,7 @@ def test_untyped_options_stay_in_the_module_of_their_command() -> None:
         assert not untyped & (imports(path) | used), path.relative_to(ROOT)
 
 
+@pytest.mark.slow
 def test_one_package_asks_for_the_platform() -> None:
     asks = re.compile(
         r"sys\.platform|import (fcntl|resource)\b|/proc/|(has|get)attr\((os|time),"
@@ -410,6 +411,7 @@ def test_no_other_module_assigns_the_attributes_of_a_log() -> None:
             assert not (is_log and name in names), f"{path.relative_to(ROOT)}: {owner}.{name}"
 
 
+@pytest.mark.slow
 def test_one_module_of_zkserver_removes_and_shortens_files() -> None:
     methods = {"unlink", "truncate", "ftruncate", "rename", "rmdir", "rmtree", "O_TRUNC"}
     functions = re.compile(
@@ -472,6 +474,7 @@ def test_explanations_do_not_count_as_code() -> None:
     assert count_code_lines('"""One.\n\nTwo."""\n\n# why\nx = 1  # how\ny = 2\n') == 2
 
 
+@pytest.mark.slow
 def test_files_are_short() -> None:
     for path in source_files():
         if path.suffix == ".py" and (text := path.read_text()).count("\n") > MAX_LINES:
@@ -527,6 +530,7 @@ def test_every_task_of_a_server_has_a_supervisor() -> None:
             assert len(bare.findall(path.read_text())) == AWAITED_TASKS.get(path.name, 0), path
 
 
+@pytest.mark.slow
 def test_tests_do_not_sleep() -> None:
     # `asyncio.sleep(0)` is allowed: it only lets other tasks run.
     nap = re.compile(r"\btime\.sleep\b|\basyncio\.sleep\b(?!\(0\))")

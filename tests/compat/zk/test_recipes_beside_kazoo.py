@@ -121,6 +121,7 @@ async def test_double_barriers() -> None:
         await leaving
 
 
+@pytest.mark.slow
 async def test_both_libraries_take_from_a_long_queue_in_order() -> None:
     async with both() as (ours, theirs), Queue(ours, "/long") as queue:
         other = theirs.Queue("/long")

@@ -182,6 +182,7 @@ async def test_a_run_survives_the_controller_and_the_deletion_of_a_topic(capsys)
         assert len(await read(cluster, "t", 60)) == 60
 
 
+@pytest.mark.slow
 async def test_a_broker_that_describes_the_old_layout_only_delays_the_end(capsys, monkeypatch):
     """Apache Kafka's brokers learn of a complete move later than its controller."""
     async with Cluster(brokers=2) as cluster:

@@ -89,6 +89,7 @@ OPEN, MINE = "world:anyone:cdrwa", "ip:127.0.0.1:cdrwa"
 ANN, BEN = f"{MINE},ip:192.0.2.1:r", f"{MINE},ip:192.0.2.2:r"
 
 
+@pytest.mark.slow
 async def test_a_copy_weakens_an_acl_only_when_asked_to(duolog: Shell) -> None:
     cases = [
         (OPEN, MINE, "", MINE, "new", "kept the ACL of 1 znode"),

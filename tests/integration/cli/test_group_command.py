@@ -60,6 +60,7 @@ async def test_the_commands_and_metrics_show_a_share_group(duolog: Shell) -> Non
     assert await duolog("group", "delete", "g") == "deleted g\n"
 
 
+@pytest.mark.slow
 async def test_a_group_continues_where_it_has_stopped(duolog: Shell) -> None:
     await produce(duolog, 6)
     consume = ("consume", "t", "-g", "g", "-e")

@@ -229,6 +229,7 @@ def test_a_mechanism_of_a_listener_has_its_own_lifetime():
     assert [listener.max_reauth_ms(each, 9) for each in ("SCRAM-SHA-256", "PLAIN")] == [5, 9]
 
 
+@pytest.mark.slow
 def test_a_broker_that_was_not_compiled_logs_the_remedy(tmp_path, capfd):
     hidden = "import duolog_protocol.compiled as c; c._binaries = lambda: ''"
     (tmp_path / "sitecustomize.py").write_text(hidden)

@@ -61,6 +61,7 @@ async def test_a_list_of_znodes_names_those_that_it_lacks(duolog):
     assert done.code == 1 and done.out.endswith(" open\n") and "/a/inbox" in done.errors
 
 
+@pytest.mark.slow
 async def test_lists_without_a_coordinator_are_partial(capsys, monkeypatch, tmp_path):
     settings = {
         f"{topic}_{name}": value

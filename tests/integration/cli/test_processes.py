@@ -62,6 +62,7 @@ def test_errors_name_the_invalid_setting_and_its_rule(
 
 
 @pytest.mark.parametrize("module", ["zkserver", "kbroker"])
+@pytest.mark.slow
 def test_help_lists_every_setting(module: str) -> None:
     from kbroker.config import BrokerConfig
     from zkserver.config import ServerConfig
@@ -101,6 +102,7 @@ async def test_a_port_or_a_directory_in_use_is_reported(zk: Daemon, tmp_path: Pa
 
 
 @pytest.mark.parametrize("setting", ["port", "metrics-port"])
+@pytest.mark.slow
 def test_a_broker_reports_a_port_in_use(setting: str, tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))

@@ -151,6 +151,7 @@ async def skip_without_ipv6():
 
 
 @pytest.mark.one_loop
+@pytest.mark.slow
 async def test_a_listener_on_localhost_serves_ipv6(tmp_path):
     await skip_without_ipv6()
     options = "--data", str(tmp_path), "--override", "listeners=PLAINTEXT://localhost:0"

@@ -20,6 +20,7 @@ from tests.harness.waits import until
 from .shell_support import Shell
 
 
+@pytest.mark.slow
 async def test_tables_are_printed_once(duolog: Shell) -> None:
     await duolog("topic", "create", "t", "-p", "2")
     await duolog("produce", "t", "-q", given=b"a\nb\nc\n")

@@ -74,6 +74,7 @@ async def test_a_hidden_api_makes_its_subject_unknown():
             assert await wrong_schema_commands(flags) == []
 
 
+@pytest.mark.slow
 async def test_a_forbidden_znode_does_not_look_empty():
     async with Cluster() as cluster, ZkClient(cluster.zookeeper) as zk:
         await zk.create("/a/closed/child", makepath=True)

@@ -107,6 +107,7 @@ async def test_all_members_are_found_from_any_of_them(shell: Shell) -> None:
         assert (first["reach"], first["epoch"], first["zxid"]) == ("serving", 1, zxid)
 
 
+@pytest.mark.slow
 async def test_the_members_are_found_if_a_server_begins_to_serve_during_the_query(
     shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -169,6 +170,7 @@ async def test_a_read_only_server_does_not_count_for_the_quorum(shell: Shell) ->
         assert lines[1] == b"READ-ONLY mode; serving only read-only clients"
 
 
+@pytest.mark.slow
 async def test_wait_returns_when_all_members_serve(shell: Shell) -> None:
     async with asyncio.timeout(SECONDS), ensemble() as cluster:
         last = cluster.zk_servers[2]

@@ -50,6 +50,7 @@ def duolog(up, monkeypatch, capsys):
     return run
 
 
+@pytest.mark.slow
 def test_the_commands_and_the_program_of_the_guide_run(up, duolog):
     for line, expected in commands((ROOT / GUIDE).read_text()):
         assert duolog(line.removeprefix("duolog ")) == expected
@@ -63,6 +64,7 @@ def test_the_test_of_the_guide_passes():
         test(cluster)
 
 
+@pytest.mark.slow
 def test_a_user_gains_and_loses_access(duolog, monkeypatch):
     bob = "--sasl-plain-username bob"
     assert "DUOLOG_PASSWORD" in duolog(f"topic list {bob}", 2)

@@ -254,6 +254,7 @@ async def until_shared(scene: Scene, *sizes: int) -> None:
                 return
 
 
+@pytest.mark.slow
 async def test_clients_of_kafka_share_a_group_with_ours(scene: Scene) -> None:
     """Ours is the leader first, and another client after it has left."""
     await scene.send(60)

@@ -132,6 +132,7 @@ async def test_each_number_of_the_cluster_is_reported_by_one_broker() -> None:
     ]
 
 
+@pytest.mark.slow
 async def test_a_replica_out_of_sync_is_reported_until_it_has_caught_up() -> None:
     manager = "kafka_server_replicamanager"
     async with (

@@ -106,6 +106,7 @@ async def test_a_leader_that_hangs_is_replaced_and_follows_later(cluster: Cluste
     assert await values_in(cluster, 3) == [b"before", b"after", b"end"]
 
 
+@pytest.mark.slow
 async def test_records_are_deleted_on_all_replicas_before_the_answer(cluster: Cluster) -> None:
     key = TopicPartition("t", 0)
     for_consumers = cluster.fail_requests("Fetch", "NOT_LEADER_OR_FOLLOWER")

@@ -140,6 +140,7 @@ async def test_a_new_connection_does_not_escape_the_quota_of_topic_changes():
                 await admin.create_topics(["b"])
 
 
+@pytest.mark.slow
 async def test_a_connection_logs_in_again_with_new_tokens():
     settings = {"connections_max_reauth_ms": 300}
     with BlockingCluster(
@@ -163,6 +164,7 @@ async def test_a_connection_logs_in_again_with_new_tokens():
             pass
 
 
+@pytest.mark.slow
 async def test_a_producer_that_missed_its_next_login_connects_again(monkeypatch):
     monkeypatch.setattr("duolog_runtime.broker_login.RENEWAL_SHARE", 1000)
     settings = {"connections_max_reauth_ms": 200}

@@ -169,6 +169,7 @@ def test_clusters_leave_no_thread_file_or_directory_behind() -> None:
     assert used() == before
 
 
+@pytest.mark.slow
 def test_the_log_names_a_zookeeper_client_at_the_port_of_the_broker(new_cluster) -> None:
     with new_cluster() as cluster:
         client = KazooClient(hosts=cluster.bootstrap_servers)

@@ -90,6 +90,7 @@ def events_of(consumer, last):
         ],
     ],
 )
+@pytest.mark.slow
 def test_a_member_loses_its_partition_in_the_middle_of_a_batch(cluster, kind, settings, expected):
     send(cluster, *"abcd", **{"compression.type": "gzip"})
     cluster.set_chaos(1, only=f"{kind}@fetch.1.1")
@@ -99,6 +100,7 @@ def test_a_member_loses_its_partition_in_the_middle_of_a_batch(cluster, kind, se
     assert found in [polled + expected.removeprefix("ab") for polled in ("ab", "a", "")]
 
 
+@pytest.mark.slow
 def test_a_rebalance_spares_a_reader_with_the_same_client_id(cluster):
     with new_consumer(cluster, **QUICK) as member, new_consumer(cluster) as reader:
         reader.assign([TopicPartition("t", 0, 0)])
@@ -168,6 +170,7 @@ def test_a_batch_waits_for_the_marker_of_its_aborted_copy(cluster, monkeypatch):
     assert stored(cluster) == [(2, b"a")]
 
 
+@pytest.mark.slow
 def test_a_transaction_gets_an_aborted_copy_and_times_out(cluster):
     cluster.set_chaos(
         1, only="aborted@transactional-batch.1.1,transaction-timeout@transaction-timeout.1.2"
@@ -183,6 +186,7 @@ def test_a_transaction_gets_an_aborted_copy_and_times_out(cluster):
     assert [value for _, value in stored(cluster, committed=False)] == [b"a", b"a", b"b"]
 
 
+@pytest.mark.slow
 def test_a_retry_lands_behind_a_later_batch(cluster):
     cluster.set_chaos(1, only="reorder@produce.1.1")
     assert send(cluster, *"ab", **{"batch.num.messages": 1}) == [None, None]
@@ -200,6 +204,7 @@ def test_a_stall_outlasts_a_short_timeout(cluster):
     assert stored(cluster) == []
 
 
+@pytest.mark.slow
 def test_an_outage_lasts_until_chaos_pauses(cluster):
     cluster.set_chaos(1, kinds="outage")
     assert send(cluster, "a", **{"message.timeout.ms": 300, "linger.ms": 0}) != [None]
@@ -219,6 +224,7 @@ def test_records_are_rejected_or_lost_only_on_request(cluster):
     assert cluster._backend.call("_chaos_effects").seen == {Effect.LOST_RECORDS}
 
 
+@pytest.mark.slow
 def test_a_batch_for_another_leader_is_spared():
     request = ProduceRequest(None, -1, 30_000, (ProducePartition("t", 0, Batch(1, 10).bytes),))
     with BlockingCluster(brokers=2, topics={"t": 1}) as cluster:
@@ -435,6 +441,7 @@ def test_odd_records_precede_the_records_of_a_test(cluster):
         ("lost-response", {"enable.idempotence": True}, set()),
     ],
 )
+@pytest.mark.slow
 def test_the_effects_of_a_fault_are_evidence(cluster, fault, settings, expected):
     cluster.set_chaos(1, only=f"{fault}@produce.1.1")
     send(cluster, "a", **settings, **{"linger.ms": 0})

@@ -228,6 +228,7 @@ def test_time_removes_tombstones_from_replicated_topics(new_cluster):
         assert values(cluster) == [b"2"]
 
 
+@pytest.mark.slow
 def test_time_removes_tombstones_and_idle_transactional_ids(new_cluster):
     with new_cluster(topics={"t": {"cleanup.policy": "compact"}}) as cluster:
         Producer(

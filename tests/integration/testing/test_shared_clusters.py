@@ -16,6 +16,7 @@ from tests.harness.waits import poll
 GROUP = {"group.id": "g", "auto.offset.reset": "earliest", "fetch.wait.max.ms": 20}
 
 
+@pytest.mark.slow
 def test_a_reset_deletes_no_data_of_another_start_or_cluster(tmp_path):
     with BlockingCluster(data=str(tmp_path)) as cluster:
         cluster.reset()

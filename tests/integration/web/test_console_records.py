@@ -357,6 +357,7 @@ JSON = {
     [("AVRO", AVRO, 0), ("JSON", JSON, 0), ("PROTOBUF", PROTO, 1)],
     ids="AJP",
 )
+@pytest.mark.slow
 def test_a_template_is_a_valid_record_and_an_edit_keeps_its_schema(http, fill, kind, schema, at):
     fill(kind, [])
     text = schema if isinstance(schema, str) else json.dumps(schema)
@@ -422,6 +423,7 @@ def test_a_guid_in_a_header_names_the_schema(http, fill):
     assert [json.loads(each["value"]["text"])["called"] for each in rows] == ["Ann", "Ann", "Bea"]
 
 
+@pytest.mark.slow
 def test_a_resend_waits_until_its_warnings_are_accepted(http, fill):
     fill("resent", [b"a", b"b"])
     fill("filled", [b"c"])

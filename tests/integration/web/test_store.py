@@ -26,6 +26,7 @@ def adding(subject):
     return decide
 
 
+@pytest.mark.slow
 async def test_concurrent_registries_store_only_the_winners():
     async with Cluster() as cluster, Brokers(**cluster.client_settings()) as brokers:
         stores, names = [Store() for _ in range(3)], list(map(str, range(30)))

@@ -152,6 +152,7 @@ async def test_a_client_moves_with_its_session_and_its_ephemerals() -> None:
         assert stat.ephemeral_owner == session[0]
 
 
+@pytest.mark.slow
 async def test_a_watch_that_moves_to_another_server_misses_no_change() -> None:
     async with (
         asyncio.timeout(SECONDS),
@@ -216,6 +217,7 @@ async def test_a_broker_continues_while_each_zkserver_is_killed_in_turn() -> Non
             assert list((await consumer.end_offsets(wanted)).values()) == [1, 1, 1]
 
 
+@pytest.mark.slow
 async def test_an_ensemble_keeps_its_data_in_a_directory_given_by_the_caller(
     tmp_path: Path,
 ) -> None:

@@ -36,6 +36,7 @@ async def health(stage, broker_id=1):
     return "; ".join([*state.problems(), *state.warnings()])
 
 
+@pytest.mark.slow
 def test_a_controller_that_is_cut_off_sends_its_clients_away_and_deposes_nobody():
     async def story(stage):
         async def fault():
@@ -98,6 +99,7 @@ def test_a_broker_that_reaches_only_one_follower_sends_its_clients_away():
     tell(story)
 
 
+@pytest.mark.slow
 def test_the_machine_of_the_leading_zkserver_loses_large_packets():
     async def story(stage):
         await stage.admin.create_topics(NewTopic("wide", 15, 3))
@@ -121,6 +123,7 @@ def test_writes_continue_in_a_rare_history_with_lost_large_packets(seed):
     assert world.marks["small packets"] and world.marks["broker_dead"]
 
 
+@pytest.mark.slow
 def test_a_follower_that_receives_no_records_leaves_the_isr_early():
     async def story(stage):
         stage.drop_large([[(stage.brokers[1].machine, stage.brokers[2].machine)]])
@@ -211,6 +214,7 @@ def test_the_last_running_broker_serves_during_its_session_and_never_hides_itsel
     tell(story)
 
 
+@pytest.mark.slow
 def test_an_unclean_election_waits_for_a_session_timeout_and_a_stop_is_no_death():
     async def story(stage):
         one, two, three = stage.cluster.brokers

@@ -115,6 +115,7 @@ def test_delete_records_reaches_a_copy_on_a_broker_without_a_replica():
     story.tell(history)
 
 
+@pytest.mark.slow
 def test_a_damaged_batch_is_repaired_in_place_and_nobody_changes_roles():
     story = Story()
 

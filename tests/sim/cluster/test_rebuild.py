@@ -45,6 +45,7 @@ class Lost(Story):
             return await read_znodes(zk)
 
 
+@pytest.mark.slow
 def test_each_broker_reports_its_copy_and_the_ends_of_its_logs():
     story = Lost((1, 2))
 
@@ -129,6 +130,7 @@ def test_a_broker_that_was_down_brings_back_no_old_topic_and_does_not_lead():
 
 
 @pytest.mark.parametrize("has_disk", [True, pytest.param(False, marks=pytest.mark.slow)])
+@pytest.mark.slow
 def test_a_missing_broker_must_be_excluded_and_can_return_later(has_disk):
     story = Lost()
 

@@ -120,6 +120,7 @@ def test_no_newer_value_is_undone_also_if_it_arrives_during_the_restore():
     story.tell(history)
 
 
+@pytest.mark.slow
 def test_a_key_whose_tombstone_may_be_gone_does_not_return():
     story = Loss(**{"cleanup.policy": "compact,delete", "delete.retention.ms": 1})
 

@@ -98,6 +98,7 @@ async def test_an_asynchronous_serializer_adds_a_header(scene) -> None:
 @pytest.mark.parametrize("batch_size", [None, 4])
 @pytest.mark.parametrize("kind", ["ordinary", "async def", "awaited"])
 @pytest.mark.parametrize("skips", [True, False])
+@pytest.mark.slow
 def test_an_outage_of_a_deserializer_makes_no_bad_record(kind, batch_size, skips) -> None:
     @simulated()
     async def story(scene) -> None:

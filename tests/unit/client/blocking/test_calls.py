@@ -106,6 +106,7 @@ def test_a_send_opens_its_batch_without_a_thread_switch(cluster):
     ],
     ids=["default", "small topic", "own size", "no idempotence"],
 )
+@pytest.mark.slow
 def test_batches_of_the_default_size_grow_for_large_records(
     cluster, topic, settings, limit_bytes, grows
 ):

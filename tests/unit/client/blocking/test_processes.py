@@ -35,6 +35,7 @@ print(bool(zk.exists("/" + topic)), consumer.getone().value.decode())
 """
 
 
+@pytest.mark.slow
 def test_each_process_delivers_its_own_records_at_its_exit(cluster, topic):
     command = [sys.executable, "-Wignore::DeprecationWarning", "-c", FORKING]
     command += [cluster.bootstrap_servers, cluster.zookeeper, topic]

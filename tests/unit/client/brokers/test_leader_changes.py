@@ -65,6 +65,7 @@ async def test_consumers_skip_no_record_of_a_topic_that_is_created_again(scene: 
 
 
 @simulated(3)
+@pytest.mark.slow
 async def test_clients_leave_a_leader_that_hangs_before_their_timeout(scene: Scene) -> None:
     never = {"request_timeout_ms": 600_000}
     producer = await scene.producer(delivery_timeout_ms=700_000, **never)

@@ -285,6 +285,7 @@ async def test_closing_the_client_ends_a_waiting_acquire() -> None:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.sweep
+@pytest.mark.slow
 async def test_lock_transactions_lose_no_update_when_sessions_expire(
     seed: int,
 ) -> None:

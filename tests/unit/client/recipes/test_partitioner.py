@@ -158,6 +158,7 @@ async def test_a_member_stops_waiting_for_a_lock_when_the_group_changes() -> Non
 
 
 @pytest.mark.parametrize("ending", ["release_set", "finish"])
+@pytest.mark.slow
 async def test_cancelling_the_release_of_a_share_leaves_no_lock(ending: str) -> None:
     async with asyncio.timeout(10), Zk() as server:
         zk = await server.client()

@@ -121,6 +121,7 @@ async def test_cancelling_acquire_at_any_await_leaves_no_lease() -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.sweep
+@pytest.mark.slow
 async def test_the_only_lease_is_acquired_if_a_connection_is_lost_at_any_request(kind: str) -> None:
     async with asyncio.timeout(20), Zk() as server:
 
@@ -497,6 +498,7 @@ async def test_a_multi_lease_has_several_holders() -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.sweep
+@pytest.mark.slow
 async def test_a_lease_is_obtained_if_a_connection_is_lost_at_any_request(kind: str) -> None:
     async with asyncio.timeout(30), Zk() as server:
 

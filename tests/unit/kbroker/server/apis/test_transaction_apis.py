@@ -207,6 +207,7 @@ async def test_version_2_adds_partitions_and_refuses_late_requests(brokers: int)
         assert await session.committed() == (0, 0)
 
 
+@pytest.mark.slow
 async def test_a_marker_during_the_verification_invalidates_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

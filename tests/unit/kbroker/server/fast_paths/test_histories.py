@@ -32,6 +32,7 @@ def test_a_fast_path_knows_the_last_version_of_its_api(path, api):
 @pytest.mark.parametrize(
     "seed", [0, 101, *[pytest.param(x, marks=pytest.mark.long) for x in [*range(1, 8), 100, 102]]]
 )
+@pytest.mark.slow
 def test_fast_paths_change_no_response_no_file_and_no_metric(seed):
     normal, fast = history(seed, is_fast=False), history(seed)
     assert fast.seen == normal.seen

@@ -276,6 +276,7 @@ def history(seed):
 
 @pytest.mark.sweep
 @pytest.mark.parametrize("first", range(0, 200, 25))
+@pytest.mark.slow
 def test_power_failures_leave_a_prefix_with_all_durable_records(first):
     for seed in range(first, first + 25):
         history(seed)

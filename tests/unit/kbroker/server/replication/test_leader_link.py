@@ -1,10 +1,13 @@
 """A follower's connection to a leader that accepts a fetch and never answers."""
 
+import pytest
+
 from duolog import NewTopic
 from duolog_cluster.sim import SimCluster, SimWorld
 from kbroker.server.replication.leader_link import ANSWER_MS
 
 
+@pytest.mark.slow
 def test_a_follower_connects_again_without_any_other_event():
     async def story(world):
         async with SimCluster(world, zk=1, brokers=2) as cluster, cluster.admin() as admin:

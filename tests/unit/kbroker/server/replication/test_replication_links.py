@@ -7,6 +7,8 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
+import pytest
+
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.errors import BrokerNotAvailableError
 from duolog_protocol.types import TopicPartition
@@ -80,6 +82,7 @@ async def produce(world: ServedBroker, topic: str) -> int:
     return response.partitions[0].base_offset
 
 
+@pytest.mark.slow
 async def test_a_follower_copies_joins_and_copies_new_partitions_at_once(tmp_path: Path) -> None:
     async with (
         broker_world(tmp_path / "1") as leader,

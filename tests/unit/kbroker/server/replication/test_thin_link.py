@@ -1,5 +1,7 @@
 """A response that takes a minute reaches both a follower and a consumer."""
 
+import pytest
+
 from duolog import NewTopic
 from duolog_cluster.sim import SimCluster, SimWorld
 from kbroker.server.network.connections import _Link
@@ -8,6 +10,7 @@ from tests.harness.thin_links import thin_out
 VALUE = bytes(900_000)
 
 
+@pytest.mark.slow
 def test_neither_a_follower_nor_a_consumer_discards_an_arriving_response(monkeypatch):
     async def story():
         cluster = SimCluster(world, zk=1, brokers=2)
