@@ -129,7 +129,7 @@ def test_a_broker_that_was_down_brings_back_no_old_topic_and_does_not_lead():
     story.tell(history)
 
 
-@pytest.mark.parametrize("has_disk", [True, pytest.param(False, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("has_disk", [True, False])
 @pytest.mark.slow
 def test_a_missing_broker_must_be_excluded_and_can_return_later(has_disk):
     story = Lost()
