@@ -1,10 +1,14 @@
 """Sphinx's settings. `docs.tools.website` prepares the sources and the navigation."""
 
+import gc
 import tomllib
 from pathlib import Path
 
 from pygments.lexers.special import TextLexer
 from sphinx.highlighting import lexers
+
+# Sphinx copies the whole navigation for each page, which would trigger many full collections.
+gc.set_threshold(200_000)
 
 _PROJECT = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text("utf-8"))
 

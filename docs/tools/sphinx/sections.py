@@ -26,6 +26,8 @@ def setup(app: Any) -> dict[str, bool]:
 def _collect(app: Any, tree: Any, name: str) -> None:
     if "no-search" in app.env.metadata[name]:
         return
+    app.env.metadata[name]["no-search"] = True  # Sphinx's own index is slow to build, and unused
+
     for number, row in enumerate(tree.findall(nodes.row)):
         row["ids"].append(f"row-{number}")
     _sections[name] = [
