@@ -2,11 +2,12 @@
 
 import re
 import subprocess
+import threading
 
 import pytest
 from tools import environment
 from tools.__main__ import main, run_all
-from tools.checks import BENCHMARKS, CHECKS, NEEDS, SERIES, Check, release_checks
+from tools.checks import BENCHMARKS, CHECKS, NEEDS, SERIES, STAGES, Check, release_checks
 
 from tests.harness import ROOT
 
@@ -38,6 +39,21 @@ def test_a_failed_form_fails_the_run(series, capsys):
     check = Check("exit", "", "", series, 0, ("3", "0"))
     assert run_all([check], may_skip=True, make="""sh -c '"$0" $1'""") == 1
     assert capsys.readouterr().out.endswith("FAILED: make exit 3\n1 passed, 1 failed, 0 skipped\n")
+
+
+def test_the_series_of_a_stage_overlap_and_the_stages_keep_their_order(monkeypatch):
+    barriers = [threading.Barrier(len(stage), timeout=30) for stage in STAGES]
+    finished = []
+
+    def passes(make, words):
+        barriers[int(words)].wait()
+        finished.append(int(words))
+        return True
+
+    monkeypatch.setattr("tools.__main__._passes", passes)
+    checks = [Check(str(at), "", "", name, 0) for at, stage in enumerate(STAGES) for name in stage]
+    assert run_all(checks[::-1], may_skip=False) == 0
+    assert finished == [int(check.name) for check in checks]
 
 
 def test_a_release_names_a_skipped_check_and_ci_skips_none(capsys, monkeypatch):

@@ -16,7 +16,7 @@ import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from .checks import ALIASES, CHECKS, NEEDS, SERIES, release_checks
+from .checks import ALIASES, CHECKS, NEEDS, SERIES, STAGES, release_checks
 from .environment import ROOT
 
 _OF_MAKE = ("ARGS", "JOBS", "MAKEFLAGS", "MAKELEVEL", "MFLAGS")
@@ -62,9 +62,12 @@ def run_all(checks, *, may_skip, make="make"):
         runs = [f"{x.name} {form}" for x in checks if x.series == name for form in x.smallest]
         return [(each, _passes(f"{nice}{make}", each)) for each in runs]
 
+    results = []
     with ThreadPoolExecutor() as pool:
-        results = [each for series in pool.map(run_series, SERIES[:-1]) for each in series]
-    results += run_series(SERIES[-1])
+        for stage in STAGES[:-1]:
+            results += [each for series in pool.map(run_series, stage) for each in series]
+    results += run_series(SERIES[-1])  # in the main thread, where Ctrl-C ends it
+
     failed = [each for each, has_passed in results if not has_passed]
     print(f"\n{(time.monotonic() - start) / 60:.1f} minutes")
     for each in skipped:

@@ -26,8 +26,13 @@ NEEDS = {
     "librdkafka": "pkg-config --exists rdkafka",
 }
 """Things that a check can need, and the shell commands that succeed if they are there."""
-SERIES = ("faults", "comparisons", "computations", "alone")
-"""The first two mostly wait, and the third gets the CPU time that they leave. The last follows."""
+STAGES = (("faults", "comparisons", "computations"), ("interpreted", "compiled"), ("alone",))
+"""Stages run in order, and the series of checks within a stage run in parallel.
+
+Most checks spend much of their time waiting, so a single series would leave the cores idle.
+`computations` never waits, and gets only the CPU time that the others leave.
+"""
+SERIES = tuple(series for stage in STAGES for series in stage)
 
 
 class Check(NamedTuple):
@@ -82,12 +87,13 @@ CHECKS = (
           "computations", 25, is_in_ci=True),
     Check("test-long", "run the long tests and parameter sweeps, on interpreted code",
           f'DUOLOG_COMPILE=never {_PYTEST} -m long "$@"',
-          "alone", 360, (f"JOBS=6 ARGS='{_UNDER_CHAOS} -k 1]'",
-                         "ARGS=\"--ignore=tests/sim -m 'long and not sweep and not costly'\""),
+          "interpreted", 300,
+          (f"JOBS=6 ARGS='{_UNDER_CHAOS} -k 1]'",
+           "ARGS=\"--ignore=tests/sim -m 'long and not sweep and not costly'\""),
           is_in_ci=True),
     Check("test-costly", "run the tests that are too slow for CI, including most shell sessions",
           f"DUOLOG_COMPILE=never {_PYTEST} -m 'long and costly' \"$@\"",
-          "alone", 400),
+          "alone", 500),
     Check("test", "run the quick unit and integration tests",
           None,
           "alone", 130),
@@ -97,7 +103,7 @@ CHECKS = (
     Check("test-full",
           "run the quick and slow tests and a few seeds of each simulation, on compiled code",
           f"{_PYTEST} -m 'not long' \"$@\"",
-          "alone", 240, ("ARGS=\"-m 'slow and not long'\"",), is_in_ci=True),
+          "compiled", 240, ("ARGS=\"-m 'slow and not long'\"",), is_in_ci=True),
     Check("operator-mistakes", "check how the cluster handles operator mistakes",
           _module("sim.cluster.slips --jobs ${JOBS:-2}")
           + " && $PY -m pytest -m long tests/integration/cli/test_*_advice.py",
