@@ -137,7 +137,7 @@ async def layout(admin):
     )
 
 
-@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.costly)])
 async def test_records_groups_and_transactions_continue_in_place(tmp_path, count):
     flags = [*SMALL, "--log-cleaner-backoff-ms=300"]
     async with ProcessCluster(

@@ -409,6 +409,7 @@ async def test_wrong_usage_is_reported(shell: Shell) -> None:
     assert [each["reach"] for each in told["servers"]] == ["unreachable"] * 2
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.skipif(servers.missing("apache") is not None, reason="needs Apache ZooKeeper")
 async def test_an_ensemble_of_apache_zookeeper(shell: Shell, tmp_path) -> None:

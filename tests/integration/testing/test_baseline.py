@@ -82,6 +82,7 @@ def entry(test, fault, effect):
     )
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("jobs", ["-n0", pytest.param("-n2", marks=pytest.mark.long)])
 def test_a_written_baseline_accepts_only_what_faults_cause_without_a_loss(suite, jobs):

@@ -171,6 +171,7 @@ def state_of(log: Log) -> tuple[object, ...]:
     )
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.sweep
 @pytest.mark.parametrize("seed", range(12))

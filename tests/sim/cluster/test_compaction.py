@@ -47,6 +47,7 @@ def story():
     return Accounts(seed=0)
 
 
+@pytest.mark.costly
 @pytest.mark.long
 @pytest.mark.interpreted
 @pytest.mark.parametrize("name", ["each_replica_purges_alone", "unclean_election_only_truncates"])
@@ -54,6 +55,7 @@ def test_the_simulation_finds_replicas_whose_states_differ(name):
     assert find("compaction", name).violation.startswith(("ReplicasAgree", "StateIsKept"))
 
 
+@pytest.mark.costly
 @pytest.mark.long
 @pytest.mark.interpreted
 @pytest.mark.parametrize("name", ["empty_log_agrees_with_any", "unfinished_replacement_leads"])

@@ -243,7 +243,8 @@ def test_arbitrary_verdicts_lose_no_record(seed):
     assert world.marks["broker_dead"]
 
 
-@pytest.mark.slow
+@pytest.mark.long
+@pytest.mark.costly
 def test_arbitrary_verdicts_lose_records_if_an_unclean_election_does_not_wait(monkeypatch):
     on_image = Absences.on_image
     monkeypatch.setattr(Absences, "on_image", lambda *given: on_image(*given[:-1], timeout_ms=0))

@@ -58,6 +58,7 @@ BY_HAND = {
 }
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("name", BY_HAND)
 def test_files_that_are_harmed_while_the_brokers_are_stopped(name):

@@ -40,6 +40,7 @@ def hashes(hash_seed: str) -> str:
     return found.stdout.decode()
 
 
+@pytest.mark.costly
 @pytest.mark.long
 def test_a_seed_gives_the_same_history_in_every_process() -> None:
     assert hashes("1") == hashes("2")

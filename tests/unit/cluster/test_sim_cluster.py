@@ -84,6 +84,7 @@ def test_an_ensemble_serves_on_a_bad_network_with_wrong_clocks() -> None:
             world.run(story(world))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("session_timeout", [4.0, 6.0, 10.0, 30.0])
 @pytest.mark.long
 def test_idle_clients_of_every_server_keep_their_sessions(session_timeout: float) -> None:

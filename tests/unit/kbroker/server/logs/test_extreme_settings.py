@@ -98,6 +98,7 @@ def test_all_settings_at_one_end():
     check([combined(lambda values: values[0]), combined(lambda values: values[:2][-1])], 1)
 
 
+@pytest.mark.costly
 @pytest.mark.long
 def test_each_setting_alone_and_random_combinations_on_three_brokers():
     rng = random.Random(1)
