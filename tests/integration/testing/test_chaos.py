@@ -1,7 +1,7 @@
 """Each kind of chaos has its effect on a real client, and the findings name what is certain."""
 
 import sys
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from types import SimpleNamespace
 
 import pytest
@@ -118,6 +118,17 @@ def test_a_rebalance_spares_a_reader_with_the_same_client_id(cluster):
 )
 def test_a_partition_goes_to_another_member_and_returns(cluster, assignor):
     settings, readers = QUICK | {"partition.assignment.strategy": assignor}, []
+    new_owners, loan = [], ExitStack()
+
+    def on_assign(consumer, partitions):
+        if not (partitions and cluster.chaos_faults()):
+            return
+        if not new_owners:
+            # A heartbeat ends the loan, and the client then drops what the program has not polled.
+            # Chaos spares requests that have another fault, so the borrower gets time to poll.
+            loan.enter_context(cluster.delay_responses("Heartbeat", 0, count=None))
+        new_owners.append(consumer)
+
     with new_consumer(cluster, **settings) as first, new_consumer(cluster, **settings) as second:
 
         def read_until(count):
@@ -126,20 +137,28 @@ def test_a_partition_goes_to_another_member_and_returns(cluster, assignor):
                     readers.append((record.offset(), each))
             return len(dict(readers)) >= count
 
+        def produce_and_read(offset):
+            cluster.produce("t", "a")
+            poll(lambda: read_until(offset + 1))
+
         def is_stable():
             read_until(0)
             with suppress(Exception):
                 return cluster.wait_members("g", 2, timeout=0)
 
-        first.subscribe(["t"])
-        second.subscribe(["t"])
+        first.subscribe(["t"], on_assign=on_assign)
+        second.subscribe(["t"], on_assign=on_assign)
         poll(is_stable)
+
         cluster.set_chaos(1, only="handover@fetch.1.1")
-        for count in range(1, 4):
-            cluster.produce("t", "a")
-            poll(lambda count=count: read_until(count))
+        with loan:
+            produce_and_read(0)
+            produce_and_read(1)
+        produce_and_read(2)
+
     borrower, last = (next(x for at, x in readers if at == offset) for offset in (1, 2))
     assert last is not borrower
+    assert new_owners[:2] == [borrower, last]
 
 
 @pytest.mark.parametrize(
