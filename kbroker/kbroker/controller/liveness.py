@@ -71,7 +71,8 @@ class Tick(NamedTuple):
 
     reaches_zkserver: bool
     late_leaders: Collection[int] = ()
-    """Ids of the leaders whose response is due, and has not grown since the last tick."""
+    """Ids of the leaders whose response is due and has not grown since the last tick, or that are
+    cut off from their metadata."""
     has_synced: bool = False
     """Whether a test sync of this broker's disk has ended since the last tick."""
     is_disk_overdue: bool = False

@@ -200,11 +200,17 @@ class Transfers(Protocol):
     """The progress of replication between this broker and the others."""
 
     late_leaders: set[int]
-    """Ids of the leaders whose response is due, and has not grown since the last tick."""
+    """Ids of the leaders whose response is due and has not grown since the last tick, or that are
+    cut off from their metadata."""
     has_waiting_records: bool
     """Whether a replica has records above a high watermark that has stood still for some ticks."""
 
-    def on_tick(self) -> None:
+    @property
+    def has_lasting_dispute(self) -> bool:
+        """Whether followers keep fetching a partition that this broker does not know it leads."""
+        ...
+
+    def on_tick(self, *, is_zkserver_failing: bool) -> None:
         """Renew the attributes, and remove followers that have stopped from the ISRs."""
         ...
 

@@ -164,9 +164,10 @@ class MachineStage(Stage):
         return values.get("error") == "the password is wrong"
 
     async def use_new_topic(self, after_s: float) -> None:
-        """Create a topic of which each broker should lead a partition, and write to all of them."""
+        """Create a topic of which each broker should lead partitions, and write to all of them."""
         await self.world.sleep(after_s)
-        replicas = self.topics[TOPIC].replica_assignments
+        # With two partitions for each broker, the topic's metadata needs more than one packet.
+        replicas = dict(enumerate([*self.topics[TOPIC].replica_assignments.values()] * 2))
         keys = [TopicPartition("new", each) for each in replicas]
         topic = NewTopic(
             "new", replica_assignments=replicas, topic_configs={"min.insync.replicas": 2}

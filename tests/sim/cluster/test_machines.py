@@ -14,9 +14,10 @@ from .machine_world import TOPIC, MachineStage, MachineWorld
 from .verdict_world import VerdictWorld
 
 
-def tell(story, configs=None, **settings):
+def tell(story, configs=None, *, idle_partitions_count=10, **settings):
     """Run a story on three machines. Broker 1 is the controller, and broker N leads N - 1."""
     stage = MachineStage(seed=0)
+    stage.idle_partitions_count = idle_partitions_count
     stage.cluster.broker_settings |= settings
     with stage.opened():
         stage.run_steps(lambda: stage.begin(configs), lambda: story(stage))
@@ -121,6 +122,43 @@ def test_writes_continue_in_a_rare_history_with_lost_large_packets(seed):
     world = MachineWorld(seed, only_loses_packets=True)
     world.simulate()
     assert world.marks["small packets"] and world.marks["broker_dead"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("was_replaced", [False, True], ids=["idle", "registered again"])
+def test_a_leader_that_cannot_read_its_new_topic_is_replaced(was_replaced):
+    async def story(stage):
+        victim = 1 if was_replaced else 2
+        stage.drop_large(stage.links(victim))
+        if was_replaced:
+            await asyncio.gather(*map(stage.write, stage.keys))
+        stage.max_wait_s = 10
+        await stage.use_new_topic(5)
+        deaths = [each["dead_broker_id"] for each in logged(stage, "broker_dead")]
+        assert deaths == [victim] * (1 + was_replaced)
+
+    # The rest of the metadata fits into small packets, so the broker looks healthy.
+    tell(story, idle_partitions_count=1)
+
+
+@pytest.mark.slow
+def test_a_leader_that_reads_its_new_topic_slowly_stays(monkeypatch):
+    async def story(stage):
+        reader = stage.brokers[2].server.control.link.reader
+        read_topics = reader.topics
+
+        async def read_slowly(image, changed):
+            await stage.world.sleep(10)
+            monkeypatch.undo()
+            return await read_topics(image, changed)
+
+        monkeypatch.setattr(reader, "topics", read_slowly)
+        stage.max_wait_s = 15
+        await stage.use_new_topic(0)
+        assert stage.longest_wait_s > 8
+        assert {each.state.leader_epoch for each in stage.observer.current.values()} == {0}
+
+    tell(story)
 
 
 @pytest.mark.slow

@@ -52,11 +52,22 @@ class ReplicationProgress:
             broker_id for broker_id, tick in self._awaited_at_ticks.items() if tick > since_ticks
         )
 
-    def on_tick(self) -> None:
+    @property
+    def has_lasting_dispute(self) -> bool:
+        """See Transfers."""
+        return self._fetches.disputes.has_lasting_dispute
+
+    def on_tick(self, *, is_zkserver_failing: bool) -> None:
         """See Transfers."""
         self._now_ticks += 1
+        self._fetches.disputes.on_tick(
+            self._clock.now_ms(),
+            timeout_ms=self._timeout_ms,
+            backoff_ms=self._links.limits.backoff_ms,
+            is_zkserver_failing=is_zkserver_failing,
+        )
         self._check_high_watermarks()
-        self._check_leaders()
+        self._check_leaders(is_zkserver_failing=is_zkserver_failing)
         self._check_followers(self._idle_ticks())
 
     def reconnect(self, leader_id: int) -> None:
@@ -79,7 +90,7 @@ class ReplicationProgress:
             tick <= since_ticks for _, tick in self._standstills.values()
         )
 
-    def _check_leaders(self) -> None:
+    def _check_leaders(self, *, is_zkserver_failing: bool) -> None:
         before = self._leader_progress
         self._leader_progress = {}
         self.late_leaders = set()
@@ -87,6 +98,10 @@ class ReplicationProgress:
         for leader_id, source in self._links.sources.items():
             progress = self._leader_progress[leader_id] = source.progress()
             if source.is_answer_due(now_ms) and progress == before.get(leader_id):
+                self.late_leaders.add(leader_id)
+
+            # A follower that cannot read the metadata either would make no better leader.
+            if source.fetcher.is_leader_cut_off and not is_zkserver_failing:
                 self.late_leaders.add(leader_id)
 
     def _idle_ticks(self) -> dict[int, int]:

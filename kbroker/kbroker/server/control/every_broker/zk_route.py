@@ -24,6 +24,8 @@ from ....controller.liveness import QUIET_TICKS, TIMEOUT_TICKS
 
 _FIRST_LIMIT_TICKS: Final = TIMEOUT_TICKS // 2
 _FAILURES_PER_DOUBLING: Final = 3
+_STEADY_TICKS: Final = TIMEOUT_TICKS // 2
+"""Time after which answers prove a connection. One that loses large packets also works at first."""
 
 
 class ZkRoute:
@@ -38,6 +40,10 @@ class ZkRoute:
         self._alert_ticks = 0
         """Remaining time in which the limit applies."""
         self._failures_count = 0
+        self._answered_ticks = 0
+        """Time for which a server has answered at every tick."""
+        self._unsteady_ticks = 0
+        """Time since a server last answered for `_STEADY_TICKS`."""
 
     @property
     def is_alert(self) -> bool:
@@ -48,6 +54,11 @@ class ZkRoute:
     def is_answering(self) -> bool:
         """Whether the server has answered lately, or nothing suggests a fault."""
         return self._waited_ticks < _FIRST_LIMIT_TICKS
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether no server has answered steadily for `broker.session.timeout.ms`."""
+        return self._unsteady_ticks >= TIMEOUT_TICKS
 
     async def connect(self, host: str, port: int, **arguments: Any) -> ClientLink:
         """Open a connection for the `ZkClient`. Raises ConnectionLostError, TimeoutError."""
@@ -66,12 +77,17 @@ class ZkRoute:
         self._alert_ticks = QUIET_TICKS if doubts_network else max(self._alert_ticks - 1, 0)
         if not self.is_alert:
             self._waited_ticks = self._failures_count = 0
+            self._answered_ticks = self._unsteady_ticks = 0
             return
+
         link = self._link
+        has_progress = link is not None and not link.closed and self._has_progress(link)
+        self._count_tick(has_answered=has_progress and has_session)
         if link is not None and link.closed:
             return
+
         self._waited_ticks += was_alert
-        if link is not None and self._has_progress(link):
+        if has_progress:
             self._waited_ticks = 0
         doublings = self._failures_count // _FAILURES_PER_DOUBLING
         if self._waited_ticks >= _FIRST_LIMIT_TICKS << doublings:
@@ -79,6 +95,11 @@ class ZkRoute:
         elif link is not None and has_session and not link.endpoint.outstanding_count:
             link.send(zk_messages.SYNC, zk_messages.SyncRequest("/"), lambda _response: None)
             self._progress = _progress_of(link)
+
+    def _count_tick(self, *, has_answered: bool) -> None:
+        self._answered_ticks = self._answered_ticks + 1 if has_answered else 0
+        is_steady = self._answered_ticks >= _STEADY_TICKS
+        self._unsteady_ticks = 0 if is_steady else self._unsteady_ticks + 1
 
     def _has_progress(self, link: ClientLink) -> bool:
         before, self._progress = self._progress, _progress_of(link)

@@ -1,0 +1,63 @@
+"""Notices when followers keep fetching a partition that this broker does not know it leads. No I/O.
+
+Such a *dispute* is normal for a moment after each election, and lasts longer while a broker reads
+or opens many partitions. But a broker whose reads from zkserver keep failing may never learn that
+it leads. It answers probes and fetches promptly, so nothing else would show its fault. It therefore
+answers the disputed fetches with `CUT_OFF`, and its followers report it as stalled (see
+`controller.liveness`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable
+from typing import Final
+
+from duolog_protocol.error_codes import KafkaErrorCode
+
+CUT_OFF: Final = int(KafkaErrorCode.BROKER_NOT_AVAILABLE)
+_METADATA_DIFFERS: Final = frozenset(
+    {
+        KafkaErrorCode.UNKNOWN_TOPIC_OR_PARTITION,
+        KafkaErrorCode.NOT_LEADER_OR_FOLLOWER,
+        KafkaErrorCode.UNKNOWN_LEADER_EPOCH,
+        KafkaErrorCode.FENCED_LEADER_EPOCH,  # also the answer about a topic that was recreated
+    }
+)
+
+
+class LeaderDisputes:
+    """The partitions about which this broker has recently disagreed with a follower."""
+
+    def __init__(self) -> None:
+        self._refused: set[Hashable] = set()
+        """The partitions with a refusal since the last tick."""
+        self._spans_ms: dict[Hashable, tuple[int, int]] = {}
+        """By partition: the times of its first and its last refusal."""
+        self.has_lasting_dispute = False
+        """Whether the refusals of one partition have gone on for half the timeout."""
+        self._is_cut_off = False
+
+    def on_error(self, key: Hashable, error_code: int) -> int:
+        """Record that a follower's fetch of a partition has failed. Returns the code to send."""
+        if error_code not in _METADATA_DIFFERS:
+            return error_code
+        self._refused.add(key)
+        return CUT_OFF if self._is_cut_off else error_code
+
+    def on_tick(
+        self, now_ms: int, *, timeout_ms: int, backoff_ms: int, is_zkserver_failing: bool
+    ) -> None:
+        """Update the conclusions. `backoff_ms` is the longest time between a follower's retries."""
+        for key in self._refused:
+            first_ms, _ = self._spans_ms.get(key, (now_ms, now_ms))
+            self._spans_ms[key] = first_ms, now_ms
+        self._refused.clear()
+
+        # A dispute is over once the follower's next retry is overdue.
+        since_ms = now_ms - backoff_ms - timeout_ms // 2
+        self._spans_ms = {key: span for key, span in self._spans_ms.items() if span[1] >= since_ms}
+
+        self.has_lasting_dispute = any(
+            last_ms - first_ms >= timeout_ms // 2 for first_ms, last_ms in self._spans_ms.values()
+        )
+        self._is_cut_off = self.has_lasting_dispute and is_zkserver_failing

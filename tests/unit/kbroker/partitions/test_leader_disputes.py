@@ -1,0 +1,46 @@
+"""When a broker tells its followers that it is cut off from the metadata."""
+
+import pytest
+
+from duolog_protocol.error_codes import KafkaErrorCode as Code
+from kbroker.partitions.leader_disputes import LeaderDisputes
+
+UNKNOWN = Code.UNKNOWN_TOPIC_OR_PARTITION
+
+
+def answer_after(refusals, code=UNKNOWN, *, is_zkserver_failing=True, backoff_ms=1_000):
+    """Refuse the given partition at each given time, and return the code of the next refusal."""
+    disputes = LeaderDisputes()
+    for now_ms in range(0, max(refusals) + 1, 500):
+        if now_ms in refusals:
+            disputes.on_error(refusals[now_ms], code)
+        disputes.on_tick(
+            now_ms, timeout_ms=3_000, backoff_ms=backoff_ms, is_zkserver_failing=is_zkserver_failing
+        )
+    return disputes.on_error("a", code)
+
+
+@pytest.mark.parametrize(
+    "code",
+    [UNKNOWN, Code.NOT_LEADER_OR_FOLLOWER, Code.UNKNOWN_LEADER_EPOCH, Code.FENCED_LEADER_EPOCH],
+)
+def test_a_broker_is_cut_off_after_half_the_timeout(code):
+    assert answer_after({0: "a", 1_000: "a"}, code) == code
+    assert answer_after({0: "a", 1_500: "a"}, code) == Code.BROKER_NOT_AVAILABLE
+
+
+def test_a_broker_that_reaches_zkserver_is_only_slow():
+    assert answer_after({0: "a", 1_500: "a"}, is_zkserver_failing=False) == UNKNOWN
+
+
+def test_a_storage_error_is_no_dispute():
+    assert answer_after({0: "a", 1_500: "a"}, Code.KAFKA_STORAGE_ERROR) == Code.KAFKA_STORAGE_ERROR
+
+
+def test_the_brief_disputes_of_separate_elections_do_not_add_up():
+    assert answer_after({0: "a", 1_000: "b", 2_000: "c"}) == UNKNOWN
+    assert answer_after({0: "a", 5_000: "a"}) == UNKNOWN
+
+
+def test_a_dispute_outlasts_a_long_backoff():
+    assert answer_after({0: "a", 5_000: "a"}, backoff_ms=5_000) == Code.BROKER_NOT_AVAILABLE
