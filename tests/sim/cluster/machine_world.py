@@ -163,11 +163,11 @@ class MachineStage(Stage):
     def explains_error(self, member: SimMember, event: str, values: dict[str, Any]) -> bool:
         return values.get("error") == "the password is wrong"
 
-    async def use_new_topic(self, after_s: float) -> None:
+    async def use_new_topic(self, after_s: float, partitions_per_broker: int = 1) -> None:
         """Create a topic of which each broker should lead partitions, and write to all of them."""
         await self.world.sleep(after_s)
-        # With two partitions for each broker, the topic's metadata needs more than one packet.
-        replicas = dict(enumerate([*self.topics[TOPIC].replica_assignments.values()] * 2))
+        assignments = [*self.topics[TOPIC].replica_assignments.values()]
+        replicas = dict(enumerate(assignments * partitions_per_broker))
         keys = [TopicPartition("new", each) for each in replicas]
         topic = NewTopic(
             "new", replica_assignments=replicas, topic_configs={"min.insync.replicas": 2}

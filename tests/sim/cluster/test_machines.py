@@ -133,7 +133,7 @@ def test_a_leader_that_cannot_read_its_new_topic_is_replaced(was_replaced):
         if was_replaced:
             await asyncio.gather(*map(stage.write, stage.keys))
         stage.max_wait_s = 10
-        await stage.use_new_topic(5)
+        await stage.use_new_topic(5, partitions_per_broker=10)
         deaths = [each["dead_broker_id"] for each in logged(stage, "broker_dead")]
         assert deaths == [victim] * (1 + was_replaced)
 
