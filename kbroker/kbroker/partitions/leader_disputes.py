@@ -33,8 +33,6 @@ class LeaderDisputes:
         """The partitions with a refusal since the last tick."""
         self._spans_ms: dict[Hashable, tuple[int, int]] = {}
         """By partition: the times of its first and its last refusal."""
-        self.has_lasting_dispute = False
-        """Whether the refusals of one partition have gone on for half the timeout."""
         self._is_cut_off = False
 
     def on_error(self, key: Hashable, error_code: int) -> int:
@@ -57,7 +55,7 @@ class LeaderDisputes:
         since_ms = now_ms - backoff_ms - timeout_ms // 2
         self._spans_ms = {key: span for key, span in self._spans_ms.items() if span[1] >= since_ms}
 
-        self.has_lasting_dispute = any(
+        has_lasting_dispute = any(
             last_ms - first_ms >= timeout_ms // 2 for first_ms, last_ms in self._spans_ms.values()
         )
-        self._is_cut_off = self.has_lasting_dispute and is_zkserver_failing
+        self._is_cut_off = has_lasting_dispute and is_zkserver_failing

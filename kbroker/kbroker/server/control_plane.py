@@ -205,11 +205,6 @@ class Transfers(Protocol):
     has_waiting_records: bool
     """Whether a replica has records above a high watermark that has stood still for some ticks."""
 
-    @property
-    def has_lasting_dispute(self) -> bool:
-        """Whether followers keep fetching a partition that this broker does not know it leads."""
-        ...
-
     def on_tick(self, *, is_zkserver_failing: bool) -> None:
         """Renew the attributes, and remove followers that have stopped from the ISRs."""
         ...

@@ -162,6 +162,19 @@ def test_a_leader_that_reads_its_new_topic_slowly_stays(monkeypatch):
 
 
 @pytest.mark.slow
+def test_slow_zkservers_fail_no_creation_of_a_topic():
+    async def story(stage):
+        for member in stage.cluster.zk_servers:
+            member.pace.mean_work_us = 700_000
+        async with stage.cluster.admin(request_timeout_ms=30_000) as admin:
+            for number in range(6):
+                await admin.create_topics(NewTopic(f"new-{number}", 12, 3))
+        assert not logged(stage, "coordination_interrupted") + logged(stage, "broker_dead")
+
+    tell(story)
+
+
+@pytest.mark.slow
 def test_a_follower_that_receives_no_records_leaves_the_isr_early():
     async def story(stage):
         stage.drop_large([[(stage.brokers[1].machine, stage.brokers[2].machine)]])

@@ -52,11 +52,6 @@ class ReplicationProgress:
             broker_id for broker_id, tick in self._awaited_at_ticks.items() if tick > since_ticks
         )
 
-    @property
-    def has_lasting_dispute(self) -> bool:
-        """See Transfers."""
-        return self._fetches.disputes.has_lasting_dispute
-
     def on_tick(self, *, is_zkserver_failing: bool) -> None:
         """See Transfers."""
         self._now_ticks += 1

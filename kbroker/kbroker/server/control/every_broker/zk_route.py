@@ -42,8 +42,10 @@ class ZkRoute:
         self._failures_count = 0
         self._answered_ticks = 0
         """Time for which a server has answered at every tick."""
-        self._unsteady_ticks = 0
-        """Time since a server last answered for `_STEADY_TICKS`."""
+        self._is_interrupted = False
+        """Whether a connection has ended, and none has been steady since. Mere silence does not
+        count, because a slow server causes that too."""
+        self._interrupted_ticks = 0
 
     @property
     def is_alert(self) -> bool:
@@ -57,13 +59,14 @@ class ZkRoute:
 
     @property
     def is_failing(self) -> bool:
-        """Whether no server has answered steadily for `broker.session.timeout.ms`."""
-        return self._unsteady_ticks >= TIMEOUT_TICKS
+        """Whether an interruption has lasted for `broker.session.timeout.ms`."""
+        return self._interrupted_ticks >= TIMEOUT_TICKS
 
     async def connect(self, host: str, port: int, **arguments: Any) -> ClientLink:
         """Open a connection for the `ZkClient`. Raises ConnectionLostError, TimeoutError."""
         self._link = self._progress = None
-        self._waited_ticks = 0
+        self._waited_ticks = self._answered_ticks = 0
+        self._is_interrupted = True
         try:
             async with asyncio.timeout(None) as self._attempt:
                 self._link = await self._connect(host, port, **arguments)
@@ -73,16 +76,15 @@ class ZkRoute:
 
     def on_tick(self, *, doubts_network: bool, has_session: bool) -> None:
         """Probe the server, or end a connection that has exceeded the limit."""
+        link = self._link
+        has_progress = link is not None and not link.closed and self._has_progress(link)
+        self._count_tick(has_answered=has_progress and has_session)
+
         was_alert = self.is_alert
         self._alert_ticks = QUIET_TICKS if doubts_network else max(self._alert_ticks - 1, 0)
         if not self.is_alert:
             self._waited_ticks = self._failures_count = 0
-            self._answered_ticks = self._unsteady_ticks = 0
             return
-
-        link = self._link
-        has_progress = link is not None and not link.closed and self._has_progress(link)
-        self._count_tick(has_answered=has_progress and has_session)
         if link is not None and link.closed:
             return
 
@@ -98,8 +100,9 @@ class ZkRoute:
 
     def _count_tick(self, *, has_answered: bool) -> None:
         self._answered_ticks = self._answered_ticks + 1 if has_answered else 0
-        is_steady = self._answered_ticks >= _STEADY_TICKS
-        self._unsteady_ticks = 0 if is_steady else self._unsteady_ticks + 1
+        if self._answered_ticks >= _STEADY_TICKS:
+            self._is_interrupted = False
+        self._interrupted_ticks = self._interrupted_ticks + 1 if self._is_interrupted else 0
 
     def _has_progress(self, link: ClientLink) -> bool:
         before, self._progress = self._progress, _progress_of(link)
