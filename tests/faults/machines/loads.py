@@ -18,7 +18,8 @@ PARTITIONS = 6
 _VALUE = bytes(2_000)
 _PAUSE_S = 0.1
 _CREATION_S = 15
-_WITHOUT_ZKSERVER = ("BROKER_NOT_AVAILABLE", "REQUEST_TIMED_OUT")
+_INTERRUPTED = ("BROKER_NOT_AVAILABLE", "REQUEST_TIMED_OUT", "_DESTROY_BROKER")
+"""librdkafka reports the last one if the broker that it waits for disappears from the metadata."""
 
 
 def java_command():
@@ -123,7 +124,7 @@ class Loads:
 
 
 def _create_topic(admin, name):
-    """Create a topic, and retry while the controller is without zkserver, as the manual advises."""
+    """Create a topic, and retry if a failover interrupts the request, as the manual advises."""
     errors = []
 
     def is_created():
@@ -133,7 +134,7 @@ def _create_topic(admin, name):
             error = failure.args[0]
             if errors and error.name() == "TOPIC_ALREADY_EXISTS":
                 return True
-            if error.name() not in _WITHOUT_ZKSERVER:
+            if error.name() not in _INTERRUPTED:
                 raise
             errors.append(error)
             return False
