@@ -182,7 +182,7 @@ class _Append:
 
     def on_expired(self) -> None:
         """Report that the append was not acknowledged in time."""
-        self._report(KafkaErrorCode(self._replicas.expiry_code(self._key, self._appended)))
+        self._report(KafkaErrorCode(self._replicas.expiry_code(self._appended)))
 
     def _report(self, code: KafkaErrorCode) -> None:
         self._loop.call_soon(partial(self._on_acknowledged, code))

@@ -23,7 +23,7 @@ class SlowReplicas:
     def acknowledgement(self, _key: Any, _appended: Appended) -> int | None:
         return None
 
-    def expiry_code(self, _key: Any, _appended: Appended) -> int:
+    def expiry_code(self, _appended: Appended) -> int:
         return KafkaErrorCode.REQUEST_TIMED_OUT
 
 

@@ -1,0 +1,64 @@
+"""Which gaps in a producer's sequence get the error of the batch that is missing."""
+
+import pytest
+
+from duolog_protocol.error_codes import KafkaErrorCode
+from kbroker.partitions.passing_refusals import PassingRefusals
+from tests.unit.kbroker.server.replication.replica_support import encode
+
+GAP = KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+SMALL_ISR = KafkaErrorCode.NOT_ENOUGH_REPLICAS
+TOO_LARGE = KafkaErrorCode.MESSAGE_TOO_LARGE
+
+
+@pytest.fixture
+def refuse():
+    """Return a function that refuses a batch of two records."""
+    refusals = PassingRefusals()
+
+    def code_for(sequence, code, now_ms=0, *, partition=0, producer_id=7):
+        batch = encode(
+            b"a", b"b", producer_id=producer_id, producer_epoch=0, base_sequence=sequence
+        )
+        return refusals.code_for(("orders", partition), batch, code, now_ms)
+
+    return code_for
+
+
+def test_the_following_batches_share_a_refusal_for_a_minute(refuse):
+    assert refuse(2**31 - 2, SMALL_ISR) == SMALL_ISR
+    assert refuse(0, GAP, 10_000) == SMALL_ISR
+    assert refuse(2, GAP, 59_999) == SMALL_ISR
+    assert refuse(4, GAP, 60_000) == GAP
+
+
+def test_a_producer_that_gives_up_the_refused_batch_learns_of_the_gap(refuse):
+    refuse(0, SMALL_ISR)
+    assert refuse(2, GAP, 100) == SMALL_ISR
+    assert refuse(2, GAP, 1_999) == SMALL_ISR
+    assert refuse(2, GAP, 2_000) == GAP
+    assert refuse(4, GAP, 2_000) == GAP
+
+
+def test_a_refusal_hides_no_gap_of_another_producer_or_partition(refuse):
+    refuse(0, SMALL_ISR)
+    assert refuse(2, GAP, producer_id=8) == GAP
+    assert refuse(2, GAP, partition=1) == GAP
+
+
+def test_a_permanent_error_is_neither_repeated_nor_hidden(refuse):
+    refuse(0, TOO_LARGE)
+    assert refuse(2, GAP) == GAP
+    refuse(0, SMALL_ISR)
+    assert refuse(2, TOO_LARGE) == TOO_LARGE
+
+
+def test_the_oldest_of_too_many_refusals_is_forgotten(refuse):
+    for producer_id in (0, 1, 0, *range(2, 20_001)):
+        refuse(0, SMALL_ISR, producer_id=producer_id)
+    assert refuse(2, GAP, producer_id=1) == GAP
+    assert refuse(2, GAP, producer_id=0) == SMALL_ISR
+
+
+def test_a_truncated_batch_keeps_its_error():
+    assert PassingRefusals().code_for(("orders", 0), b"short", SMALL_ISR, 0) == SMALL_ISR
