@@ -13,8 +13,8 @@ this write can succeed. The broker then refuses producers until the disk has roo
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -64,6 +64,16 @@ class DiskSpace:
         self._seen_count = 0
         self._has_reserve = not reserve_bytes
         self._is_filling = False
+        self._is_recovering = False
+
+    @contextmanager
+    def recovering(self) -> Iterator[None]:
+        """Let segments use the reserve, because their writes restore acknowledged records."""
+        self._is_recovering = True
+        try:
+            yield
+        finally:
+            self._is_recovering = False
 
     def make_room(self, path: str) -> bool:
         """Record that a write lacks space. Returns whether the reserve has made room for it."""
@@ -75,7 +85,7 @@ class DiskSpace:
         self._failures_count += 1
         *_, partition, name = path.split("/")
         is_exempt = is_set_aside(partition) or partition.rpartition("-")[0] in INTERNAL_TOPICS
-        if name.endswith(LOG_SUFFIX) and not is_exempt:
+        if name.endswith(LOG_SUFFIX) and not is_exempt and not self._is_recovering:
             return False
         with suppress(OSError):
             if self._reserve.release():

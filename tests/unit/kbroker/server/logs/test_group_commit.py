@@ -123,6 +123,24 @@ def test_without_space_for_the_journal_the_segments_are_synced():
     assert data.ends() == [3, 3]
 
 
+def test_a_replay_on_a_full_disk_uses_the_reserve():
+    data = Directory(2)
+    with closing(data.disk.open("/data/reserve", create=True)) as reserve:
+        reserve.pwrite(bytes(100_000), 0)
+        reserve.sync()
+    data.disk.sync_dir("/data")
+    data.store(4)
+    data.disk.crash(lose_unsynced=True)
+    data.disk.faults.full_after_bytes = data.disk.used_bytes
+    data.lose_power()
+    assert "journal_replayed" in data.log.events
+    assert data.ends() == [4, 4]
+
+    # After the replay, the records of producers get no reserved space.
+    data.disk.open("/data/reserve", create=True, exclusive=True).close()
+    assert not data.manager.files.make_room(data.logs[0].segments.active.path)
+
+
 def test_a_repeated_request_during_a_round_causes_no_further_sync():
     data, ends = Directory(), []
     data.store(3)
