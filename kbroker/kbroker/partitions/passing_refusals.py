@@ -26,12 +26,17 @@ MAX_IN_FLIGHT_MS: Final = 60_000
 """Time after which librdkafka no longer waits for a response (`socket.timeout.ms`)."""
 MAX_REFUSALS: Final = 20_000
 """Maximum number of remembered refusals, each of which takes less than 1 KB."""
-_TRANSIENT_CODES: Final = (
-    KafkaErrorCode.NOT_LEADER_OR_FOLLOWER,
-    KafkaErrorCode.BROKER_NOT_AVAILABLE,
-    KafkaErrorCode.NOT_ENOUGH_REPLICAS,
-    KafkaErrorCode.KAFKA_STORAGE_ERROR,
-)
+_GRACE_MS: Final[dict[int, int]] = {
+    KafkaErrorCode.NOT_LEADER_OR_FOLLOWER: IN_FLIGHT_MS,
+    KafkaErrorCode.BROKER_NOT_AVAILABLE: IN_FLIGHT_MS,
+    KafkaErrorCode.NOT_ENOUGH_REPLICAS: IN_FLIGHT_MS,
+    KafkaErrorCode.KAFKA_STORAGE_ERROR: 0,
+}
+"""The transient errors, and how long each also hides the gap before a repeated batch.
+
+In a failover, the batches of an old and a new connection can interleave. Otherwise a grace period
+would only use up the producer's retries.
+"""
 
 
 class _LastRefusal(NamedTuple):
@@ -58,7 +63,7 @@ class PassingRefusals:
         self._expire(now_ms)
         writer = key, header.producer_id
         end_sequence = next_sequence(header.base_sequence, header.last_offset_delta + 1)
-        if code in _TRANSIENT_CODES:
+        if code in _GRACE_MS:
             self._last[writer] = _LastRefusal(code, now_ms, end_sequence)
             self._last.move_to_end(writer)
             return code
@@ -71,7 +76,7 @@ class PassingRefusals:
         # A producer that simply continues has not seen it. One that repeats a batch has, and must
         # learn of the gap, because it has given up the missing batch.
         is_next_batch = header.base_sequence == refusal.end_sequence
-        if not is_next_batch and now_ms >= refusal.time_ms + IN_FLIGHT_MS:
+        if not is_next_batch and now_ms >= refusal.time_ms + _GRACE_MS[refusal.code]:
             del self._last[writer]
             return code
 

@@ -8,6 +8,7 @@ from tests.unit.kbroker.server.replication.replica_support import encode
 
 GAP = KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
 SMALL_ISR = KafkaErrorCode.NOT_ENOUGH_REPLICAS
+FULL_DISK = KafkaErrorCode.KAFKA_STORAGE_ERROR
 TOO_LARGE = KafkaErrorCode.MESSAGE_TOO_LARGE
 
 
@@ -38,6 +39,12 @@ def test_a_producer_that_gives_up_the_refused_batch_learns_of_the_gap(refuse):
     assert refuse(2, GAP, 1_999) == SMALL_ISR
     assert refuse(2, GAP, 2_000) == GAP
     assert refuse(4, GAP, 2_000) == GAP
+
+
+def test_a_gap_after_a_full_disk_costs_only_one_retry(refuse):
+    refuse(0, FULL_DISK)
+    assert refuse(2, GAP) == FULL_DISK
+    assert refuse(2, GAP) == GAP
 
 
 def test_a_refusal_hides_no_gap_of_another_producer_or_partition(refuse):
