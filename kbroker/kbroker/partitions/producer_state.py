@@ -88,6 +88,10 @@ class _RecentBatch:
         self.offset_delta = offset_delta
         self.timestamp_ms = timestamp_ms
 
+    def contains(self, sequence: int) -> bool:
+        """Return whether one of the batch's records has this sequence number."""
+        return (sequence - self.first_sequence) % SEQUENCE_MODULUS <= self.offset_delta
+
 
 class _Producer:
     __slots__ = (
@@ -120,6 +124,15 @@ class _Producer:
         """Whether the producer has appended since the last `expire`, or its idle time is lost."""
         self.packed = b""
         """The result of `pack`; empty if the producer has changed since."""
+
+    def has_ended_transaction_with(self, sequence: int) -> bool:
+        """Return whether a remembered batch outside the open transaction has this sequence."""
+        first_offset = self.current_txn_first_offset
+        for batch in self.batches:
+            has_ended = first_offset == NO_OFFSET or batch.last_offset < first_offset
+            if has_ended and batch.contains(sequence):
+                return True
+        return False
 
     def pack(self, producer_id: int) -> bytes:
         """Encode the producer for a checkpoint: a head, and one row for each remembered batch.
@@ -161,8 +174,6 @@ class ProducerStates:
 
     __slots__ = (
         "_ended",
-        "_expected",
-        "_expected_ms",
         "_open",
         "_producers",
         "forgotten_count",
@@ -184,10 +195,6 @@ class ProducerStates:
         self._ended: list[tuple[int, int]] = []
         """Marker offset and first offset of the transactions whose marker may be above the high
         watermark, ascending."""
-        self._expected: dict[int, tuple[int, int]] = {}
-        """Epoch and lowest sequence of unknown producers: see `expect`."""
-        self._expected_ms: dict[int, int] = {}
-        """Time of the first `expire` that saw each of them."""
 
     def __len__(self) -> int:
         return len(self._producers)
@@ -203,20 +210,15 @@ class ProducerStates:
         An older epoch is refused with INVALID_PRODUCER_EPOCH. The first sequence of a new epoch
         must be 0, and the next one in the same epoch must follow without a gap. A batch with the
         same sequence numbers as one of the last five is a duplicate. Any other batch is refused
-        with OUT_OF_ORDER_SEQUENCE_NUMBER. Any sequence of an unknown producer is accepted, because
-        its state may have expired. A producer with an open transaction must not write outside it.
+        with OUT_OF_ORDER_SEQUENCE_NUMBER. A producer with an open transaction must not write
+        outside it. An unknown producer passes, because only `passing_refusals` can judge it.
         """
         producer_id: Any = _producer_id_of(header)
         epoch = header.producer_epoch
         sequence = header.base_sequence
         producer = self._producers.get(producer_id)
         if producer is None:
-            # There is one exception. If a producer's first batch fails the check with the
-            # transaction coordinator, later batches must not overtake its retry (KAFKA-14920).
-            # `_expected` has the lowest sequence that was seen during such checks.
-            expected_epoch, lowest = self._expected.get(producer_id, (-1, sequence))
-            has_gap = expected_epoch == epoch and sequence > lowest
-            return KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER if has_gap else None
+            return None
 
         if epoch < producer.epoch:
             return KafkaErrorCode.INVALID_PRODUCER_EPOCH
@@ -229,6 +231,12 @@ class ProducerStates:
         expected = (batches[-1].last_sequence + 1) % SEQUENCE_MODULUS if batches else 0
         if sequence == expected:
             return None
+
+        # When librdkafka aborts a transaction, it reuses the sequence numbers of batches whose
+        # response it has missed. The new batch is no retry, although it looks like one. This error
+        # makes the producer abort, and continue in a new epoch (KIP-360).
+        if header.is_transactional and producer.has_ended_transaction_with(sequence):
+            return KafkaErrorCode.UNKNOWN_PRODUCER_ID
 
         # A retry must get the offsets of its first copy.
         last_sequence = next_sequence(sequence, header.last_offset_delta)
@@ -263,26 +271,6 @@ class ProducerStates:
         producer = self._producers.get(producer_id)
         return producer is not None and epoch < producer.epoch
 
-    def expect(self, header: BatchHeader, *, starts_at_zero: bool = False) -> None:
-        """Note a batch of an unknown producer, so that later ones cannot overtake its retry.
-
-        The verification of a first batch can fail while that of the second succeeds (KAFKA-14920).
-        `starts_at_zero` holds for transactions of version 2, each of which has a new epoch.
-        """
-        producer_id = header.producer_id
-        expected = self._expected
-        if producer_id in self._producers:
-            return
-
-        epoch, lowest = expected.get(producer_id, (-1, 0))
-        sequence = 0 if starts_at_zero else header.base_sequence
-        if header.producer_epoch > epoch or (header.producer_epoch == epoch and sequence < lowest):
-            expected[producer_id] = (header.producer_epoch, sequence)
-
-        if len(expected) > self.max_producer_ids:
-            del expected[next(iter(expected))]
-            self.forgotten_count += 1
-
     # ---- replay --------------------------------------------------------------------------------
 
     def replay(self, header: BatchHeader) -> None:
@@ -300,8 +288,6 @@ class ProducerStates:
         producer = producers.pop(producer_id, None)
         if producer is None:
             producer = _Producer(header.producer_epoch)
-            # The sequence that was noted to keep its first batches in order is no longer needed.
-            self._expected.pop(producer_id, None)
         elif producer.epoch != header.producer_epoch:
             producer.epoch = header.producer_epoch
             producer.batches = []
@@ -349,7 +335,6 @@ class ProducerStates:
         producer = self._producers.setdefault(header.producer_id, _Producer(header.producer_epoch))
         first_offset = producer.current_txn_first_offset
         producer.coordinator_epoch = coordinator_epoch
-        self._expected.pop(header.producer_id, None)
         self.replay(header)
         return first_offset
 
@@ -380,17 +365,6 @@ class ProducerStates:
         if has_changed or expired:
             # This shows that the checkpoint is out of date, although the log has not grown.
             self.idle_changes_count += 1
-
-        # `_expected` has the first sequence of each transactional producer that has sent a batch
-        # but has appended none yet. These entries expire too, counting from the first call that
-        # sees them.
-        self._expected_ms = {
-            producer_id: self._expected_ms.get(producer_id, now_ms)
-            for producer_id in self._expected
-        }
-        for producer_id, since_ms in self._expected_ms.items():
-            if now_ms - since_ms >= producer_id_expiration_ms:
-                del self._expected[producer_id]
         return len(expired)
 
     # ---- transactions --------------------------------------------------------------------------

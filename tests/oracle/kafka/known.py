@@ -316,12 +316,33 @@ def _(d: Difference) -> bool:
     return _codes(d, "Produce", "TxnOffsetCommit") == ((old, new) if is_new else (new, old))
 
 
+def _batches(d: Difference) -> list:
+    return [x["records"] for each in d.step.fields["topic_data"] for x in each["partition_data"]]
+
+
 @row("First sequence of a transaction", ends_program=True)
 def _(d: Difference) -> bool:
     if _codes(d, "Produce") != (0, Code.OUT_OF_ORDER_SEQUENCE_NUMBER) or d.step.version < 12:
         return False
-    batches = [x["records"] for each in d.step.fields["topic_data"] for x in each["partition_data"]]
-    return any(each.is_transactional and each.sequence_delta for each in batches)
+    return any(each.is_transactional and each.sequence_delta for each in _batches(d))
+
+
+@row("Unknown producer without sequence 0", ends_program=True)
+def _(d: Difference) -> bool:
+    # Kafka refuses the batch if it has seen a lower sequence while it verified a transaction.
+    kafkas_codes = (0, Code.OUT_OF_ORDER_SEQUENCE_NUMBER)
+    if _codes(d, "Produce") not in product(kafkas_codes, [Code.NOT_LEADER_OR_FOLLOWER]):
+        return False
+    return any(each.producer for each in _batches(d))
+
+
+@row("Sequence gap after a retriable error", ends_program=True)
+def _(d: Difference) -> bool:
+    kafkas_codes = (0, Code.OUT_OF_ORDER_SEQUENCE_NUMBER)
+    repeated_codes = (Code.UNKNOWN_TOPIC_OR_PARTITION, Code.CONCURRENT_TRANSACTIONS)
+    if _codes(d, "Produce") not in product(kafkas_codes, repeated_codes):
+        return False
+    return any(each.producer and each.sequence_delta for each in _batches(d))
 
 
 @row("Retry of EndTxn 5")

@@ -14,12 +14,14 @@ from typing import Any, Final, NamedTuple
 
 from duolog_protocol.batches.record_decoding import decode_columns
 from duolog_protocol.batches.records import CorruptBatchError, read_header
+from duolog_protocol.error_codes import KafkaErrorCode
 
 from ..faults.exchange import Connection, Exchange, Partition
 from .remedies import Finding, all_acks, idempotence
 
 _KEPT_BATCHES: Final = 100
 _RESENT: Final = "leave retries to the producer: a record that the program sends again is a new one"
+_NEW_PRODUCER: Final = "after an abort, close the producer and continue with a new one"
 
 
 class _Batch(NamedTuple):
@@ -78,8 +80,12 @@ class BatchFindings:
     def on_produce(self, exchange: Exchange) -> None:
         """Examine a request, and later its response."""
         message, connection = exchange.message, exchange.connection
-        if message.transactional_id is not None or not message.partitions:
+        if message.transactional_id is not None:
+            exchange.on_answer.append(self._on_transaction_answered)
             return
+        if not message.partitions:
+            return
+
         topic = message.partitions[0].topic
         if message.acks in (0, 1):
             risk = "a change of the leader" if message.acks else "any error"
@@ -91,6 +97,23 @@ class BatchFindings:
             exchange.on_answer.append(partial(self._on_answered, batches))
             connection.on_closed[exchange] = partial(self._on_unanswered, exchange, topic)
             exchange.on_sent.append(_forget)
+
+    def _on_transaction_answered(self, exchange: Exchange) -> None:
+        """Find a batch that has the sequence numbers of an aborted one."""
+        # A fault can inject the same error, but it never passes that partition to the broker.
+        if exchange.check.response is not None:
+            return
+        handled = {batch[:2] for batch in exchange.check.request.partitions}
+
+        for result in exchange.response.partitions:
+            if result.error_code == KafkaErrorCode.UNKNOWN_PRODUCER_ID and result[:2] in handled:
+                text = (
+                    f"reused the sequence numbers of an aborted transaction in {result.topic!r}; "
+                    "duolog failed the new transaction, but Apache Kafka can commit it without "
+                    "these records"
+                )
+                with self._lock:
+                    self._add("reused_sequence", exchange, result.topic, text, _NEW_PRODUCER)
 
     def _on_unanswered(self, exchange: Exchange, topic: str) -> None:
         is_by_client = not (exchange.connection.is_cut or exchange.broker.stop.is_set())

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 
 from ..faults.exchange import Connection
 
-DAMAGE: Final = frozenset({"duplicates", "reordered", "lost_records"})
-"""Notes of what has happened to the stored records."""
+DAMAGE: Final = frozenset({"duplicates", "reordered", "lost_records", "reused_sequence"})
+"""Notes of what has happened to the stored records, or would have on Apache Kafka."""
 _NOTES: Final = DAMAGE | {"weak_acks", "unanswered", "skipped", "commit_backwards"}
 _CLIENTS: Final = (
     ("rdkafka", "enable.idempotence=true", "acks=all"),

@@ -101,16 +101,19 @@ class TransactionVerifier:
                 continue  # the append reports it
             if header.is_transactional:
                 writers[topic, number] = (header.producer_id, header.producer_epoch)
-                if (replica := self._replicas.get((topic, number))) is not None:
-                    replica.producers.expect(header, starts_at_zero=request.is_transaction_v2)
+        origin = Origin.VERIFIED_V2 if request.is_transaction_v2 else Origin.VERIFIED
 
         def append(partition: ProducePartition, results: Results) -> Appended:
-            code = results.get((partition.topic, partition.partition))
+            key = partition.topic, partition.partition
+            code = results.get(key)
             if not code:
-                return self._replicas.append(partition, request.acks, Origin.VERIFIED)
+                return self._replicas.append(partition, request.acks, origin)
+
             text = f"transactional id {transactional_id[:100]!r}: {_REASONS[code]}"
             # Kafka's producers do not retry the errors of coordinators in a response to Produce.
-            return refused(KafkaErrorCode.NOT_ENOUGH_REPLICAS if code is UNVERIFIED else code, text)
+            if code is UNVERIFIED:
+                code = KafkaErrorCode.NOT_ENOUGH_REPLICAS
+            return refused(self._replicas.note_refusal(key, partition.records, code), text)
 
         def write(results: Results) -> None:
             on_appended([append(each, results) for each in partitions])

@@ -47,6 +47,7 @@ from ...controller.topic_names import INTERNAL_TOPICS
 from ...partitions.batch_limits import BatchLimits, Refusal
 from ...partitions.divergence import diverging_epoch
 from ...partitions.partition import NO_LEADER, Partition, Tenure
+from ...partitions.passing_refusals import SEND_OLDEST_BATCH
 from ...partitions.producer_state import Duplicate, ProducerStates
 from ...partitions.purgatory import Purgatory
 from ...partitions.topic_config import Durability, TopicConfig
@@ -73,6 +74,8 @@ class Origin(Enum):
     """A producer whose transaction includes the partition (KIP-890)."""
     COORDINATOR = 2
     """The coordinator of groups or of transactions. Its batches have no sequence numbers."""
+    VERIFIED_V2 = 3
+    """Like VERIFIED, but each transaction has a new epoch, and so starts at sequence 0."""
 
 
 # Python 3.11 looks up the members of an enum slowly.
@@ -84,6 +87,12 @@ class ReplicaListener(Protocol):
 
     def on_appended(self, key: TopicPartition) -> None:
         """The leader has appended records that its followers should fetch."""
+        ...
+
+    def admit(
+        self, key: TopicPartition, header: BatchHeader, *, is_in_sequence: bool
+    ) -> KafkaErrorCode | None:
+        """Return the error for a batch that may overtake a refused one: see `PassingRefusals`."""
         ...
 
     def on_outdated(self, key: TopicPartition, reason: str) -> None:
@@ -225,6 +234,13 @@ def _producer_problem(code: KafkaErrorCode, header: BatchHeader) -> str:
         KafkaErrorCode.INVALID_PRODUCER_EPOCH: "the partition has seen a newer epoch",
         KafkaErrorCode.INVALID_TXN_STATE: "the batch is not part of its open transaction",
         KafkaErrorCode.TRANSACTION_COORDINATOR_FENCED: "the partition has seen a newer coordinator",
+        KafkaErrorCode.UNKNOWN_PRODUCER_ID: (
+            f"an earlier transaction has used sequence {header.base_sequence}; abort this one"
+        ),
+        SEND_OLDEST_BATCH: (
+            f"the partition has no batch before sequence {header.base_sequence}; "
+            "retry, starting with the oldest unacknowledged batch"
+        ),
     }.get(code, f"sequence {header.base_sequence} does not follow the last batch")
     return f"producer {header.producer_id} epoch {header.producer_epoch}: {reason}"
 
@@ -412,7 +428,7 @@ class Replica:
         # A producer that missed our response sends its batch again, and must get the first copy's
         # offset.
         if is_client and header.producer_id >= 0:
-            conflict = self.producers.check(header)
+            conflict = self._check_sequence(header, origin)
             if conflict is not None:
                 return self._not_appended(conflict, header, sets_time)
 
@@ -457,6 +473,26 @@ class Replica:
         if needs_sync or has_rolled or self._sync_end_offset > log.durable_end_offset:
             self._group_commit.sync_soon(log, self._on_synced)
         return appended
+
+    def _check_sequence(
+        self, header: BatchHeader, origin: Origin | None
+    ) -> Duplicate | KafkaErrorCode | None:
+        """Check that a batch is its producer's next one. Returns None if it may be appended."""
+        conflict = self.producers.check(header)
+        is_known = header.producer_id in self.producers
+
+        # A known producer's sequence shows whether a batch overtakes another. In a transaction it
+        # may not, because the numbers before it can belong to an aborted transaction.
+        if is_known and origin is None:
+            return conflict
+        if conflict is not None and not isinstance(conflict, Duplicate):
+            return conflict
+
+        is_in_sequence = is_known or header.base_sequence == 0
+        if not is_in_sequence and origin is Origin.VERIFIED_V2:
+            return KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
+        problem = self.listener.admit(self.key, header, is_in_sequence=is_in_sequence)
+        return problem if conflict is None else conflict
 
     def _check_as_coordinator(self, batch: bytearray) -> BatchHeader | Refusal:
         header = read_header(batch)

@@ -7,7 +7,10 @@ reports the follower's log as defective, which starts its repair.
 
 from __future__ import annotations
 
+from duolog_protocol.batches.batch_headers import BatchHeader
+from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.types import TopicPartition
+from duolog_runtime.clocks import Clock
 
 from ...controller.topic_names import TRANSACTION_STATE
 from ...partitions.replica_health import LogDefect
@@ -28,16 +31,26 @@ class ReplicaEvents:
         faults: ReplicaFaults,
         replacements: Replacements,
         topic_defaults: TopicConfig,
+        *,
+        clock: Clock,
     ) -> None:
         self._table = table
         self._notifier = notifier
         self._faults = faults
         self._replacements = replacements
         self._topic_defaults = topic_defaults
+        self._clock = clock
 
     def on_appended(self, key: TopicPartition) -> None:
         """See ReplicaListener."""
         self._notifier.on_appended(key)
+
+    def admit(
+        self, key: TopicPartition, header: BatchHeader, *, is_in_sequence: bool
+    ) -> KafkaErrorCode | None:
+        """See ReplicaListener."""
+        now_ms = self._clock.now_ms()
+        return self._table.refusals.admit(key, header, now_ms, is_in_sequence=is_in_sequence)
 
     def on_outdated(self, key: TopicPartition, reason: str) -> None:
         """See ReplicaListener."""

@@ -167,15 +167,6 @@ def test_by_default_a_retry_is_recognized_after_any_number_of_producers() -> Non
     assert isinstance(states.check(header(0, 0, pid=0)), Duplicate)
 
 
-def test_a_producer_that_never_appended_expires() -> None:
-    states = ProducerStates()
-    states.expect(header(0, 5))
-    states.expire(0, 100)
-    assert states.check(header(0, 6)) is not None
-    states.expire(100, 100)
-    assert states.check(header(0, 6)) is None
-
-
 def test_the_limit_of_producers_removes_no_open_transaction() -> None:
     states = ProducerStates(max_producer_ids=1)
     for pid in range(3):
@@ -183,13 +174,22 @@ def test_the_limit_of_producers_removes_no_open_transaction() -> None:
     assert (len(states), states.last_stable_offset(3)) == (3, 0)
 
 
-def test_a_second_batch_does_not_overtake_an_unverified_first_one() -> None:
-    states = ProducerStates()
-    first, second = header(0, 5), header(0, 6)
-    states.expect(first)
-    states.expect(second)
-    assert states.check(second) is KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
-    assert states.check(first) is None
+def test_a_new_transaction_does_not_repeat_the_sequence_of_an_ended_one() -> None:
+    states = after(header(0, 0, 3, attributes=TRANSACTIONAL))
+    assert states.check(header(3, 0, 3, attributes=TRANSACTIONAL))[:2] == (0, 2)
+
+    states.replay_marker(header(3, -1, attributes=CONTROL), coordinator_epoch=0)
+    for sequence, count in (0, 3), (0, 1), (2, 5):
+        reused = header(4, sequence, count, attributes=TRANSACTIONAL)
+        assert states.check(reused) is KafkaErrorCode.UNKNOWN_PRODUCER_ID
+    assert states.check(header(4, 4, attributes=TRANSACTIONAL)) is OUT_OF_ORDER
+
+    # A snapshot has no offsets of markers, so the rule must not need them.
+    states.replay(header(4, 3, attributes=TRANSACTIONAL))
+    states.load(states.snapshot())
+    assert states.check(header(5, 3, attributes=TRANSACTIONAL))[:2] == (4, 4)
+    reused = header(5, 0, 3, attributes=TRANSACTIONAL)
+    assert states.check(reused) is KafkaErrorCode.UNKNOWN_PRODUCER_ID
 
 
 def test_a_producer_does_not_write_outside_its_open_transaction() -> None:
