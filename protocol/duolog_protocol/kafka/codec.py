@@ -18,11 +18,14 @@ from typing import Any, Final, NoReturn
 from ..apis import API_VERSIONS, ApiVersionRange
 from ..broker.broker_messages import FETCH, INIT_PRODUCER_ID, LIST_OFFSETS, PRODUCE
 from ..broker.catalog import ALL_APIS
+from ..broker.group_messages import OFFSET_COMMIT
 from ..broker.sasl_messages import (
     SASL_AUTHENTICATE,
     SaslAuthenticateRequest,
     SaslAuthenticateResponse,
 )
+from ..broker.share_messages import SHARE_ACKNOWLEDGE
+from ..broker.transaction_messages import TXN_OFFSET_COMMIT
 from ..codec import Piece
 from ..error_codes import KafkaErrorCode
 from ..errors import DecodeError, LocalProtocolError
@@ -57,7 +60,11 @@ _VERSION_BITS: Final = 16
 _FIRST_WITH_MAX_TIMESTAMP: Final = 7
 _new: Final = tuple.__new__
 """Creates a named tuple directly, which takes half the time of a call of its class."""
-_PRODUCE_KEY: Final = PRODUCE.key.to_bytes(2, "big")
+_OVERLAPPING_KEYS: Final = {
+    api.key: api.key.to_bytes(2, "big")
+    for api in (PRODUCE, OFFSET_COMMIT, TXN_OFFSET_COMMIT, SHARE_ACKNOWLEDGE)
+}
+"""The APIs that store records or a consumer's progress, each with the first bytes of a request."""
 
 
 class Plan(NamedTuple):
@@ -147,10 +154,14 @@ class KafkaCodec:
         self.api_ranges = tuple(sorted(ranges))
         """APIs and versions in the response to ApiVersions."""
 
-    def may_overlap(self, frame: KafkaFrame) -> bool:
-        """Return whether a request can start before earlier ones are answered; true for Produce."""
+    def may_overlap(self, frame: KafkaFrame, open_key: int = PRODUCE.key) -> bool:
+        """Return whether a request can start before earlier ones with `open_key` are answered.
+
+        Writes of the same API can, so that they share a sync. Any other request could observe that
+        the earlier ones are not stored yet.
+        """
         buffer, start, _ = frame
-        return buffer[start : start + 2] == _PRODUCE_KEY
+        return buffer[start : start + 2] == _OVERLAPPING_KEYS.get(open_key)
 
     def key_of(self, frame: KafkaFrame) -> int:
         """Return Kafka's API key of a request, without decoding it."""

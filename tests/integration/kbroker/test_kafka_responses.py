@@ -122,3 +122,18 @@ async def test_a_repeated_resource_is_described_again_in_order(client: Client) -
     body = {"Resources": resources, "IncludeSynonyms": False}
     found = (await client.ask(Codec(32, 1), body))["Results"]
     assert [each["ResourceName"] for each in found] == ["t", "u", "t", "t"]
+
+
+async def test_the_last_accepted_one_of_pipelined_commits_counts(client: Client) -> None:
+    await create(client, "t")
+    await client.ask(Codec(10, 0), {"Key": "g"})
+    for offset, generation in ((30, -1), (40, 7), (20, -1), (10, 7)):
+        partition = {"PartitionIndex": 0, "CommittedOffset": offset, "CommittedMetadata": ""}
+        member = {"GenerationIdOrMemberEpoch": generation, "MemberId": "", "RetentionTimeMs": -1}
+        topics = [{"Name": "t", "Partitions": [partition]}]
+        client.send(Codec(8, 2), {"GroupId": "g", "Topics": topics} | member)
+    client.send(Codec(9, 1), {"GroupId": "g", "Topics": [{"Name": "t", "PartitionIndexes": [0]}]})
+
+    *commits, fetched = [each["Topics"][0]["Partitions"][0] for each in await client.responses()]
+    assert [each["ErrorCode"] != 0 for each in commits] == [False, True, False, True]
+    assert fetched["CommittedOffset"] == 20

@@ -5,9 +5,9 @@ ever appended and then refused for lack of room. All connections share two limit
 
 - **The work in one turn of the event loop.** Once a turn is used up, connections queue for the next
   ones. The connection that has been served least goes first, so a heartbeat overtakes a backlog.
-- **The open writes**, which are the Produce requests whose response has not left. A connection may
-  always have one. It gets more up to an equal share, and only while its writes complete, because a
-  failover makes the producer repeat every open write.
+- **The open writes**, which are the Produce requests and overlapping commits whose response has not
+  left. A connection may always have one. It gets more up to an equal share, and only while its
+  writes complete, because a failover makes the client repeat every open write.
 
 Requests from other brokers bypass both limits. The build compiles this module with mypyc.
 

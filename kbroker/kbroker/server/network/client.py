@@ -1,8 +1,9 @@
 """One client connection: decides when each of its requests starts, and which code serves it.
 
 A Kafka client gets its responses in the order of its requests. Its next request starts when the
-previous one is answered, as in Kafka. Only produce requests overlap, so that one disk sync can
-acknowledge several of them. Under overload, a request also waits for the module `admission`.
+previous one is answered, as in Kafka. Only writes of the same API overlap, such as Produce or
+OffsetCommit requests, so that one disk sync can acknowledge several of them. Under overload, a
+request also waits for the module `admission`.
 
 A request normally passes the codec, the authorizer and its handler. A repeated Produce, Fetch or
 OffsetCommit request can instead take a shorter route (see the module `fast_paths`). For speed, the
@@ -232,7 +233,7 @@ class Client:
             return False
 
         if requests.count:
-            may_overlap = requests.is_overlapping and codec.may_overlap(frame)
+            may_overlap = codec.may_overlap(frame, requests.open_key)
             if requests.count >= self._limits.max_in_flight or not may_overlap:
                 return False
 
@@ -324,6 +325,8 @@ class Client:
         if waiting is not None:
             if call.key == _PRODUCE:
                 self.close_fast_paths()  # a later batch must not overtake this request
+            else:
+                self.requests.forbid_overlap()  # nor may a later commit
             owner.run_later(request, waiting, frame_bytes(frame))
         elif call.key == _PRODUCE and call.message.acks == 0:
             request.finish()

@@ -80,11 +80,8 @@ class ClientCodec(Encoder, Protocol):
         """Whether responses must be sent in the order of the requests."""
         ...
 
-    def may_overlap(self, frame: Any) -> bool:
-        """Return whether a request may start before earlier requests are answered.
-
-        The earlier requests must allow it, too.
-        """
+    def may_overlap(self, frame: Any, open_key: int, /) -> bool:
+        """Return whether a request may start before earlier ones with `open_key` are answered."""
         ...
 
     def read(self, frame: Any) -> Call | list[Piece]:
@@ -130,7 +127,7 @@ class NativeCodec:
         self.is_broker = False
         """Whether the client calls itself a broker. That is no proof."""
 
-    def may_overlap(self, _frame: Frame) -> bool:
+    def may_overlap(self, _frame: Frame, _open_key: int) -> bool:
         """Return true: responses have correlation ids and may be sent in any order."""
         return True
 

@@ -25,6 +25,7 @@ LARGE_RESPONSE_BYTES: Final = 64 * 1024
 _PRODUCE: Final[int] = PRODUCE.key
 _FETCH: Final[int] = FETCH.key
 _METADATA: Final[int] = METADATA.key
+_NO_KEY: Final = -1
 _STALL_CODES: Final = frozenset(
     (KafkaErrorCode.REQUEST_TIMED_OUT, KafkaErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)
 )
@@ -119,8 +120,8 @@ class OpenRequests:
         self.attachments: dict[object, Attachment] = {}
         self.received_ns = 0
         """Time of the last received frame, for the durations of requests."""
-        self.is_overlapping = True
-        """Whether a further request may start before the last one is answered."""
+        self.open_key = _NO_KEY
+        """API of the newest request. In Kafka's protocol, all open requests have the same one."""
         self.on_finished: Callable[[], None] | None = None
         """Is called whenever a request ends, while the connection waits for that."""
         self.unread: list[Request] = []
@@ -133,12 +134,19 @@ class OpenRequests:
     def begin(self, encoder: Encoder, call: Call) -> Request:
         """Return a new request, with the next place in the order of responses."""
         key: int = call.key
-        self.count += 1
-        is_write = key == _PRODUCE
+
+        # Commits count as open writes only once they overlap, so a lone one costs nothing more.
+        is_write = key == _PRODUCE or (self.count > 0 and self.replies is not None)
         if is_write:
             self.flow.on_write_begun()
-        self.is_overlapping = self.replies is None or is_write
+
+        self.count += 1
+        self.open_key = key
         return Request(self, encoder, call, self._counters[key], is_write)
+
+    def forbid_overlap(self) -> None:
+        """Let a Kafka client's next request wait until all open ones are answered."""
+        self.open_key = _NO_KEY
 
     def run(self, encoder: Encoder, call: Call) -> None:
         """Pass a request of a fast path to its handler."""
@@ -298,7 +306,7 @@ class Request:
             self.refuse(KafkaErrorCode.UNKNOWN_SERVER_ERROR, str(error))
             return
         if self._count_errors(message):
-            self._has_stalled = self._is_write and _reports_stall(message)
+            self._has_stalled = self.call.key == _PRODUCE and _reports_stall(message)
             self.refusals.add_response(self, self._counters.name, self.call.message, message)
         self.send(pieces)
 

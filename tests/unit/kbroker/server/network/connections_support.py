@@ -98,7 +98,12 @@ class ServedBroker:
     """Connections, apis and replicas of one broker, and its clients."""
 
     def __init__(
-        self, directory: Path, tasks: asyncio.TaskGroup, limits: Limits, broker_id: int = 1
+        self,
+        directory: Path,
+        tasks: asyncio.TaskGroup,
+        limits: Limits,
+        broker_id: int = 1,
+        more_handlers: dict[int, Any] | None = None,
     ) -> None:
         loop = asyncio.get_running_loop()
         clock, log = RealClock(), RecordingLogger()
@@ -167,6 +172,7 @@ class ServedBroker:
         self.connections = Connections(loop, tasks, limits, log)
         handlers = data_apis.handlers | self.topic_apis.handlers
         handlers |= ControllerApis(self.control, self.control).handlers
+        handlers |= more_handlers or {}
         self.connections.serve(
             Apis(
                 [handlers],
@@ -220,7 +226,9 @@ async def ask(link: ClientLink, api: AnyApi, message: Any) -> Any:
 
 
 @asynccontextmanager
-async def broker_world(directory: Path, broker_id: int = 1) -> AsyncIterator[ServedBroker]:
+async def broker_world(
+    directory: Path, broker_id: int = 1, more_handlers: dict[int, Any] | None = None
+) -> AsyncIterator[ServedBroker]:
     limits = Limits(
         max_connections=5,
         max_connections_per_ip=4,
@@ -229,7 +237,7 @@ async def broker_world(directory: Path, broker_id: int = 1) -> AsyncIterator[Ser
         max_unsent_bytes=1 << 20,
     )
     async with asyncio.timeout(30), asyncio.TaskGroup() as tasks:
-        found = ServedBroker(directory, tasks, limits, broker_id)
+        found = ServedBroker(directory, tasks, limits, broker_id, more_handlers)
         await found.listen()
         try:
             yield found
