@@ -7,7 +7,8 @@ and then calls the method `on_markers_written`.
 
 The coordinator makes only one change of an id at a time. Further requests wait in order until the
 record and the markers are written. Kafka instead refuses such requests with
-CONCURRENT_TRANSACTIONS, which delays the producer's next transaction by its retry back-off.
+CONCURRENT_TRANSACTIONS, which delays the producer's next transaction by its retry back-off. Waiting
+requests that add partitions share one record, because several leaders send them at the same time.
 
 Source: Kafka `TransactionCoordinator`, `TransactionStateManager`, KIP-98, KIP-360, KIP-890.
 """
@@ -16,12 +17,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
+from itertools import groupby
+from operator import attrgetter
 from typing import Final
 
 from duolog_protocol.batches.markers import MAX_PRODUCER_EPOCH
 from duolog_protocol.broker.broker_messages import InitProducerIdRequest
 from duolog_protocol.broker.group_messages import TopicPartitionName
 from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.tuples import NamedTuple
 
 from ..coordinator_common.append_errors import store_error
 from ..coordinator_common.event_log import EventLog
@@ -43,6 +47,26 @@ _NO_CHANGE: Final[Record] = ("", None)
 Reply = Callable[[KafkaErrorCode], None]
 
 
+class _Addition(NamedTuple):
+    """A request that adds partitions to the transaction of a producer."""
+
+    producer: Producer
+    partitions: Collection[TopicPartitionName]
+
+
+class _Request(NamedTuple):
+    """A request that waits for a change of its transactional id."""
+
+    repeat: Callable[[], None]
+    reply: Reply
+    addition: _Addition | None
+
+    @property
+    def adding_producer(self) -> Producer | None:
+        """The producer whose partitions the request adds; None for any other request."""
+        return None if self.addition is None else self.addition.producer
+
+
 class _Waiting:
     """The requests that wait for a change of one transactional id."""
 
@@ -50,8 +74,7 @@ class _Waiting:
 
     def __init__(self, timer: Timer) -> None:
         self.timer = timer
-        self.requests: list[tuple[Callable[[], None], Reply]] = []
-        """For each request, a function that repeats it and one that refuses it."""
+        self.requests: list[_Request] = []
 
 
 class PartitionTransactions:
@@ -142,8 +165,7 @@ class PartitionTransactions:
         if current is not None and current.state is State.ONGOING:
             self._start_timeout(transactional_id, current)
         self._changing.discard(transactional_id)
-        for repeat, _ in self._take_waiting(transactional_id):
-            repeat()
+        self._repeat_waiting(transactional_id)
 
     def on_markers_written(self, transactional_id: str) -> None:
         """Complete a transaction of `on_prepared`.
@@ -168,6 +190,7 @@ class PartitionTransactions:
         refuse: Reply,
         *,
         is_first: bool = False,
+        addition: _Addition | None = None,
     ) -> None:
         waiting = self._waiting.get(transactional_id)
         if waiting is None:
@@ -176,12 +199,35 @@ class PartitionTransactions:
             waiting = self._waiting[transactional_id] = _Waiting(timer)
             self._timers.arm(timer, MAX_WAIT_MS)
         requests = waiting.requests
-        requests.insert(0 if is_first else len(requests), (repeat, refuse))
+        requests.insert(0 if is_first else len(requests), _Request(repeat, refuse, addition))
         if len(requests) > MAX_WAITING:
-            _, refuse_last = requests.pop()
-            refuse_last(KafkaErrorCode.CONCURRENT_TRANSACTIONS)
+            requests.pop().reply(KafkaErrorCode.CONCURRENT_TRANSACTIONS)
 
-    def _take_waiting(self, transactional_id: str) -> list[tuple[Callable[[], None], Reply]]:
+    def _repeat_waiting(self, transactional_id: str) -> None:
+        """Start the waiting requests in order. Adjacent additions of a producer become one."""
+        waiting = self._take_waiting(transactional_id)
+        for producer, requests in groupby(waiting, attrgetter("adding_producer")):
+            if producer is None:
+                for request in requests:
+                    request.repeat()
+            else:
+                self._add_together(transactional_id, producer, list(requests))
+
+    def _add_together(
+        self, transactional_id: str, producer: Producer, requests: list[_Request]
+    ) -> None:
+        partitions: set[TopicPartitionName] = set()
+        for request in requests:
+            assert request.addition is not None, request
+            partitions.update(request.addition.partitions)
+
+        def reply_to_all(error_code: KafkaErrorCode) -> None:
+            for request in requests:
+                request.reply(error_code)
+
+        self.add_partitions(transactional_id, producer, partitions, reply_to_all)
+
+    def _take_waiting(self, transactional_id: str) -> list[_Request]:
         waiting = self._waiting.pop(transactional_id, None)
         if waiting is None:
             return []
@@ -189,8 +235,8 @@ class PartitionTransactions:
         return waiting.requests
 
     def _refuse_waiting(self, transactional_id: str, error_code: KafkaErrorCode) -> None:
-        for _, refuse in self._take_waiting(transactional_id):
-            refuse(error_code)
+        for request in self._take_waiting(transactional_id):
+            request.reply(error_code)
 
     # ---- requests ------------------------------------------------------------------------------
 
@@ -253,9 +299,8 @@ class PartitionTransactions:
         reply: Reply,
     ) -> None:
         """Add partitions to the transaction of a producer."""
-        self._change(
-            transactional_id, producer, partial(transitions.add_partitions, partitions), reply
-        )
+        decide = partial(transitions.add_partitions, partitions)
+        self._change(transactional_id, producer, decide, reply, _Addition(producer, partitions))
 
     def end(
         self, transactional_id: str, producer: Producer, is_committed: bool, reply: Reply
@@ -301,6 +346,7 @@ class PartitionTransactions:
         producer: Producer,
         decide: Callable[[Transaction, int], Transaction | KafkaErrorCode],
         reply: Reply,
+        addition: _Addition | None = None,
     ) -> None:
         current = self.transactions.get(transactional_id)
         if current is None:
@@ -309,7 +355,7 @@ class PartitionTransactions:
             self._refuse(problem, reply)
         elif transactional_id in self._changing:
             repeat = partial(self._change, transactional_id, producer, decide, reply)
-            self._wait(transactional_id, repeat, reply)
+            self._wait(transactional_id, repeat, reply, addition=addition)
         elif isinstance(decided := decide(current, self._clock.wall_ms()), Transaction):
             self._write(transactional_id, decided, reply)
         elif decided:

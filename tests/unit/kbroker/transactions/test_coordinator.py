@@ -304,3 +304,37 @@ def test_a_replaced_coordinator_does_not_refuse_the_epochs_of_its_successor() ->
     world = OpenTransaction(level=2)
     world.refusal = Code.REQUEST_TIMED_OUT
     assert world.add(A, (7, 1)) + world.end_v2(True, 1) == [Code.NOT_COORDINATOR] * 2
+
+
+def test_additions_that_wait_together_share_one_record() -> None:
+    world = OpenTransaction()
+    world.end(True)
+    replies = [world.add(A), world.add(B)]
+    world.coordinator.on_markers_written("t")
+    batch = world.coordinator.writer.take_batch(0)
+    assert batch is not None
+    assert replies == [[], []]
+
+    world.coordinator.writer.on_appended(batch, Code.NONE)
+    assert replies == [[Code.NONE], [Code.NONE]]
+    assert world.coordinator.transactions["t"].partitions == {A, B}
+    assert not world.coordinator.writer.has_decisions
+
+
+def test_additions_that_share_a_record_share_its_failure() -> None:
+    world = OpenTransaction()
+    world.end(True)
+    replies = [world.add(A), world.add(B)]
+    world.refusal = Code.NOT_ENOUGH_REPLICAS
+    world.write_markers()
+    assert replies == [[Code.COORDINATOR_NOT_AVAILABLE]] * 2
+    assert not world.coordinator.transactions["t"].partitions
+
+
+def test_an_addition_does_not_overtake_a_waiting_end() -> None:
+    world = OpenTransaction()
+    world.end(True)
+    replies = [world.add(A), world.end(False), world.add(B)]
+    world.write_markers()
+    assert replies == [[Code.NONE], [Code.NONE], []]
+    assert world.coordinator.transactions["t"].partitions == {A}
