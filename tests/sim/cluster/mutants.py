@@ -61,7 +61,8 @@ _mutant(
     "follower_fetches_before_sync",
     "With `durability=fsync`, a follower reports records before their sync.",
     scenarios.blackout,
-    Edit(ReplicaFetcher, "next_request", "if not replica.is_stored:", "if False:"),
+    Edit(ReplicaFetcher, "next_request", "if not replica.is_stored and", "if False and"),
+    Edit(ReplicaFetcher, "next_request", "if is_ahead or has_reports:", "if False:"),
 )
 _mutant(
     "leader_counts_unsynced",

@@ -158,7 +158,14 @@ BROKER_REQUESTS: dict[int, list[Any]] = {
         kb.FetchRequest(
             *(-1, -1, 500, 1, 52_428_800, 0, 0, -1, ""),
             (kb.FetchPartition("events", 0, 3, 42, -1, -1, 1 << 20),),
-        )
+        ),
+        kb.FetchRequest(
+            *(2, 7, 500, 1, 10_485_760, 0, 1, 9, ""),
+            (kb.FetchPartition("events", 0, 3, 42, 3, 0, 1 << 20),),
+            topic_ids=("A" * 22,),
+            stored_offsets=(40,),
+            unstored_ms=2,
+        ),
     ],
     2: [kb.ListOffsetsRequest(-1, 0, (kb.ListOffsetsPartition("events", 0, -1, -2),))],
     3: [kb.MetadataRequest(("events",), True, False), kb.MetadataRequest(None, False, False)],

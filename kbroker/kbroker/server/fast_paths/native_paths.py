@@ -17,7 +17,7 @@ from .known_requests import is_known
 from .native_commit import NativeCommitPath
 from .native_fetch import NativeFetchPath
 from .native_produce import NativeProducePath
-from .native_wire import NativePath, PackedReader
+from .native_wire import ARRAY16, NativePath, PackedReader
 from .parts import MAX_HEAD_BYTES, BrokerParts
 
 if TYPE_CHECKING:
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 _PRODUCE: Final[int] = PRODUCE.key
 _FETCH: Final[int] = FETCH.key
 _NO_FOLLOWER: Final = -1
+_MIN_HEADER_BYTES: Final = 4
 
 
 def _is_usual(call: NativeCall) -> bool:
@@ -83,9 +84,13 @@ class NativePaths(FastPaths):
         """See `FastPaths`."""
         assert len(frame) == 4, frame
         buffer, start, header_end, end = frame
-        if type(buffer) is not bytes or header_end - start < 2 or end - start > MAX_FRAME_BYTES:
+        if type(buffer) is not bytes or header_end - start < _MIN_HEADER_BYTES:
             return False
-        path = self._paths.get(buffer[start + 1])  # the API key follows the tag of the array
+        if end - start > MAX_FRAME_BYTES:
+            return False
+
+        # The API key follows the tag of the array, and the length of one with over 15 values.
+        path = self._paths.get(buffer[start + (3 if buffer[start] == ARRAY16 else 1)])
         if path is None or self._parts.control.image is not self._known_image:
             return False
         try:

@@ -36,7 +36,7 @@ _UINT8: Final = 0xCC
 _UINT32: Final = 0xCE
 _INT8: Final = 0xD0
 _STR8: Final = 0xD9
-_ARRAY16: Final = 0xDC
+ARRAY16: Final = 0xDC
 _ID_BYTES: Final = 4
 _LAST_ID: Final = 0xFFFF_FFFF
 _LENGTH_BYTES: Final = 4
@@ -87,7 +87,7 @@ class PackedReader:
     def count(self) -> i64:
         """Return the length of an array."""
         tag = self.byte()
-        if tag == _ARRAY16:
+        if tag == ARRAY16:
             return self.byte() << 8 | self.byte()
         if tag & 0xF0 != _FIXARRAY:
             raise FallBack
@@ -189,7 +189,7 @@ class NativePath:
             raise FallBack
         tag = header.byte()
         header.position -= 1
-        if tag & 0xF0 == _FIXARRAY or tag == _ARRAY16:
+        if tag & 0xF0 == _FIXARRAY or tag == ARRAY16:
             listed, attachments = header, PackedReader(data, header_end, end)
             max_count: i64 = _INLINE_COUNT
         else:
@@ -222,7 +222,7 @@ class NativePath:
     ) -> bytes:
         """Return a response without an error, whose last field is a list of packed elements."""
         count = len(elements)
-        tag = bytes([_FIXARRAY + count]) if count < 16 else _pack_array16(_ARRAY16, count)
+        tag = bytes([_FIXARRAY + count]) if count < 16 else _pack_array16(ARRAY16, count)
         listed = tag + b"".join(elements)
         if count > _INLINE_COUNT:
             attached = listed + attached

@@ -700,9 +700,14 @@ class Replica:
     # ---- the leader and its followers ----------------------------------------------------------
 
     def on_follower_fetch(
-        self, replica_id: int, broker_epoch: int, request: FetchPartition, now_ms: int
+        self,
+        replica_id: int,
+        broker_epoch: int,
+        request: FetchPartition,
+        stored_offset: int,
+        now_ms: int,
     ) -> bool:
-        """Record that a follower has stored all records below its fetch offset.
+        """Record that a follower has stored all records below `stored_offset`.
 
         Returns false if the position is invalid, which `read_as_follower` then reports.
         """
@@ -714,8 +719,13 @@ class Replica:
         if offset < log.log_start_offset or self._divergence(request) is not None:
             return False
 
-        state.followers[replica_id].log_start_offset = request.log_start_offset
-        if state.on_fetch(replica_id, broker_epoch, offset, log.log_end_offset, now_ms):
+        follower = state.followers[replica_id]
+        follower.log_start_offset = request.log_start_offset
+
+        # A follower that only fetches further ahead has made no progress: its disk may hang.
+        if follower.stored_end_offset == stored_offset < offset:
+            return True
+        if state.on_fetch(replica_id, broker_epoch, stored_offset, log.log_end_offset, now_ms):
             self._purgatory.on_changed(self.key)
         return True
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from duolog_runtime.clocks import Clock
 
-from ...controller.liveness import QUIET_TICKS, TIMEOUT_TICKS
+from ...controller.liveness import MISSED_TICKS, QUIET_TICKS, TIMEOUT_TICKS
 from .follower_fetches import FollowerFetches
 from .links import ReplicationLinks
 from .replica_manager import ReplicaManager
@@ -115,8 +115,15 @@ class ReplicationProgress:
         }
 
     def _check_followers(self, idle_ticks: dict[int, int]) -> None:
-        stopped = {broker_id for broker_id, ticks in idle_ticks.items() if ticks >= TIMEOUT_TICKS}
         since_ms = self._clock.now_ms() - self._timeout_ms
+
+        # A follower goes on fetching for a moment after its disk has hung. That must not earn it
+        # more time, so the timeout runs from the start of its sync, provided that it is silent now.
+        stopped: set[int] = set()
+        for broker_id, ticks in idle_ticks.items():
+            awaits_disk = self._fetches.awaits_disk(broker_id, since_ms)
+            if ticks >= (MISSED_TICKS if awaits_disk else TIMEOUT_TICKS):
+                stopped.add(broker_id)
 
         self.awaited = {}
         for key, replica in self._replicas.table.replicas.items():

@@ -125,7 +125,7 @@ NATIVE_EDITS = {
     "an offset that is no integer": (COMMIT, in_header(b"\x01\xff\xa0", b"\xc0\xff\xa0")),
     "a huge offset": (COMMIT, in_header(b"\x01\xff\xa0", b"\xcf\x7f" + bytes(7) + b"\xff\xa0")),
     "a short correlation id": (COMMIT, in_header(b"\xce\0\0\0\x08", b"\x08")),
-    "another version": (FETCH, in_header(b"\x9f\x01\x02", b"\x9f\x01\x09")),
+    "another version": (FETCH, in_header(b"\x11\x01\x03", b"\x11\x01\x09")),
     "a missing attached list": (COMMIT, in_header(b"\x91\x95" + OFFSET, b"\x09")),
     "an attached list that is none": (
         COMMIT,

@@ -13,6 +13,7 @@ from typing import Any
 from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.batches.records import iter_headers
 from duolog_protocol.broker.broker_messages import (
+    FETCH,
     FetchPartition,
     FetchRequest,
     FetchResponse,
@@ -89,6 +90,7 @@ class Node:
         self.files = files
         self.directory = directory
         self.halted: list[Exception] = []
+        self.fetch_version = FETCH.max_version
         self.start()
 
     def start(self) -> None:
@@ -171,7 +173,7 @@ class Node:
         leader = self.cluster.nodes[self.source]
         if self.source_epoch != leader.epoch:  # the connection to its former process has ended
             self.source_epoch = leader.epoch
-            self.fetcher.begin_session()
+            self.fetcher.on_connected(leader.fetch_version)
         request = self.fetcher.next_request(self.broker_id, self.epoch)
         if request is None:
             return None

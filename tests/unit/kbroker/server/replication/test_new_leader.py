@@ -7,6 +7,7 @@ from unittest import mock
 
 import pytest
 
+from duolog_protocol.broker.broker_messages import FetchPartition
 from duolog_protocol.errors import DiskFullError
 from kbroker.controller.metadata_image import PartitionImage
 
@@ -74,3 +75,20 @@ async def test_a_replica_leads_only_once_it_has_room_to_skip_its_lost_offsets(tm
     assert await world.replicas.roles.apply_image(elected)
     assert (replica.state.is_leader, replica.log.log_end_offset) == (True, 5)
     world.kill()
+
+
+async def test_a_slow_read_for_a_follower_never_returns_batches_of_a_later_epoch(tmp_path):
+    """KAFKA-18723: the leader is deposed and refills its log before the disk thread reads."""
+    cluster = Cluster(tmp_path, 3)
+    deposed = await cluster.elect(1)
+    deposed.produce(b"old")
+    deposed.replica.log.tail.clear()
+    position = FetchPartition(*KEY, cluster.state.leader_epoch, 0, -1, 0, 1000)
+    pending = deposed.replicas.read_as_follower(3, position, 1000, min_one_batch=True).slice
+    assert pending.regions
+
+    successor = await cluster.elect(2, tell=(1, 2))
+    successor.produce(b"new")
+    deposed.fetch(3)
+    assert deposed.values == [b"new"]
+    assert pending.read() == ()

@@ -1,0 +1,145 @@
+"""A follower on a slow, busy disk fetches while it syncs, and reports what it has stored."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from duolog_protocol.errors import BrokerError
+from kbroker.controller.liveness import TIMEOUT_TICKS
+from kbroker.server.replication.replica_fetcher import (
+    DEFAULT_LIMITS,
+    MAX_AHEAD_BYTES,
+    MAX_AHEAD_MS,
+)
+from kbroker.server.replication.replication_progress import ReplicationProgress
+
+from .replication_support import Cluster, Context
+
+TICK_MS = 400
+
+
+async def begin(tmp_path, count=2, *, sync_ms=3, is_busy=True, leader_version=3):
+    """Return a leader and broker 2, whose syncs end only in `disk.run_pending`."""
+    cluster = Cluster(tmp_path, count)
+    leader, follower = await cluster.elect(1), cluster.nodes[2]
+    leader.fetch_version = leader_version
+    leader.produce(b"a")
+    for broker_id in cluster.ids[1:]:
+        cluster.nodes[broker_id].fetch(2)
+
+    follower.hold_syncs()
+    follower.logs.syncs._sync_time = SimpleNamespace(estimate_ms=sync_ms, add=lambda _ms: None)
+    if is_busy:
+        follower.logs.syncs.sync_for_upkeep(follower.replica.log)
+    return leader, follower
+
+
+async def test_only_the_reported_offset_acknowledges_a_record(tmp_path):
+    leader, follower = await begin(tmp_path)
+    first = leader.produce(b"b")
+    follower.fetch()
+    second = leader.produce(b"c")
+    follower.fetch(2)
+    assert follower.values == [b"a", b"b", b"c"]
+    assert (first.code, second.code, leader.consume()) == (None, None, [b"a"])
+
+    follower.disk.run_pending()
+    follower.fetch()
+    assert (first.code, second.code, leader.consume()) == (0, 0, [b"a", b"b", b"c"])
+
+
+async def test_a_report_leaves_the_answer_on_its_way_valid(tmp_path):
+    leader, follower = await begin(tmp_path)
+    first = leader.produce(b"b")
+    follower.fetch()
+    ahead, answered = follower.ask(wait_ms=500)
+    assert (ahead.partitions[0].fetch_offset, ahead.stored_offsets) == (2, (1,))
+    leader.produce(b"c")
+
+    follower.disk.run_pending()
+    report, waiting = follower.ask(wait_ms=500)
+    assert (report.stored_offsets, report.unstored_ms, first.code) == ((2,), -1, 0)
+    assert not waiting.answers  # the leader doesn't send "c" again
+    follower.fetcher.on_response(ahead, *answered.answers)
+    assert follower.values == [b"a", b"b", b"c"]
+
+
+@pytest.mark.parametrize(
+    ("conditions", "value"),
+    [
+        pytest.param({"sync_ms": 0}, b"b", id="fast disk"),
+        pytest.param({"is_busy": False}, b"b", id="idle disk"),
+        pytest.param({"leader_version": 2}, b"b", id="older leader"),
+        pytest.param({}, b"b" * MAX_AHEAD_BYTES, id="large answer"),
+    ],
+)
+async def test_the_fetch_waits_for_the_sync(tmp_path, conditions, value):
+    leader, follower = await begin(tmp_path, **conditions)
+    leader.produce(value)
+    follower.fetch()
+    assert follower.ask() is None
+
+    follower.disk.run_pending()
+    request, _ = follower.ask()
+    assert (request.partitions[0].fetch_offset, request.stored_offsets) == (2, ())
+
+
+async def test_a_leader_that_returns_as_an_older_release_gets_only_stored_positions(tmp_path):
+    leader, follower = await begin(tmp_path)
+    leader.produce(b"b")
+    follower.fetch()
+    assert follower.ask()[0].stored_offsets == (1,)
+
+    follower.fetcher.on_connected(2)
+    assert follower.ask() is None
+    follower.disk.run_pending()
+    assert follower.ask()[0].stored_offsets == ()
+
+
+async def test_a_follower_stops_fetching_while_a_sync_hangs(tmp_path):
+    leader, follower = await begin(tmp_path)
+    leader.produce(b"b")
+    follower.fetch(2)
+    leader.cluster.clock.advance(MAX_AHEAD_MS - 1)
+    leader.produce(b"c")
+    follower.fetch()
+    leader.cluster.clock.advance(1)
+    assert follower.ask() is None
+
+    follower.disk.run_pending()
+    assert follower.ask()[0].partitions[0].fetch_offset == 3
+
+
+@pytest.mark.parametrize("leader_version", [2, 3], ids=["waiting", "fetching ahead"])
+async def test_a_hung_follower_leaves_the_isr_at_the_same_tick(tmp_path, leader_version):
+    leader, hung = await begin(tmp_path, 3, leader_version=leader_version)
+    cluster = leader.cluster
+    progress = ReplicationProgress(
+        leader.replicas,
+        SimpleNamespace(limits=DEFAULT_LIMITS, sources={}),
+        leader.apis.follower_fetches,
+        timeout_ms=TIMEOUT_TICKS * TICK_MS,
+        clock=cluster.clock,
+    )
+    leader.produce(b"b")
+    hung.fetch()
+    hung.ask(wait_ms=500)
+
+    ticks = 0
+    while not cluster.changes and ticks < 20:
+        ticks += 1
+        cluster.clock.advance(TICK_MS)
+        leader.purgatory.expire(cluster.clock.now_ms())
+        cluster.nodes[3].fetch(2)
+        progress.on_tick(is_zkserver_failing=False)
+    assert (ticks, cluster.changes[0][2].isr) == (TIMEOUT_TICKS + 1, (1, 3))
+
+
+async def test_a_fetch_needs_a_stored_offset_for_each_partition(tmp_path):
+    leader, follower = await begin(tmp_path)
+    leader.produce(b"b")
+    follower.fetch()
+    request = follower.fetcher.next_request(2, follower.epoch)
+    with pytest.raises(BrokerError, match="1 partitions and 2 stored offsets"):
+        leader.apis.on_fetch(Context(), request._replace(stored_offsets=(2, 2)))
+    assert leader.consume() == [b"a"]
