@@ -58,6 +58,7 @@ def _module(words):
 # Many tests wait for other processes, so three workers use two cores best.
 _PYTEST = "$PY -m pytest -n ${JOBS:-3} --dist worksteal"
 _WORLDS = (
+    "replicas",
     "cluster",
     "planned",
     "handovers",

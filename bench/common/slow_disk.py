@@ -1,4 +1,7 @@
-"""Imitates a disk with slower syncs, such as a cloud volume, for all child processes."""
+"""Imitates a disk with slower syncs, such as a cloud volume, for all child processes.
+
+python -m bench.common.slow_disk 3 make cluster-chaos    run any command with 3 ms syncs
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,9 @@ import argparse
 import os
 import re
 import struct
+import subprocess
+import sys
+import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -67,3 +73,22 @@ class SlowDisk:
         self._disk = disk
         with self._path.open("r+b") as file:  # a mapped file must not be truncated
             file.write(struct.pack("qq", round(disk.delay_ms * 1e6), disk.is_serial))
+
+
+def main() -> int:
+    """Run a command on a slow disk, and return its exit status."""
+    parser = argparse.ArgumentParser(description="Run a command with slower syncs.")
+    parser.add_argument("disk", type=parse_disk, help="sync time in ms, such as 3 or 3-serial")
+    parser.add_argument("program")
+    parser.add_argument("arguments", nargs=argparse.REMAINDER)
+    options = parser.parse_args()
+
+    with tempfile.TemporaryDirectory() as directory:
+        os.chmod(directory, 0o755)  # a server may run as another user
+        disk = SlowDisk(Path(directory))
+        with disk.preloaded(), disk.behaving_as(options.disk):
+            return subprocess.call([options.program, *options.arguments])
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterable
 from functools import partial
 from typing import Final, NamedTuple
 
+from .broker import replica_mutants
 from .client import program_mutants
 from .cluster import (
     compaction_mutants,
@@ -27,6 +28,7 @@ MUTANTS: Final[dict[str, dict[str, Mutant]]] = {
     "strangers": stranger_mutants.MUTANTS,
     "groups": classic_mutants.MUTANTS,
     "consumer-groups": consumer_mutants.MUTANTS,
+    "replicas": replica_mutants.MUTANTS,
     "cluster": cluster_mutants.MUTANTS,
     "planned": handover_mutants.MUTANTS,
     "waits": handover_mutants.WAIT_MUTANTS,

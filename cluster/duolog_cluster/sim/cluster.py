@@ -346,7 +346,7 @@ def _dependencies(member: SimMember) -> dict[str, Any]:
     assert process is not None, member.name
     return {
         "files": machine.disk,
-        "disk": SimExecutor(process.later, process.rng, member.pace),
+        "disk": SimExecutor(process.later, process.rng, member.pace, clock=machine.clock),
         "clock": machine.clock,
         "rng": random.Random(process.rng.getrandbits(64)),
         "log": member.log,

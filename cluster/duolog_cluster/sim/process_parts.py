@@ -33,10 +33,17 @@ class SimClock:
         self.rate = rate
         """Speed of the monotonic clock relative to the scheduler; must be set before the machine
         starts."""
+        self._backdated_us = 0
 
     def now_ms(self) -> int:
         """Return the monotonic time."""
-        return int(self._scheduler.now_us * self.rate) // 1_000
+        now_us = self._scheduler.now_us - self._backdated_us
+        self._backdated_us = 0
+        return int(now_us * self.rate) // 1_000
+
+    def backdate_next_reading(self, by_us: int) -> None:
+        """Let the next call of `now_ms` return an earlier time."""
+        self._backdated_us = by_us
 
     def wall_ms(self) -> int:
         """Return the time since 1970."""
@@ -78,16 +85,19 @@ class SimExecutor:
         rng: random.Random,
         pace: DiskPace,
         worked: Callable[[], None] = lambda: None,
+        clock: SimClock | None = None,
     ) -> None:
         """Create an idle executor.
 
         `later` runs a callback after a delay in µs, unless the process has ended. `worked` is
         called after each piece of work, before its completion is reported, and may end the process.
+        A job that times itself with `clock` finds that it took the pace's `min_work_us`.
         """
         self._later = later
         self._rng = rng
         self._pace = pace
         self._worked = worked
+        self._clock = clock
         self._queue: deque[tuple[Callable[[], Any], Callable[..., None]]] = deque()
         self._is_working = False
         self._closed = False
@@ -128,11 +138,19 @@ class SimExecutor:
         if self._pace.is_stalled:
             self._later(100_000, lambda: self._work(work, done))
             return
+
+        # A job runs at the end of its delay and in no time, so it would never notice a slow disk.
+        clock = self._clock
+        if clock is not None:
+            clock.backdate_next_reading(self._pace.min_work_us)
         result, failure = None, None
         try:
             result = work()
         except Exception as error:  # as the disk thread does
             failure = error
+        finally:
+            if clock is not None:
+                clock.backdate_next_reading(0)
         self._worked()
 
         def notice() -> None:

@@ -4,11 +4,13 @@ One seed determines one history. The brokers run their real logs, replicas, fetc
 the controller's decisions are those of `controller.planning` and `controller.isr_changes`. Each
 broker learns the metadata at its own time, or not at all: sessions expire while the broker goes on.
 Messages between brokers are delayed, and lost when a connection ends. Each machine has its own
-clocks, and the time of day jumps.
+clocks, and the time of day jumps. Most disks are slow, so that followers fetch while they sync, and
+the power often fails right after an acknowledgement. A broker may restart as an older release.
 
 These invariants are checked during the history and after all faults have ended:
 
     AckedNeverLost    a record that was acknowledged with acks=all keeps its offset
+    AckedIsStored     with `durability=fsync`, it survives a power loss on each replica of that ISR
     ConsumedIsFinal   an offset that a consumer has read never has another record
     ReplicasAgree     the logs are equal below their high watermarks
     PartitionRecovers without further faults, all replicas are in sync and equal
@@ -51,7 +53,11 @@ from kbroker.partitions.purgatory import Purgatory
 from kbroker.partitions.topic_config import TopicConfig
 from kbroker.server.apis.data_apis import DataApis
 from kbroker.server.replication.replica import Replica
-from kbroker.server.replication.replica_fetcher import FollowerFetchLimits, ReplicaFetcher
+from kbroker.server.replication.replica_fetcher import (
+    FIRST_WITH_STORED_OFFSETS,
+    FollowerFetchLimits,
+    ReplicaFetcher,
+)
 from kbroker.server.replication.replica_manager import ReplicaManager
 from tests.harness import lifecycles
 from tests.harness.log_managers import log_manager
@@ -62,7 +68,9 @@ from .disk_workers import DiskWorkers
 KEY: Final = TopicPartition("t", 0)
 IDS: Final = (1, 2, 3)
 STEPS: Final = 1500
+HEALTHY_STEPS: Final = 800
 MAX_LAG_MS: Final = 3_000
+CUT_RATE: Final = 0.5
 READ_BYTES: Final = 1 << 30
 
 
@@ -107,9 +115,13 @@ class Machine:
             random.Random(f"{world.seed} disk {broker_id}"),
             DiskFaults(),
             crash_points=self._crash_point,
+            latency=self._take_time,
             checks_open_files=True,
         )
+        self.sync_ms = world.rng.choice([0, 3, 20, 20])
         self.clock = ManualClock()
+        self.promised_end_offset = 0
+        """End of the records that were acknowledged while this broker was in the ISR."""
         self.is_running = False
         self.lost_power = False
         """The power failed since the last registration."""
@@ -119,7 +131,13 @@ class Machine:
         if self.crash_rng.random() < self.crash_rate:
             raise PowerLoss
 
+    def _take_time(self, kind: str, _size_bytes: int) -> None:
+        if "sync" in kind:
+            self.clock.advance(self.sync_ms)
+
     def start(self) -> None:
+        is_old = self.world.rng.random() < 0.2
+        self.fetch_version = FIRST_WITH_STORED_OFFSETS - is_old
         self.log = RecordingLogger()
         self.work = DiskWorkers(random.Random(self.world.rng.random()))
         self.purgatory = Purgatory(1_000)
@@ -205,7 +223,7 @@ class Machine:
             link = self.connections.get(source_id)
             if link is None:
                 link = self.connections[source_id] = Connection(source_id)
-                fetcher.begin_session()
+                fetcher.on_connected(self.world.machines[source_id].fetch_version)
             due_ms = fetcher.next_due_ms()
             is_due = due_ms is not None and due_ms <= self.clock.now_ms()
             if link.in_flight == 0 or (link.in_flight == 1 and is_due):
@@ -213,6 +231,8 @@ class Machine:
                 if request is not None:
                     link.in_flight += 1
                     link.requests.append(request)
+                    if request.unstored_ms >= 0:
+                        self.world.mark("fetched ahead")
 
     def serve(self, link: Connection) -> None:
         """Handle the next request of a follower's connection to this broker."""
@@ -222,8 +242,11 @@ class Machine:
             if link.is_open:
                 link.responses.append((request, message))
 
+        understood = request
+        if self.fetch_version < FIRST_WITH_STORED_OFFSETS:
+            understood = request._replace(stored_offsets=(), unstored_ms=-1)
         try:
-            self.apis.on_fetch(Context(answer, link.waiting.append), request)
+            self.apis.on_fetch(Context(answer, link.waiting.append), understood)
         except BrokerError as error:
             answer(error)
 
@@ -231,6 +254,8 @@ class Machine:
         """Apply the next response of a leader."""
         request, response = link.responses.popleft()
         link.in_flight -= 1
+        if self.replica is not None and self.world.rng.random() < self.world.busy_rate:
+            self.logs.syncs.sync_for_upkeep(self.replica.log)  # as other partitions would
         if isinstance(response, BrokerError):
             self.fetchers[link.source_id].on_refused(str(response))
         else:
@@ -259,6 +284,10 @@ class ReplicasWorld:
         }
         self.fetch_bytes = rng.choice([100, 1000, 100_000])
         self.crash_rate = rng.choice([0.0, 0.0, 0.01]) if self.is_synced else 0.0
+        self.busy_rate = rng.choice([0.0, 1.0, 1.0, 1.0])
+        """Share of the fetch responses that find the follower's disk busy."""
+        self._doomed: list[Machine] = []
+        """The machines that lose power at the next step."""
         self.machines = {each: Machine(self, each, self.crash_rate) for each in IDS}
         self.zxid = 0
         self.registered: dict[int, BrokerInfo] = {}
@@ -348,12 +377,18 @@ class ReplicasWorld:
             await self._start(machine)
         self._control()
         rng = self.rng
-        steps: list[Callable[[Machine], Any]] = [
+        traffic: list[Callable[[Machine], Any]] = [
             *[self._produce] * 8,
             *[Machine.send_fetches] * 8,
             *[self._serve] * 8,
             *[self._receive] * 8,
             *[self._step_disk] * 12,
+        ]
+        if self.is_synced:
+            await self._run_healthy(traffic)
+
+        steps: list[Callable[[Machine], Any]] = [
+            *traffic,
             *[self._consume] * 2,
             *[self._tick] * 4,
             *[self._write_isr] * 3,
@@ -362,7 +397,9 @@ class ReplicasWorld:
         fault_rate = rng.choice([0.0, 0.003, 0.01, 0.03])
         for step in range(STEPS):
             machine = self.machines[rng.choice(IDS)]
-            if rng.random() < fault_rate:
+            if self._doomed:
+                self._cut_power()
+            elif rng.random() < fault_rate:
                 await self._fault(machine)
             elif rng.random() < 0.03:
                 self._control()
@@ -374,6 +411,24 @@ class ReplicasWorld:
             if step % 50 == 0:
                 self._check_agreement()
         await self._recover()
+
+    async def _run_healthy(self, traffic: list[Callable[[Machine], Any]]) -> None:
+        """Run traffic with a full ISR, which later faults make rare, and only cut the power."""
+        is_published = False
+        for _ in range(HEALTHY_STEPS):
+            self._cut_power()
+            for machine in self.machines.values():
+                while not machine.is_running:
+                    await self._start(machine)
+                    is_published = False
+
+            if not is_published:
+                self._control()
+                for machine in self.machines.values():
+                    await self._on(machine, self._publish)
+                is_published = True
+            else:
+                await self._on(self.machines[self.rng.choice(IDS)], self.rng.choice(traffic))
 
     async def _on(self, machine: Machine, step: Callable[[Machine], Any]) -> None:
         """Run one step of a machine, which may lose its power meanwhile."""
@@ -390,6 +445,20 @@ class ReplicasWorld:
         if machine.is_running:
             self._register(machine)
             await self._on(machine, self._publish)
+
+        end_offset = self._log_end(machine.broker_id)
+        if self.is_synced and 0 <= end_offset < machine.promised_end_offset:
+            raise Violation(
+                f"AckedIsStored: broker {machine.broker_id} was in the ISR up to offset "
+                f"{machine.promised_end_offset}, and restarts with {end_offset}"
+            )
+
+    def _cut_power(self) -> None:
+        while self._doomed:
+            machine = self._doomed.pop()
+            if machine.is_running:
+                self.mark("power loss after an acknowledgement")
+                self._end(machine, with_power_loss=True)
 
     def _end(self, machine: Machine, *, with_power_loss: bool) -> None:
         """End the process, and all connections to and from it."""
@@ -501,6 +570,8 @@ class ReplicasWorld:
             machine.receive(self.rng.choice(links))
 
     def _step_disk(self, machine: Machine) -> None:
+        if machine.sync_ms > 10 and self.rng.random() < 0.6:
+            return  # messages overtake the jobs of a slow disk
         if self.rng.random() < 0.5:
             machine.work.run_work()
         else:
@@ -532,10 +603,24 @@ class ReplicasWorld:
                 self.mark("acked")
                 if self.acked.setdefault(found.base_offset, value) != value:
                     raise Violation(f"AckedNeverLost: offset {found.base_offset} acked twice")
+                self._promise(machine, found.base_offset + 1)
 
         partition = ProducePartition(*KEY, builder.build())
         request = ProduceRequest(None, acks, 2_000, (partition,))
         machine.apis.on_produce(Context(answer, lambda _forget: None), request)
+
+    def _promise(self, leader: Machine, end_offset: int) -> None:
+        """Note that the leader's ISR must have stored the records below an offset."""
+        assert leader.replica is not None
+        for broker_id in leader.replica.state.isr:
+            member = self.machines[broker_id]
+            member.promised_end_offset = max(member.promised_end_offset, end_offset)
+
+            # The worst moment for a power loss is an acknowledgement during a follower's sync.
+            replica = member.replica
+            is_syncing = member is not leader and replica is not None and not replica.is_stored
+            if is_syncing and self.rng.random() < CUT_RATE:
+                self._doomed.append(member)
 
     # ---- invariants ----------------------------------------------------------------------------
 

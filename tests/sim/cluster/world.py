@@ -28,6 +28,7 @@ from .stage import IDS, Stage
 
 FAULTS: Final = (3, 6)
 """Minimum and maximum number of faults in a history."""
+BUSY_RECORDS: Final = 8
 FAMILY_SIZE: Final = 10
 """Number of consecutive seeds that have the same settings and clients, and differ in their faults.
 
@@ -54,6 +55,7 @@ class ClusterWorld:
         self.marks = self.stage.marks
         self.print_journal = self.stage.print_journal
         self.scheduler = self.stage.world.scheduler
+        self._has_slow_disks = seed // FAMILY_SIZE % 2 == 0
         self._restores_metadata = False
         self._ends: list[asyncio.Task[None]] = []
         """The tasks that end the faults."""
@@ -81,7 +83,13 @@ class ClusterWorld:
             zookeeper_session_timeout_ms=rng.choice([1_000, 2_000]),
         )
         choose_paths(cluster, self.seed, FAMILY_SIZE)
-        self.stage.run_steps(self.stage.boot, self._prepare)
+        self.stage.run_steps(self.stage.boot, self._draw_disks, self._prepare)
+
+    async def _draw_disks(self) -> None:
+        """Give every other family steadily slow disks, on which followers fetch during a sync."""
+        rng = random.Random(f"{self.seed // FAMILY_SIZE} disks")
+        for member in self.stage.cluster.brokers if self._has_slow_disks else ():
+            member.pace.min_work_us = rng.choice([3_000, 10_000])
 
     def finish(self, seed: int) -> None:
         """Run the faults of one seed of the family, and the recovery. Raises Violation."""
@@ -116,6 +124,10 @@ class ClusterWorld:
             await restore_metadata(stage)
 
     async def _before_fault(self) -> None:
+        # Records that arrive during a sync keep a slow disk busy.
+        for _ in range(BUSY_RECORDS if self._has_slow_disks else 0):
+            self.stage.clients.send("first", self.rng.choice(self.stage.keys))
+            await self.stage.world.sleep(0.004 * self.rng.random())
         await self._send()
 
     def _with_lying_disks(self, kinds: list[Callable[[], None]]) -> list[Callable[[], None]]:

@@ -1,0 +1,33 @@
+"""Planted bugs that acknowledge records which a follower has not stored."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kbroker.server.replication.follower_fetches import FollowerFetches
+from kbroker.server.replication.replica_fetcher import ReplicaFetcher
+from tests.sim.planted import Edit, by_name, mutant
+
+CI_SEEDS: Final = range(20)
+"""The seeds that the short form of `make sim` runs."""
+
+MUTANTS: Final = by_name(
+    [
+        mutant(
+            "leader_ignores_stored_offset",
+            "A leader takes the fetch offset as stored, although the follower has said otherwise.",
+            Edit(FollowerFetches, "_record", "stored_offsets[index])", "stored_offset)"),
+        ),
+        mutant(
+            "follower_reports_too_early",
+            "A follower that fetches ahead reports the end of its log as stored.",
+            Edit(ReplicaFetcher, "_note_reported", "stored_end_offset", "log.log_end_offset"),
+        ),
+        mutant(
+            "fetches_ahead_of_old_leader",
+            "A follower fetches ahead although its leader doesn't know stored offsets.",
+            Edit(ReplicaFetcher, "on_connected", ">= FIRST_WITH_STORED_OFFSETS", ">= 0"),
+        ),
+    ],
+    CI_SEEDS,
+)
