@@ -62,7 +62,7 @@ _mutant(
     "With `durability=fsync`, a follower reports records before their sync.",
     scenarios.blackout,
     Edit(ReplicaFetcher, "next_request", "if not replica.is_stored and", "if False and"),
-    Edit(ReplicaFetcher, "next_request", "if is_ahead or has_reports:", "if False:"),
+    Edit(ReplicaFetcher, "_note_reported", "if not replica.is_stored:", "if False:"),
 )
 _mutant(
     "leader_counts_unsynced",
