@@ -65,13 +65,17 @@ def spawn(work: Coroutine[object, None, T], name: str) -> asyncio.Task[T]:
 
 def _on_ended(task: asyncio.Task[T]) -> None:
     error = None if task.cancelled() else task.exception()
-    if not isinstance(error, Exception):
-        return
-    failure = TaskFailedError(f"the task {task.get_name()!r} has failed: {error!r}")
+    if isinstance(error, Exception):
+        report_failure(task.get_loop(), f"the task {task.get_name()!r}", error)
+
+
+def report_failure(loop: asyncio.AbstractEventLoop, work: str, error: Exception) -> None:
+    """End the server after an unexpected error of `work`, as a task of `spawn` would."""
+    failure = TaskFailedError(f"{work} has failed: {error!r}")
     failure.__cause__ = error
 
     supervisor = _SUPERVISOR.get()
     if supervisor is not None and supervisor.is_open:
         supervisor.end_block(failure)
     else:
-        task.get_loop().call_exception_handler({"message": str(failure), "exception": failure})
+        loop.call_exception_handler({"message": str(failure), "exception": failure})

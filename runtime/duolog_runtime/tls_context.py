@@ -215,6 +215,10 @@ class FollowedFiles(Generic[T]):
         self._note_authorities()
         self._expired: CertificateTerms | None = None
 
+    def covers(self, host: str) -> bool:
+        """Return whether clients that connect to this host accept the certificate in use."""
+        return self._terms is not None and self._terms.covers(host)
+
     def current(self) -> T:
         """Return the object for a new connection. Reloads changed files."""
         now_ms = self._clock.now_ms()

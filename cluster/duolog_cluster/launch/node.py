@@ -26,6 +26,7 @@ from duolog_runtime.config import is_loopback, load_config, require
 from duolog_runtime.files import RealFiles, replace_durably
 from duolog_runtime.given import HIDDEN
 from duolog_runtime.logs import DaemonLogs, Logger
+from duolog_runtime.name_lookup import is_local_address
 from duolog_runtime.problems import Problems, SettingUsageError
 from kbroker.config import BrokerConfig, listener_security
 from kbroker.security.settings import KafkaSecrets
@@ -280,7 +281,9 @@ def _is_open_in_kafka(settings: KafkaSettings, broker: BrokerConfig) -> bool:
 
 def local_host(host: str) -> str:
     """Return the host at which this machine reaches one of its listeners."""
-    return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
+    if host == "::" and is_local_address("::1"):
+        return "::1"
+    return "127.0.0.1" if host in ("0.0.0.0", "::") else host  # both open both families
 
 
 def _zkservers_of_voters(given: Mapping[str, str], environ: Mapping[str, str]) -> str:

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Final, NamedTuple
 
-from duolog_runtime.name_lookup import require_well_formed
+from duolog_runtime.name_lookup import open_streams
 
 WORD_SECONDS: Final = 2.0
 MAX_ANSWER_BYTES: Final = 1024 * 1024
@@ -74,9 +74,8 @@ async def ask(
 
     Raises OSError; a timeout is one too.
     """
-    require_well_formed(host)
     async with asyncio.timeout(timeout):
-        reader, writer = await asyncio.open_connection(host, port)
+        reader, writer = await open_streams(host, port)
         try:
             writer.write(word.encode() + argument)
             answer = bytearray()

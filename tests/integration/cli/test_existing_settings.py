@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -10,6 +9,7 @@ import pytest
 
 from duolog_cluster.image import settings as image_settings
 from duolog_protocol.errors import ConfigError
+from duolog_runtime.own_name import canonical_name
 from kbroker import __main__ as kbroker_command
 from kbroker.config import BrokerConfig, field_of, listener_security
 from kbroker.server.control.every_broker.broker_settings import BrokerSettings
@@ -50,7 +50,7 @@ def test_a_file_is_converted_and_other_sources_override_it(tmp_path, encoding):
     assert (config.data, config.broker_id, config.rack) == ("/logs", 5, "b")
     assert (config.log_retention_ms, config.log_roll_ms) == (120_000, 3_600_000)
     assert (config.listeners, config.insecure) == ("PLAINTEXT://localhost:1", False)
-    assert config.advertised()["PLAINTEXT"].host == os.uname().nodename
+    assert config.advertised()["PLAINTEXT"].host == canonical_name()
     assert (settings.without_effect, settings.unknown) == (["num.io.threads"], ["color"])
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import sys
 from contextlib import nullcontext
@@ -11,6 +10,7 @@ import pytest
 
 from duolog_cluster.launch.node import Node
 from duolog_protocol.errors import ConfigError
+from duolog_runtime.own_name import canonical_name
 from kbroker import __main__ as kbroker_command
 from kbroker.settings.jaas_users import PLAIN_MODULE
 from kbroker.settings.kafka_config import KafkaSettings
@@ -143,7 +143,7 @@ def test_an_invalid_value_hides_no_problem_of_jaas_or_a_store(tmp_path, invalid)
 def test_a_tls_listener_without_a_host_advertises_the_name_of_the_machine():
     given = pairs("listeners=SSL://:9093,PLAINTEXT://:9092 ssl.keystore.location=k")
     advertised = KafkaSettings(given).load(FLAGS, {}).advertised()
-    assert [*advertised.values()] == [("SSL", os.uname().nodename, 9093)]
+    assert [*advertised.values()] == [("SSL", canonical_name(), 9093)]
 
 
 def test_voters_with_scram_need_a_protected_ensemble(tmp_path):

@@ -18,6 +18,7 @@ from duolog_protocol.errors import ClusterAuthorizationFailedError, SaslAuthRequ
 from duolog_runtime.clocks import ManualClock, RealClock
 from duolog_runtime.given import GivenSettings
 from kbroker.__main__ import serve
+from kbroker.server.network.addresses import possible_hosts
 from kbroker.server.network.dialer import dialer_of
 from kbroker.server.network.security_state import SecurityState
 from kbroker.settings.jaas_users import PLAIN_MODULE
@@ -99,6 +100,24 @@ async def test_a_renewal_must_keep_the_advertised_host(tmp_path, advertised, is_
     write_certificate(path, clock.wall_ms(), names=["localhost"])
     clock.advance(1000)
     assert bool(files.defect_warning(clock.wall_ms())) == is_refused
+
+
+@pytest.mark.parametrize(
+    ("names", "expected"),
+    [(["k0"], "k0"), (["k0", "*.shop.svc"], "k0.shop.svc"), (["other"], "k0.shop.svc")],
+)
+async def test_an_empty_host_is_a_name_that_the_certificate_covers(
+    tmp_path, monkeypatch, names, expected
+):
+    monkeypatch.setattr("socket.gethostname", lambda: "k0")
+    monkeypatch.setattr("duolog_runtime.own_name._canonical_names", {"k0": "k0.shop.svc"})
+    path, clock = tmp_path / "own.pem", ManualClock()
+    write_certificate(path, clock.wall_ms(), names=names)
+    given = {"listeners": "SSL://:9093,PLAINTEXT://:9092", "ssl.keystore.location": str(path)}
+    config = KafkaSettings(given).load(["--data", "/unused"], {})
+    security = SecurityState(config, Mock(), clock, Mock())
+    hosts = [security.host_of(name, possible_hosts(config, name)) for name in ("SSL", "PLAINTEXT")]
+    assert hosts == [expected, "k0.shop.svc"]
 
 
 @pytest.mark.parametrize("client_auth", ["none", "required"])

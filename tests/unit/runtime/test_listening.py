@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
@@ -14,8 +16,10 @@ from duolog_runtime.listening import (
     listen,
     listen_on_ipv6_loopback,
     port_of,
+    start_serving,
     stop_accepting,
 )
+from duolog_runtime.supervision import TaskFailedError, supervised
 from tests.harness.waits import until
 
 
@@ -76,7 +80,7 @@ async def test_only_a_wildcard_opens_both_families(host, expected):
         assert {each.getsockname()[:2] for each in server.sockets} == {(e, port) for e in expected}
         if "::" in expected:
             assert not await listen_on_ipv6_loopback(
-                loop, asyncio.Protocol, host, port, start_serving=False
+                loop, asyncio.Protocol, host, server, start_serving=False
             )
 
 
@@ -85,11 +89,48 @@ async def test_a_wildcard_serves_ipv4_if_ipv6_fails():
         async def create_server(self, factory, host, port):
             if "::" in host:
                 raise OSError("cannot assign requested address")
-            return host, port
+            return SimpleNamespace(
+                address=(host, port), sockets=[SimpleNamespace(fileno=lambda: 3)]
+            )
 
-    assert await listen(WithoutIpv6(), asyncio.Protocol, "0.0.0.0", 5, "port") == ("0.0.0.0", 5)
+    server = await listen(WithoutIpv6(), asyncio.Protocol, "0.0.0.0", 5, "port")
+    assert server.address == ("0.0.0.0", 5)
     with pytest.raises(ConfigError, match="cannot assign"):
         await listen(WithoutIpv6(), asyncio.Protocol, "::", 5, "port")
+
+
+@pytest.mark.linux("two sockets can bind one port")
+async def test_the_loser_of_a_race_for_a_port_gets_an_error():
+    loop = asyncio.get_running_loop()
+    loser = await listen(loop, asyncio.Protocol, "127.0.0.1", 0, "port", start_serving=False)
+    with (
+        contextlib.closing(loser),
+        socket.create_server(("127.0.0.1", port_of(loser))),
+        pytest.raises(ConfigError, match=r"(?i)tls_port = \d+: .*in use"),
+    ):
+        await start_serving(loser, "tls_port")
+
+
+async def test_a_listener_that_cannot_accept_ends_its_server():
+    loop = asyncio.get_running_loop()
+    loop.set_exception_handler(lambda *_: None)  # the loop reports the error too
+    accept, accepted = socket.socket.accept, []
+
+    def keeping_accept(listener):
+        accepted.append(accept(listener))  # asyncio would leave it to the garbage collector
+        return accepted[-1]
+
+    with pytest.raises(TaskFailedError, match=r"accepting a connection .*ZeroDivisionError"):
+        async with asyncio.timeout(20), supervised():
+            server = await listen(loop, lambda: 1 / 0, "127.0.0.1", 0, "port")
+            with (
+                mock.patch.object(socket.socket, "accept", keeping_accept),
+                contextlib.closing(server),
+                socket.create_connection(("127.0.0.1", port_of(server))),
+            ):
+                await asyncio.Event().wait()
+    for link, _ in accepted:
+        link.close()
 
 
 async def test_waiting_connections_are_accepted_within_a_few_turns() -> None:

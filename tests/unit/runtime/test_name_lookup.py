@@ -131,3 +131,10 @@ async def test_an_answer_does_not_swallow_a_cancellation(monkeypatch, turns):
     task.cancel()
     await asyncio.wait([task])
     assert task.cancelled()
+
+
+async def test_a_missing_ipv6_loopback_and_duplicates_are_left_out(monkeypatch):
+    answers = [("::1", 0, 0, 0), ("127.0.0.1", 0), ("127.0.0.1", 0), ("fe80::1", 0, 0, 2)]
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [(0, 0, 0, "", x) for x in answers])
+    monkeypatch.setattr(name_lookup, "is_local_address", lambda _: False)
+    assert await name_lookup.addresses_of("localhost") == (["127.0.0.1", "fe80::1%2"], None)

@@ -18,7 +18,7 @@ from duolog.brokers.connection import parse_servers
 from duolog.core.zk_session import parse_hosts
 from duolog_protocol.remedies import duolog
 from duolog_runtime.connection import describe_os_error
-from duolog_runtime.name_lookup import require_well_formed
+from duolog_runtime.name_lookup import open_streams
 
 from .credentials import ConnectionOptions
 from .notices import NOTICE_S, notice, say, warn
@@ -152,9 +152,8 @@ async def problem_of(addresses: Sequence[Address]) -> str | None:
     problem = "no address"
     for host, port in addresses:
         try:
-            require_well_formed(host)
             async with asyncio.timeout(_PROBE_S):
-                _, writer = await asyncio.open_connection(host, port)
+                _, writer = await open_streams(host, port)
         except TimeoutError:
             problem = "no answer"
         except OSError as error:

@@ -8,19 +8,27 @@ from __future__ import annotations
 import re
 
 from duolog_protocol.apis import R
+from duolog_runtime.own_name import canonical_name
 from duolog_runtime.system import host_name
 
+from ...config import BrokerConfig
 from ...controller.listeners import ALL_INTERFACES, NamedListener
 from ...controller.membership import ClusterMember
 from ...controller.metadata_image import NO_LEADER, BrokerInfo, MetadataImage
 from .requests import Address, RequestContext
 
 
-def advertised_host(opened: NamedListener, advertised: NamedListener | None) -> str:
-    """Return the host that a broker registers for a listener."""
-    if advertised is not None:
-        return advertised.host
-    return host_name() if opened.host in ALL_INTERFACES else opened.host
+def listeners_without_host(config: BrokerConfig) -> set[str]:
+    """Return the names of the listeners for which the broker registers this machine's name."""
+    listeners = config.opened_listeners() | config.advertised(own_name=ALL_INTERFACES[0])
+    return {name for name, each in listeners.items() if each.host in ALL_INTERFACES}
+
+
+def possible_hosts(config: BrokerConfig, listener: str) -> tuple[str, ...]:
+    """Return the hosts that the broker may register for a listener, the best one first."""
+    if listener in listeners_without_host(config):
+        return canonical_name(), host_name()
+    return ((config.opened_listeners() | config.advertised())[listener].host,)
 
 
 class Addresses:
@@ -44,15 +52,20 @@ class Addresses:
         self._ipv4_wildcards: set[int] = set()
         """Ports of the listeners on 0.0.0.0."""
 
-    def add(self, opened: NamedListener, advertised: NamedListener | None) -> None:
-        """Add a listener. The advertised port 0 means the port on which it is open."""
-        self.listeners[opened.port] = opened._replace(host=advertised_host(opened, advertised))
+    def add(self, opened: NamedListener, advertised: NamedListener | None, host: str = "") -> None:
+        """Add a listener. The advertised port 0 means the port on which it is open.
+
+        `host` is the one to register, if that differs from the host of these addresses.
+        """
+        host = host or (advertised or opened).host
+        self.listeners[opened.port] = opened._replace(host=host)
         if opened.host == "0.0.0.0":
             self._ipv4_wildcards.add(opened.port)
         if not re.fullmatch(r"[\d.]+|.*:.*", opened.host):  # a certificate may have only the name
             advertised = advertised or opened
         if advertised is not None:
-            self.listeners[opened.port] = advertised._replace(port=advertised.port or opened.port)
+            port = advertised.port or opened.port
+            self.listeners[opened.port] = advertised._replace(host=host, port=port)
             self._advertised.add(opened.port)
 
     def of(self, broker: BrokerInfo | ClusterMember, context: RequestContext[R]) -> Address:

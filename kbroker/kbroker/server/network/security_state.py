@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -28,7 +28,7 @@ from ...access.users import Users
 from ...config import BrokerConfig, listener_security
 from ...controller.metadata_image import BrokerInfo
 from ...security.settings import ListenerSecurity, split
-from .addresses import advertised_host
+from .addresses import possible_hosts
 from .limited_log import LimitedLog
 
 if TYPE_CHECKING:
@@ -85,9 +85,8 @@ class SecurityState:
                 is_inter_broker = listener.name == config.inter_broker_listener()
                 files = files._replace(is_between_servers=is_inter_broker)
                 usages = certificate_usages(files, is_inter_broker=is_inter_broker)
-                opened = config.opened_listeners()[listener.name]
-                host = advertised_host(opened, config.advertised().get(listener.name))
-                self.tls[listener] = TlsListener(listener, files, clock, log, usages, host)
+                hosts = possible_hosts(config, listener.name)
+                self.tls[listener] = TlsListener(listener, files, clock, log, usages, hosts)
         self.certificates: list[FollowedFiles[SSLContext]] = [x.files for x in self.tls.values()]
         """The files of all certificates of this broker, for its health checks."""
         self.mechanisms = self._new_mechanisms(log)
@@ -103,6 +102,12 @@ class SecurityState:
         self.unfinished_count = 0
         self._unfinished: dict[str, dict[ServerLink, asyncio.TimerHandle]] = {}
         """Connections that are not logged in, by address, oldest first, with their timeouts."""
+
+    def host_of(self, listener: str, hosts: Sequence[str]) -> str:
+        """Return the first of the hosts that a listener's certificate covers, or else the first."""
+        tls = self.tls.get(self.listeners[listener])
+        covered = [host for host in hosts if tls is not None and tls.files.covers(host)]
+        return (covered or hosts)[0]
 
     def _new_mechanisms(self, log: Logger) -> dict[str, Mechanisms]:
         listeners = [each for each in self.listeners.values() if each.mechanisms]

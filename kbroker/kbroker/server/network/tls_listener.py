@@ -36,10 +36,10 @@ class TlsListener:
         clock: Clock,
         log: Logger,
         usages: tuple[Usage, ...],
-        host: str,
+        hosts: tuple[str, ...],
     ) -> None:
-        """`host` is the one that the broker advertises for the listener. Raises ConfigError."""
-        self.files = ServerTls(files, clock, log, usages, hosts=(host,))
+        """`hosts` are those that the broker may advertise for the listener. Raises ConfigError."""
+        self.files = ServerTls(files, clock, log, usages, hosts)
         mapping = listener.ssl_principal_mapping_rules
         self._mapping = None if listener.mechanisms else PrincipalMapping(mapping)
         self._clock = clock
