@@ -9,17 +9,28 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import signal
 from typing import Any, Final
 
 import msgpack
 
+from duolog_protocol.errors import Error
 from duolog_runtime.supervision import spawn
 from duolog_runtime.system.processes import PipedProcess, start_piped
 from duolog_runtime.system.python_child import ended_at_start, not_executed, python_command
+from duolog_runtime.system.signals import KILL
 
-from .child_requests import READY
+from .child_requests import OWN_FAILURE_STATUS, READY
 
 _KEPT_BYTES: Final = 4096
+_EXIT_SECONDS: Final = 1.0
+"""Maximum wait for the exit status of a child that has closed its pipes."""
+_SIGNALS_OF_OTHERS: Final = (KILL, signal.SIGTERM, signal.SIGINT)
+"""The child's own limits end it with other signals."""
+
+
+class ChildFailedError(Error):
+    """A child process could not answer, through no fault of the request."""
 
 
 class ChildProcess:
@@ -35,19 +46,40 @@ class ChildProcess:
     async def ask(self, message: Any, cpu_seconds: float) -> tuple[Any, str | None]:
         """Return the result, and the problem if there is one. The latter may name the limit.
 
-        Raises ChildStartError.
+        Raises ChildStartError, ChildFailedError.
         """
         request = msgpack.packb(message, unicode_errors="backslashreplace")
         async with self._lock:
             try:
                 result, problem = await self._exchange(request)
             except (EOFError, ConnectionError):
-                await self.aclose()
+                await self._check_exit()
                 return None, f"it needs more than {cpu_seconds:g} s or too much memory"
             except asyncio.CancelledError:
                 await self.aclose()  # the next request would receive this one's answer
                 raise
         return result, problem
+
+    async def _check_exit(self) -> None:
+        """Close a child that has ended. Raises ChildFailedError unless a limit was the cause."""
+        assert self._process is not None and self._stderr is not None
+        status = 0
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_EXIT_SECONDS):
+                    status = await self._process.wait()
+        finally:
+            await self.aclose()
+
+        if status == OWN_FAILURE_STATUS:
+            stderr = (await self._stderr).decode(errors="replace")
+            reason = stderr.strip().rpartition("\n")[2]
+            raise ChildFailedError(f"the process {self._module} has failed: {reason}")
+        if -status in _SIGNALS_OF_OTHERS:
+            raise ChildFailedError(
+                f"the process {self._module} was killed by {signal.Signals(-status).name}: try "
+                "again, and check that the machine has enough memory"
+            )
 
     async def _exchange(self, request: bytes) -> Any:
         if self._process is None or self._process.returncode is not None:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import msgpack
 
 READY: Final = b"\0ready\0"
 """Precedes the answers. A child that ends without it has failed to start."""
+OWN_FAILURE_STATUS: Final = 70
+"""Exit status of a child that cannot do its work, through no fault of the request."""
 
 
 def read_requests() -> Iterator[Any]:
@@ -19,6 +21,12 @@ def read_requests() -> Iterator[Any]:
     sys.stdout.buffer.flush()
     while head := sys.stdin.buffer.read(4):
         yield msgpack.unpackb(sys.stdin.buffer.read(int.from_bytes(head)), use_list=False)
+
+
+def give_up(reason: str) -> NoReturn:
+    """End this process because of its own trouble, such as a full disk."""
+    print(reason, file=sys.stderr, flush=True)
+    sys.exit(OWN_FAILURE_STATUS)
 
 
 def write_answer(answer: bytes) -> None:

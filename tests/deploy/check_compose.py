@@ -3,20 +3,26 @@
 The check has its own Compose project, and removes its containers and volumes at the end. It needs
 the ports of the file, so stop your own cluster first. Clients on the host are confluent-kafka and
 kazoo; the client in the containers is the `duolog` command.
+
+It then runs a single broker with volumes at the paths of Apache's image. An argument names the
+image of an earlier release, whose data in /data must survive the upgrade.
 """
 
 from __future__ import annotations
 
+import itertools
 import json
 import logging
 import subprocess
 import sys
+import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from pathlib import Path
+from functools import partial
+from pathlib import Path, PurePosixPath
 from typing import Any, Final
 from urllib.request import urlopen
 
@@ -27,6 +33,7 @@ PROJECT: Final = "duolog-check"
 FILE: Final = Path(__file__).resolve().parents[2] / "docker-compose.yml"
 KAFKA: Final = {"bootstrap.servers": "127.0.0.1:9092,127.0.0.1:9093,127.0.0.1:9094", "log_level": 0}
 ZOOKEEPER: Final = "127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183"
+IMAGE: Final = "duolog:local"
 TOPIC: Final = "orders"
 PARTITIONS: Final = 6
 SECONDS: Final = 120
@@ -196,6 +203,56 @@ def steps() -> Iterator[str]:
     yield records.verify()
 
 
+@contextmanager
+def single_broker(image: str, *paths: str) -> Iterator[Callable[..., str]]:
+    """Run `up` with a named volume at each path, and `down` afterwards. Yields a shell in it."""
+    names = [PurePosixPath(path).name for path in paths]
+    service = {
+        "image": image,
+        "environment": {"KAFKA_ADVERTISED_LISTENERS": "PLAINTEXT://localhost:9092"},
+        "volumes": [f"{name}:{path}" for name, path in zip(names, paths, strict=True)],
+        "read_only": image == IMAGE,
+    }
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder, "compose.json")
+        volumes = {name: {"labels": {PROJECT: ""}} for name in names}
+        file.write_text(json.dumps({"services": {"kafka": service}, "volumes": volumes}))
+        command = partial(docker, "compose", "-p", f"{PROJECT}-single", "-f", str(file))
+        try:
+            command("up", "--detach")
+            yield partial(command, "exec", "-T", "kafka", "sh", "-ec")
+        finally:
+            command("down")
+
+
+def remove_single_volumes() -> None:
+    """Remove the named volumes of `single_broker`."""
+    for name in docker("volume", "ls", "-q", "--filter", f"label={PROJECT}").split():
+        docker("volume", "rm", name)
+
+
+def volume_steps(earlier_image: str) -> Iterator[str]:
+    """Check that a record survives `down` and `up`. The present image has a read-only root."""
+    server = f"--bootstrap-server localhost:9092 --topic {TOPIC}"
+    wait = f"duolog cluster health --wait {SECONDS} > /dev/null"
+    write = f"{wait}; echo kept | kafka-console-producer {server} --producer-property acks=all"
+    read = f"{wait}; duolog consume {TOPIC} --exit"
+    for path in ("/tmp/kafka-logs", "/tmp/kraft-combined-logs"):
+        remove_single_volumes()
+        with single_broker(IMAGE, path) as shell:
+            shell(write)
+        with single_broker(IMAGE, path) as shell:
+            expect(f"records in {path}", shell(read), "kept")
+        yield f"a volume at {path} keeps a record through down and up"
+
+        remove_single_volumes()
+        with single_broker(earlier_image, "/data") as shell:
+            shell(write)
+        with single_broker(IMAGE, "/data", path) as shell:
+            expect(f"records in /data beside an empty {path}", shell(read), "kept")
+        yield f"/data of {earlier_image} stays in use beside an empty volume at {path}"
+
+
 def main() -> int:
     """Run the check and return the exit status."""
     logging.getLogger("kazoo").setLevel(logging.ERROR)  # it warns about the killed server
@@ -206,13 +263,14 @@ def main() -> int:
         return 2
     start = time.monotonic()
     try:
-        for line in steps():
+        for line in itertools.chain(steps(), volume_steps(next(iter(sys.argv[1:]), IMAGE))):
             print(f"{time.monotonic() - start:5.1f} s  {line}", flush=True)
     except CheckFailedError as error:
         print(compose("logs", "--tail", "30"), f"failed: {error}", sep="\n", file=sys.stderr)
         return 1
     finally:
         compose("down", "--volumes")
+        remove_single_volumes()
     print("passed")
     return 0
 

@@ -19,9 +19,9 @@ from duolog_runtime.config import is_injected, require
 from duolog_runtime.given import HIDDEN, Given, GivenSettings
 from duolog_runtime.jaas import FILE_SETTING
 from duolog_runtime.jvm_options import VARIABLES, jvm_properties
+from duolog_runtime.own_name import canonical_name
 from duolog_runtime.problems import SettingUsageError
 from duolog_runtime.properties import read_java_properties, unescaped
-from duolog_runtime.system import host_name
 from duolog_runtime.text_files import read_secret
 
 DATA: Final = {"KBROKER_DATA": "/data/kbroker", "ZKSERVER_DATA": "/data/zkserver"}
@@ -41,6 +41,8 @@ _KAFKA_VOLUMES: Final = (
     *("/var/lib/kafka/data", "/var/lib/kafka", "/bitnami/kafka/data", "/bitnami/kafka"),
     *("/bitnami", "/kafka"),
 )
+_APACHE_VOLUMES: Final = ("/tmp/kafka-logs", "/tmp/kraft-combined-logs")
+_OWN_VOLUME: Final = "/data"
 _ZOO_VOLUMES: Final = (
     *("/var/lib/zookeeper/data", "/var/lib/zookeeper", "/bitnami/zookeeper", "/bitnami"),
 )
@@ -125,7 +127,7 @@ def kafka_settings(
         usual = f"PLAINTEXT://{found.get('host.name', '')}:{found.get('port', '9092')}"
         opened = re.sub(r"://[^,]*:", "://:", found.get("advertised.listeners", ""))
         if not found.keys() & {"listeners", "advertised.listeners", "advertised.host.name"}:
-            host = host_name() if is_bitnami else "localhost"
+            host = canonical_name() if is_bitnami else "localhost"
             found["advertised.host.name"] = host
             guesses.append(
                 f"advertising the broker as {host}, as the "
@@ -133,8 +135,45 @@ def kafka_settings(
                 "KAFKA_ADVERTISED_LISTENERS to change this"
             )
         found.setdefault("listeners", opened or usual)
-    found.setdefault("log.dir", _directory(_KAFKA_VOLUMES, "kbroker"))
+    is_chosen = found.keys() & {"log.dirs", "log.dir"} or "KBROKER_DATA" in environ
+    found.setdefault("log.dir", _log_directory([] if is_chosen else guesses))
     return found
+
+
+def _log_directory(guesses: list[str]) -> str:
+    """Return the broker's directory: where its data already is, or else in the first volume."""
+    volumes = [each for each in _KAFKA_VOLUMES if os.path.ismount(each)]
+
+    # Earlier images ignored these volumes, so one that belongs to Apache's user must not stop us.
+    unwritable = []
+    for volume in filter(os.path.ismount, _APACHE_VOLUMES):
+        if os.access(volume, os.W_OK) or _has_data(volume):
+            volumes.append(volume)
+        else:
+            unwritable.append(volume)
+
+    candidates = [*volumes, _OWN_VOLUME]
+    chosen = next(filter(_has_data, candidates), candidates[0])
+    directory = f"{chosen}/kbroker"
+    if chosen != candidates[0]:
+        guesses.append(
+            f"using the existing data in {directory}; to keep it in the volume at {volumes[0]}, "
+            "stop the container and run `docker run --rm --volumes-from CONTAINER IMAGE mv "
+            f"{directory} {volumes[0]}`"
+        )
+    elif unwritable and not volumes:
+        guesses.append(
+            f"keeping the data in {directory}, because the volume at {unwritable[0]} is not "
+            "writable; to use it, give it to this user (10001 by default) with chown"
+        )
+    return directory
+
+
+def _has_data(volume: str) -> bool:
+    try:
+        return bool(os.listdir(f"{volume}/kbroker"))
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError) and os.path.exists(f"{volume}/kbroker")
 
 
 def _has_unnamed_controller(found: GivenSettings) -> bool:
@@ -300,4 +339,4 @@ def _files(paths: Iterable[str]) -> GivenSettings:
 
 
 def _directory(volumes: Iterable[str], name: str) -> str:
-    return f"{next(filter(os.path.ismount, volumes), '/data')}/{name}"
+    return f"{next(filter(os.path.ismount, volumes), _OWN_VOLUME)}/{name}"

@@ -6,16 +6,18 @@ Source text is compiled with protoc.
 from __future__ import annotations
 
 import base64
+import errno
 import importlib.util
 import os
 import re
-import tempfile
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, Self
 
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
 from grpc_tools import protoc
+
+from duolog_runtime.system import as_file
 
 from ..schemas import Schema, is_base64
 from .protobuf_compatibility import file_problems
@@ -137,29 +139,44 @@ def _compile(text: str, known: bytes, name: str) -> bytes:
     """Run protoc. Imports come from the descriptors in `known`, so that no name becomes a path."""
     # protoc permits some declarations only in a file with this name.
     own = name if name == "google/protobuf/descriptor.proto" else _NAME
-    with tempfile.TemporaryDirectory() as folder, tempfile.TemporaryFile() as errors:
-        source = Path(folder, "source", own)
-        source.parent.mkdir(parents=True)
-        source.write_text(text, "utf-8")
-        Path(folder, "in").write_bytes(known)
-        flags = [f"-I{folder}/source", f"--descriptor_set_in={folder}/in", f"-o{folder}/out"]
+    compiled, lines = _run_protoc(text, known, own)
+    if compiled:
+        return compiled
+
+    # Unlike protoc, Confluent finds `(confluent.field_meta)` in the package `io.confluent`.
+    hidden = re.search(r'Option "\((\w[\w.]*)\)" is resolved to', " ".join(lines))
+    if hidden and f"({hidden[1]})" in text:
+        return _compile(text.replace(f"({hidden[1]})", f"(.{hidden[1]})"), known, name)
+    found = [f"line {each.partition(own)[2][1:]}" for each in lines if f"{own}:" in each]
+    raise ValueError(" ".join((found or lines)[:3]))
+
+
+def _run_protoc(text: str, known: bytes, name: str) -> tuple[bytes, list[str]]:
+    """Return the descriptors, or else the lines of protoc's errors. Raises OSError."""
+    with (
+        as_file(text.encode()) as source,
+        as_file(known) as imports,
+        as_file(b"") as output,
+        as_file(b"") as errors_path,
+        open(errors_path, "r+b", buffering=0) as errors,
+    ):
+        flags = [f"-I{name}={source}", f"--descriptor_set_in={imports}", f"-o{output}"]
         stderr = os.dup(2)
         os.dup2(errors.fileno(), 2)
         try:
-            status = protoc.main(["protoc", *flags, own])
+            status = protoc.main(["protoc", *flags, name])
         finally:
             os.dup2(stderr, 2)
             os.close(stderr)
-        if status:
-            errors.seek(0)
-            lines = errors.read(4000).decode(errors="replace").splitlines()
-            # Unlike protoc, Confluent finds `(confluent.field_meta)` in the package `io.confluent`.
-            hidden = re.search(r'Option "\((\w[\w.]*)\)" is resolved to', " ".join(lines))
-            if hidden and f"({hidden[1]})" in text:
-                return _compile(text.replace(f"({hidden[1]})", f"(.{hidden[1]})"), known, name)
-            found = [f"line {each.partition(own)[2][1:]}" for each in lines if f"{own}:" in each]
-            raise ValueError(" ".join((found or lines)[:3]))
-        return Path(folder, "out").read_bytes()
+        if not status:
+            return Path(output).read_bytes(), []
+
+        errors.seek(0)
+        lines = errors.read(4000).decode(errors="replace").replace(f"{source}:", f"{name}:")
+        for line in lines.splitlines():
+            if line.startswith((f"{imports}:", f"{output}:")):
+                raise OSError(errno.EIO, f"protoc cannot use its file {line}")
+        return b"", lines.splitlines()
 
 
 def _read_index(data: bytes, at: int) -> tuple[int, int]:

@@ -5,10 +5,11 @@ It refuses requests that a web page of another origin has caused, and answers er
 
 from __future__ import annotations
 
+import asyncio
 import ipaddress
 import ssl
 from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from typing import Final, NamedTuple
 
 from aiohttp import web
@@ -16,9 +17,10 @@ from aiohttp.typedefs import Middleware
 
 from duolog import AuthenticationFailedError, AuthorizationError, GroupIdNotFoundError
 from duolog_protocol import errors
-from duolog_runtime.name_lookup import require_well_formed
+from duolog_runtime.listening import listen_on_host, port_of
 from duolog_runtime.system.python_child import ChildStartError
 
+from ..child_process import ChildFailedError
 from ..errors import RegistryError
 from .requests import Next
 
@@ -73,10 +75,14 @@ async def listening(
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.5)
     await runner.setup()
     try:
-        require_well_formed(listener.host)
-        await web.TCPSite(runner, listener.host, listener.port, ssl_context=listener.tls).start()
-        host = f"[{listener.host}]" if ":" in listener.host else listener.host
-        yield f"{'https' if listener.tls else 'http'}://{host}:{runner.addresses[0][1]}"
+        assert runner.server is not None
+        loop = asyncio.get_running_loop()
+        server = await listen_on_host(
+            loop, runner.server, listener.host, listener.port, ssl=listener.tls, backlog=128
+        )
+        with closing(server):
+            host = f"[{listener.host}]" if ":" in listener.host else listener.host
+            yield f"{'https' if listener.tls else 'http'}://{host}:{port_of(server)}"
     finally:
         await runner.cleanup()
 
@@ -105,7 +111,7 @@ def _code_of(error: errors.Error) -> int:
     match error:
         case RegistryError():
             return error.error_code
-        case ChildStartError():
+        case ChildStartError() | ChildFailedError():
             return 500
         case AuthenticationFailedError():
             return 401

@@ -127,7 +127,10 @@ def resident_bytes() -> int:
 
 @contextmanager
 def as_file(content: bytes) -> Iterator[str]:
-    """Yield a path, because the ssl module loads keys only from files. Prefers memory."""
+    """Yield the path of a new file, for code that accepts only paths, such as the ssl module.
+
+    On Linux the file is in memory, so this works in a container without a writable directory.
+    """
     with ExitStack() as stack:
         if hasattr(os, "memfd_create") and os.path.isdir("/proc/self/fd"):
             descriptor = os.memfd_create("identity")
@@ -319,7 +322,7 @@ def refuse_shared_port(host: str, port: int) -> None:
 
     macOS would allow a second listener there, which then takes the clients of Docker's port.
     """
-    if sys.platform != "linux" and port and host in ("127.0.0.1", "localhost"):
+    if sys.platform != "linux" and port and host == "127.0.0.1":
         with socket.socket() as probe:
             probe.settimeout(0.05)
             if probe.connect_ex(("127.0.0.1", port)) == 0:

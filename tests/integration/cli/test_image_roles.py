@@ -12,9 +12,11 @@ import pytest
 
 from duolog import Admin, ConfigError
 from duolog_cluster.__main__ import main
+from duolog_cluster.cli.common.credentials import ConnectionOptions
 from duolog_cluster.image import kafka_tools
 from duolog_cluster.image import settings as image_settings
 from duolog_cluster.image.registry import is_registry, registry_settings
+from duolog_cluster.image.scripts.arguments import properties_of
 from duolog_cluster.launch.node import Node
 from duolog_cluster.launch.voters import client_addresses, controller_settings
 from duolog_cluster.testing.blocking import BlockingCluster
@@ -238,3 +240,36 @@ def test_a_broker_that_was_not_compiled_logs_the_remedy(tmp_path, capfd):
         server.stdout.readline()
     (line,) = [each for each in capfd.readouterr().err.split("\n") if "broker_interpreted" in each]
     assert "uv cache clean duolog" in line
+
+
+@pytest.mark.parametrize(
+    ("mounted", "with_data", "is_writable", "expected", "note"),
+    [
+        ([], [], True, "/data", None),
+        (["/tmp/kafka-logs"], [], True, "/tmp/kafka-logs", None),
+        (["/tmp/kraft-combined-logs"], [], True, "/tmp/kraft-combined-logs", None),
+        (["/tmp/kafka-logs", "/var/lib/kafka"], [], True, "/var/lib/kafka", None),
+        (["/tmp/kafka-logs"], ["/data"], True, "/data", "mv /data/kbroker /tmp/kafka-logs"),
+        (["/tmp/kafka-logs"], ["/data", "/tmp/kafka-logs"], True, "/tmp/kafka-logs", None),
+        (["/tmp/kafka-logs"], [], False, "/data", "chown"),
+        (["/tmp/kafka-logs"], ["/tmp/kafka-logs"], False, "/tmp/kafka-logs", None),
+    ],
+)
+def test_the_broker_prefers_its_data_to_an_empty_volume(
+    monkeypatch, mounted, with_data, is_writable, expected, note
+):
+    variables, notes = {"KAFKA_ADVERTISED_LISTENERS": "PLAINTEXT://k:9092"}, []
+    with monkeypatch.context() as patch:
+        patch.setattr(os.path, "ismount", mounted.__contains__)
+        patch.setattr(os, "access", lambda *_: is_writable)
+        patch.setattr(image_settings, "_has_data", with_data.__contains__)
+        settings = image_settings.kafka_settings(variables, {}, notes)
+    assert settings["log.dir"] == f"{expected}/kbroker"
+    assert [note in each for each in notes] == ([True] if note else [])
+
+
+@pytest.mark.linux("files in memory")
+def test_the_scripts_need_no_temporary_directory(monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", "/no/such/directory")
+    connection = ConnectionOptions("localhost:9092", "")
+    assert properties_of(connection, ["client.id=a\\b"]) == {"client.id": "a\\b"}

@@ -1,11 +1,15 @@
 """Rules of compatibility, the printer of descriptors, the codecs and the worker's limit."""
 
 import json
+import os
+import signal
 from contextlib import aclosing
 
 import pytest
 
+from duolog_registry.child_process import ChildFailedError
 from duolog_registry.errors import RegistryError
+from duolog_registry.formats.protobuf_schema import ProtobufSchema
 from duolog_registry.schemas import Schema
 from duolog_registry.worker import Worker
 from tests.harness.web_client import parsed, record
@@ -146,3 +150,28 @@ def test_a_stored_dependency_without_its_target_is_readable_and_has_a_flaw():
     assert schema.violations and all("'#/gone' was not found" in each for each in schema.violations)
     assert schema.decode(b"{}") == "{}"
     assert not schema.problems_reading(schema)
+
+
+@pytest.mark.linux("files in memory")
+def test_protoc_needs_no_temporary_directory(monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", "/no/such/directory")
+    parsed = ProtobufSchema(Schema("PROTOBUF", 'syntax = "proto3"; message Rare { int32 a = 1; }'))
+    assert "message Rare" in parsed.identity(normalize=False)
+
+
+@pytest.mark.slow
+@pytest.mark.one_loop
+@pytest.mark.linux("limits of another process")
+async def test_the_trouble_of_the_worker_is_not_blamed_on_the_schema():
+    import resource
+
+    async with aclosing(Worker()) as worker:
+        await worker.call("text", Schema("PROTOBUF", "message A {}"), False)
+        resource.prlimit(worker._process._process.pid, resource.RLIMIT_NOFILE, (3, 3))
+        with pytest.raises(ChildFailedError, match="Too many open files"):
+            await worker.call("text", Schema("PROTOBUF", "message B {}"), False)
+
+        await worker.call("text", Schema("AVRO", '"int"'), False)
+        os.kill(worker._process._process.pid, signal.SIGKILL)
+        with pytest.raises(ChildFailedError, match="killed by SIGKILL"):
+            await worker.call("text", Schema("AVRO", '"int"'), False)

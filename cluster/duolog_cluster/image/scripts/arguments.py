@@ -7,13 +7,13 @@ import inspect
 import math
 import re
 import sys
-import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final, NoReturn
 
 from duolog.client_config import read_properties
 from duolog_protocol.errors import ConfigError
+from duolog_runtime.system import as_file
 from duolog_runtime.version import VERSION
 
 from ...cli.common import run_async
@@ -152,11 +152,12 @@ def properties_of(connection: ConnectionOptions, given: Sequence[str]) -> dict[s
     """Add settings from flags to those of --command-config, and return all. Raises ConfigError."""
     if pairs := pairs_of("--command-property", given):
         # One reader knows the names of Java and of librdkafka, and it reads files.
-        with tempfile.NamedTemporaryFile("w", encoding="utf-8") as file:
-            for name, value in pairs.items():
-                print(name, value.replace("\\", "\\\\").replace("\n", " "), sep="=", file=file)
-            file.flush()
-            connection.properties = read_properties(file.name)
+        lines = []
+        for name, value in pairs.items():
+            escaped = value.replace("\\", "\\\\").replace("\n", " ")
+            lines.append(f"{name}={escaped}\n")
+        with as_file("".join(lines).encode()) as path:
+            connection.properties = read_properties(path)
     return {**connection.file, **connection.properties}
 
 
