@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import tracemalloc
 
 import pytest
 
@@ -90,3 +91,17 @@ def test_a_line_that_is_too_long_is_reported_with_its_place(end: bytes) -> None:
 )
 def test_separators_have_the_escapes_of_kcat(given: str, expected: bytes) -> None:
     assert unescaped(given) == expected
+
+
+def test_a_long_line_is_not_copied_for_each_part() -> None:
+    reader, part = LineReader("in.txt", max_line_bytes=1 << 30), b"x" * 1000
+    reader.feed(part * 4000)
+    reader.feed(part)  # the buffer grows, with room to spare
+    tracemalloc.start()
+    try:
+        reader.feed(part)
+        peak_bytes = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 100_000
+    assert [len(line.data) for line in reader.feed(b"\nb\n")] == [4_002_000, 1]

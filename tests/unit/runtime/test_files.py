@@ -401,3 +401,16 @@ def test_macos_uses_fsync_only_if_the_volume_has_no_full_sync(file, monkeypatch)
     with pytest.raises(OSError, match="failed"):
         file.sync()
     assert fsync.call_count == 1
+
+
+def test_a_failed_directory_sync_or_lock_names_its_path(files, tmp_path, monkeypatch):
+    def unsupported(_descriptor: int) -> None:
+        raise OSError(errno.ENOLCK, "No locks available")
+
+    monkeypatch.setattr(files_module, "sync_drive", unsupported)
+    monkeypatch.setattr(files_module, "lock_file", unsupported)
+    with pytest.raises(OSError, match=f"cannot sync the directory {tmp_path}: No locks"):
+        files.sync_dir(str(tmp_path))
+    with pytest.raises(OSError, match=f"cannot lock {tmp_path}/lock: .*a local one") as caught:
+        files.lock(f"{tmp_path}/lock")
+    assert caught.value.errno == errno.ENOLCK
