@@ -23,7 +23,7 @@ GRACE_S: Final = 1.0
 @contextmanager
 def exit_on_interrupt() -> Iterator[None]:
     """End the process at Ctrl-C, while the command has nothing to close."""
-    with _on_interrupt(lambda: os._exit(STATUS)):
+    with on_interrupt(lambda: os._exit(STATUS)):
         yield
 
 
@@ -47,7 +47,7 @@ async def cancel_on_interrupt(work: Coroutine[Any, Any, T]) -> T:
         end.start()
         loop.call_soon_threadsafe(task.cancel)
 
-    with _on_interrupt(interrupt):
+    with on_interrupt(interrupt):
         try:
             return await task
         except asyncio.CancelledError:
@@ -73,7 +73,7 @@ async def cancel_on_termination(work: Coroutine[Any, Any, T]) -> T:
         loop.call_soon_threadsafe(task.cancel)
 
     deadline = threading.Timer(GRACE_S, end)
-    with _on_interrupt(terminate, signal.SIGTERM):
+    with on_interrupt(terminate, signal.SIGTERM):
         try:
             return await task
         finally:
@@ -95,12 +95,12 @@ def before_termination(report: Callable[[], None]) -> Iterator[None]:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
             signal.raise_signal(signal.SIGTERM)
 
-    with _on_interrupt(lambda: loop.call_soon_threadsafe(terminate), signal.SIGTERM):
+    with on_interrupt(lambda: loop.call_soon_threadsafe(terminate), signal.SIGTERM):
         yield
 
 
 @contextmanager
-def _on_interrupt(action: Callable[[], object], number: int = signal.SIGINT) -> Iterator[None]:
+def on_interrupt(action: Callable[[], object], number: int = signal.SIGINT) -> Iterator[None]:
     """Call `action` at a signal during the block.
 
     Does nothing in other threads than the main one, and if the process ignores the signal, as a

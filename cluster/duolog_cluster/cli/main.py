@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 VERBS: Final = {
     "up": ("cli.servers.up", "run zkservers and kbrokers on this machine until Ctrl-C"),
+    "down": ("cli.servers.down", "stop a cluster started with `duolog up --detach`"),
     "run": ("cli.servers.run", "run a command, such as a test suite, with a temporary cluster"),
     "fault": (
         "cli.servers.fault",
@@ -61,6 +62,7 @@ VERBS: Final = {
 }
 _GUESSES: Final = {
     "start": "up",
+    "stop": "down",
     "serve": "server",
     "status": "cluster health",
     "health": "cluster health",
@@ -162,8 +164,6 @@ def _hint(word: str) -> str:
 
     if word.startswith("-"):
         return "; options must come after the command."
-    if word in {"down", "stop"}:
-        return "; stop `duolog up` with Ctrl-C or SIGTERM."
     near = difflib.get_close_matches(word.lower(), VERBS, n=1, cutoff=0.7)
     guess = _GUESSES.get(word.lower()) or "".join(near)
     return f"; did you mean {guess!r}?" if guess else "."

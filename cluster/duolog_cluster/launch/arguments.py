@@ -24,7 +24,11 @@ TOPIC_FORM: Final = "NAME[:PARTITIONS[:REPLICAS]][:SETTING=VALUE,...]"
 _TOPIC: Final = r"([\w.-]+)(?::([1-9]\d{0,5})?(?::([1-9]\d{0,3})?)?)?(?::([a-z].*))?"
 _OF_CONTAINERS: Final = ("zookeeper.connect", "process.roles", "controller.quorum.voters")
 """Settings that connect a container to others. These clusters have their own zkservers."""
-_FIXED: Final = {"data": "use --data", "zookeeper": "use --zk-port", "host": "use `duolog server`"}
+_FIXED: Final = {
+    "data": "use --data",
+    "zookeeper": "use --zk-port",
+    "host": "to accept other machines, use --listeners PLAINTEXT://0.0.0.0:9092 --insecure",
+}
 _OF_EACH_SERVER: Final = ("data", "data_directory", "port", "zookeeper", "server_id", "servers")
 
 
@@ -137,11 +141,11 @@ def command_fields(
         notes.append(f"WARNING: as in Kafka, {values['listeners']} is open to the network")
     values |= given_values((BrokerConfig,), flags, {}, PREFIX)
     for name in values.keys() & _FIXED.keys():
-        raise UsageError(
-            "--override",
-            name,
-            f"--override cannot change {name}, because this command sets it: {_FIXED[name]}",
-        )
+        is_flag = any(flag.partition("=")[0] == f"--{name}" for flag in flags)
+        option = f"--{name}" if is_flag else "--override"
+        problem = "cannot be used here" if is_flag else f"cannot change {name}"
+        rule = f"{option} {problem}, because this command sets it: {_FIXED[name]}"
+        raise UsageError(option, name, rule)
     notes += _unserved_addresses(values)
     return values, notes
 

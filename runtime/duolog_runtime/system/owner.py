@@ -71,8 +71,17 @@ def parent_pid() -> int:
     return os.getppid()
 
 
-def has_parent(pid: int) -> bool:
-    """Return whether the parent process with this id still runs."""
+def has_parent(pid: int, *, is_indirect: bool = False) -> bool:
+    """Return whether the parent process with this id still runs.
+
+    A process in the background asks `is_indirect` about the parent of the command that started it.
+    """
     if sys.platform == "win32":
         return windows.is_running(pid)
-    return os.getppid() == pid
+    if not is_indirect:
+        return os.getppid() == pid
+    try:
+        os.kill(pid, 0)  # only checks
+    except OSError as error:
+        return not isinstance(error, ProcessLookupError)
+    return True

@@ -31,10 +31,25 @@ if sys.platform == "win32":
 else:
     from asyncio.subprocess import Process as PipedProcess
 
-__all__ = ["Guard", "PipedProcess", "ProcessTree", "signal_piped", "start_daemon", "start_piped"]
+__all__ = [
+    "Guard",
+    "PipedProcess",
+    "ProcessTree",
+    "share_lock_with_guards",
+    "signal_piped",
+    "start_daemon",
+    "start_piped",
+]
 
 _REPORT_AND_RUN: Final = 'echo $$ >&0; exec "$@" </dev/null'
 """Shell script that writes its process group to the guard, whose pipe it has in place of stdin."""
+
+_shared_locks: list[int] = []
+
+
+def share_lock_with_guards(descriptor: int) -> None:
+    """Let later guards inherit a locked file, which then stays locked until they have ended."""
+    _shared_locks.append(descriptor)
 
 
 class Guard:
@@ -48,7 +63,7 @@ class Guard:
         command = [interpreter(), "-I", "-S", guard.__file__, str(grace_s)]
         if directory:
             command.append(full_path(directory))
-        options: dict[str, Any] = {"start_new_session": True}
+        options: dict[str, Any] = {"start_new_session": True, "pass_fds": _shared_locks}
         if sys.platform == "win32":
             options = {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
         if not directory:  # otherwise the end of the owner's output shows that the data is gone

@@ -103,7 +103,10 @@ def words_of(chosen, port=(2000, 2001)):
 
 
 def test_the_table_has_each_option():
-    assert {each.option_strings[-1] for each in arguments_of(up._parser())} <= OPTIONS.keys()
+    assert {each.option_strings[-1] for each in arguments_of(up._parser())} <= {
+        *OPTIONS,
+        "--detach",
+    }
 
 
 @pytest.mark.parametrize("verb", ["up", "run"])
@@ -141,7 +144,7 @@ def test_variables_and_stored_ids_count_in_each_form(tmp_path):
         pytest.param("up", {"--registry", "--console"}, id="web"),
         *(
             pytest.param(verb, each, id=f"{verb}-{at}", marks=pytest.mark.long)
-            for verb in ("up", "run")
+            for verb in ("up", "run", "up --detach")
             for at, each in enumerate(covering_sets(verb))
         ),
     ],
@@ -149,16 +152,22 @@ def test_variables_and_stored_ids_count_in_each_form(tmp_path):
 @pytest.mark.costly
 def test_each_option_has_its_effect(verb, chosen, tmp_path):
     port = free_prefixes(2)
-    words = [verb, "--port=0", *words_of(chosen, port)]
+    verb, *detach = verb.split()
+    words = [verb, "--port=0", *detach, *words_of(chosen, port)]
     if verb == "run":
         words += ["--", "sh", "-c", COMMAND]
     elif "--port" in chosen:  # the other servers would take their usual ports
         words[1:1] = [f"{x}-port=0" for x in {"--zk"} | chosen & {"--console", "--registry"}]
     script = 'duolog "$@" <&0 > out 2> errors & echo $!; wait'
+    if detach:  # the shell stays, like that of a terminal
+        script = 'duolog "$@" > out 2> errors; ln duolog/*/log log; cat duolog/*/record.json; echo'
+        script += "; exec tail -f /dev/null"
+    variables = {"PATH": PATH, "XDG_STATE_HOME": str(tmp_path)}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     command = ["bash", "-c", script, "-", *words]
-    with subprocess.Popen(command, cwd=tmp_path, env={"PATH": PATH}, **pipes) as parent:
-        pid = int(parent.stdout.readline())
+    with subprocess.Popen(command, cwd=tmp_path, env=variables, **pipes) as parent:
+        started = json.loads(parent.stdout.readline())
+        pid = started["pid"] if detach else started
         try:
             found = addresses(verb, chosen, tmp_path, parent)
             check_addresses(chosen, found, port, pid)
@@ -173,17 +182,20 @@ def test_each_option_has_its_effect(verb, chosen, tmp_path):
                 parent.stdin.close()
             elif "--exit-with-parent" in chosen:
                 parent.kill()
+                parent.wait()
             else:
                 os.kill(pid, signal.SIGTERM)
             wait(lambda: not text_of(Path(f"/proc/{pid}/cmdline")))
         finally:
             with suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGTERM)
+            if detach:
+                parent.kill()
     errors = text_of(tmp_path / "errors")
     assert "Traceback" not in errors
     assert ('"level": "info"' in errors.replace('":"', '": "')) == ("--verbose" in chosen)
     assert (tmp_path / "kept").exists() == ("--data" in chosen)
-    faults = re.findall("duolog: chaos: (.*)", errors)
+    faults = re.findall("duolog: chaos: (.*)", text_of(tmp_path / "log") or errors)
     assert bool(faults) == ("--chaos" in chosen and "--chaos-budget" not in chosen), faults
     if chosen & OF_CHAOS:
         assert all("response" in each for each in faults)
@@ -202,7 +214,7 @@ def text_of(path):
 def addresses(verb, chosen, folder, parent):
     """Return the addresses from the variables of `run`, or from the output of `up`."""
     path = folder / ("variables" if verb == "run" else "out")
-    wait(lambda: re.search("KAFKA_|Ctrl-C|}\n", text_of(path)) or parent.poll() is not None)
+    wait(lambda: re.search("KAFKA_| stops |}\n", text_of(path)) or parent.poll() is not None)
     assert parent.poll() is None, text_of(folder / "errors")
     assert text_of(folder / "out").startswith("{") == ("--json" in chosen)
     text = text_of(path)

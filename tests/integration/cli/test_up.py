@@ -16,6 +16,7 @@ import pytest
 
 from duolog import Admin, ConfigError, Consumer, Producer, ZkClient
 from duolog.values import PartitionDescription
+from duolog_cluster.__main__ import main
 from duolog_cluster.launch.processes import ProcessCluster
 from duolog_cluster.operations.zk_words import state_of
 
@@ -175,16 +176,39 @@ def test_three_brokers_continue_without_one_and_keep_their_number(tmp_path: Path
 
 
 @pytest.mark.long
-def test_up_ends_when_the_ensemble_loses_its_quorum(tmp_path: Path) -> None:
+def test_up_survives_the_loss_of_the_quorum_but_not_of_all_zkservers(tmp_path: Path) -> None:
     with started("up", "--port", "0", "--zk", "3", "--json", temporary=tmp_path) as process:
         told = ready(process)
+        assert asyncio.run(send(told["bootstrap_servers"], b"0")) == 0
         for number in (1, 2):
             os.kill(told["pids"][f"zkserver-{number}"], signal.SIGKILL)
+            report = next_report(process)
+        assert "1 of 3 are left, which is no quorum" in report
+
+        process.send_signal(signal.SIGUSR1)
+        pids = [int(next_report(process).split()[-1]) for _ in range(2)]
+        asyncio.run(create(told["zookeeper"], "/healed"))
+        assert asyncio.run(read(told["bootstrap_servers"], 1)) == [b"0"]
+
+        for pid in (*pids, told["pids"]["zkserver-3"]):
+            os.kill(pid, signal.SIGKILL)
         _, errors = process.communicate(timeout=SECONDS)
         assert process.returncode == 1
-        assert "1 of 3 are left, which is no quorum" in errors and "Traceback" not in errors
+        assert "0 of 3 are left; stopping" in errors and "Traceback" not in errors
     assert not any(is_alive(pid) for pid in told["pids"].values())
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        (["--host", "0.0.0.0"], "--host cannot be used here"),
+        (["--override", "host=127.0.0.2"], "--override cannot change host"),
+    ],
+)
+def test_a_fixed_setting_is_refused_as_it_was_typed(capsys, words, expected) -> None:
+    assert main(["up", *words]) == 2
+    assert capsys.readouterr().err.startswith(f"duolog: {expected}")
 
 
 @pytest.mark.slow

@@ -20,7 +20,7 @@ from zkserver.zoo_names import ADVISED, TEXTS
 
 SCENARIOS = ROOT / "tests/integration/cli/test_pasted_advice.py"
 READING = ("describe", "export-offsets", "generate", "health", "list", "refusals", "status", "tree")
-STARTING = ("console", "registry", "run", "secure", "server", "up")
+STARTING = ("console", "registry", "run", "secure", "server", "up", "down")
 
 
 @cache
