@@ -32,6 +32,7 @@ from ..directory.text_files import (
     write_table,
 )
 from ..removal import Reason
+from ..renaming import rename_directory
 from ..scan import WALK_CHUNK_BYTES, scan_headers
 from ..segment import LOG_SUFFIX, file_name, segment_bases
 from .salvage import first_offset_after
@@ -168,13 +169,13 @@ class SetAside:
         """Set the whole directory of a closed log aside, durably, under the name in its label."""
         label = read_label(self.files, self.path_of(name))
         new_name = self._unused_name(name if label is None else label.name, cause)
-        self.files.rename(self.path_of(name), self.path_of(new_name))
+        rename_directory(self.files, self.path_of(name), self.path_of(new_name))
         self._add(new_name)
         self.files.sync_dir(self._directory)
 
     def take_directory(self, name: str, log_name: str) -> None:
         """Make a copy the directory of a log again, durably."""
-        self.files.rename(self.path_of(name), self.path_of(log_name))
+        rename_directory(self.files, self.path_of(name), self.path_of(log_name))
         self.copies = {key: each for key, each in self.copies.items() if key != name}
         self.files.sync_dir(self._directory)
         self._delete_notes(log_name, START_FILE, FALLBACK_FILE)
