@@ -144,6 +144,8 @@ def test_down_cleans_up_after_a_reboot_and_spares_the_new_owner_of_the_id(
     data.mkdir()
     (data / ("delete-after-stop" if is_temporary else "records")).touch()
     folder.mkdir(parents=True)
+    (user.state / "cluster-torn").mkdir()
+    (user.state / "cluster-torn/record.json").touch()
     monkeypatch.setenv("XDG_STATE_HOME", user.variables["XDG_STATE_HOME"])
     with subprocess.Popen([shutil.which("cat")], stdin=subprocess.PIPE) as stranger:
         record = {"options": {}, "ports": [9092], "data": str(data), "pid": stranger.pid}

@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from duolog_protocol.errors import Error
-from duolog_runtime.files import replace_durably
 from duolog_runtime.system import lock_file
 from duolog_runtime.system.background import is_own, loopback_id, make_private_directory
 from duolog_runtime.system.private_sockets import connect_privately
@@ -56,7 +55,7 @@ class DetachedCluster:
         self.log_path = f"{folder}/log"
         self.socket_path = f"{folder}/control"
         self.record = ClusterRecord({}, [], "")
-        with suppress(FileNotFoundError):  # a command was killed before it wrote the record
+        with suppress(FileNotFoundError, ValueError):  # a crash can leave it missing or empty
             self.record = ClusterRecord(**json.loads(Path(folder, "record.json").read_bytes()))
         self._probe = os.open(folder, os.O_RDONLY)
         self._log = os.open(self.log_path, os.O_RDONLY | os.O_CREAT, 0o600)
@@ -65,7 +64,11 @@ class DetachedCluster:
     def update(self, **fields: Any) -> None:
         """Change the record. Only the holder of the folder's lock may do that."""
         self.record = self.record._replace(**fields)
-        replace_durably(f"{self.folder}/record.json", json.dumps(self.record._asdict()), 0o600)
+
+        # Syncs would delay the start, and a power failure ends the cluster anyway.
+        new = Path(self.folder, "record.new")
+        new.write_text(json.dumps(self.record._asdict()))
+        new.replace(f"{self.folder}/record.json")
 
     def has_ended(self) -> bool:
         """Return whether all processes of the cluster have exited."""
