@@ -6,6 +6,7 @@ Source: KIP-932, KIP-1206 (acquire mode), KIP-1222 (renew), KIP-1226 (lag).
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
 from typing import Annotated, Any, Final
 
+from ..derived_schema import Since
 from ..tuples import NamedTuple
 from .acl_types import AclOperation, AclResourceType, Needs
 from .declaration import DeclaredApi, Int8, Int16, Int32, Records, Uuid
@@ -492,6 +493,24 @@ class ShareProgress(NamedTuple):
         done = sum([each.length for each in self.ranges if each.is_done])
         return max(end_offset - self.start_offset - done, 0)
 
+    def before(self, end_offset: int) -> "ShareProgress":
+        """Return the state in which the offsets from `end_offset` on were never delivered."""
+        ranges = []
+        offset = self.start_offset
+        for stored in self.ranges:
+            if offset >= end_offset:
+                break
+            ranges.append(stored._replace(length=min(stored.length, end_offset - offset)))
+            offset += stored.length
+        return ShareProgress(min(self.start_offset, end_offset), tuple(ranges))
+
+
+class EpochStart(NamedTuple):
+    """The offset at which a leader epoch begins in a log."""
+
+    leader_epoch: int
+    start_offset: int
+
 
 class StoreShareStateRequest(NamedTuple):
     """Claim or change the state of a partition at the coordinator of the group."""
@@ -506,6 +525,8 @@ class StoreShareStateRequest(NamedTuple):
     """Grows with each change."""
     progress: ShareProgress
     """The new state. That of a claim applies only if the partition has no state yet."""
+    epoch_starts: Annotated[tuple[EpochStart, ...], Since(1)] = ()
+    """In a claim, the newest epochs of the leader's log, in ascending order."""
 
 
 class StoreShareStateResponse(NamedTuple):
@@ -521,6 +542,7 @@ STORE_SHARE_STATE: Final = DeclaredApi(
     "StoreShareState",
     StoreShareStateRequest,
     StoreShareStateResponse,
+    max_version=1,
     needs=(Needs(AclOperation.CLUSTER_ACTION),),
 )
 

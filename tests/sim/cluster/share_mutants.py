@@ -81,6 +81,12 @@ _ALL: Final = (
         Edit(GroupProgress, "add_topic", "self._put(topic_id, partition, _ADDED)", "pass"),
     ),
     mutant(
+        "lost_tail_stays_finished",
+        "New records count as finished, because they have the offsets of lost ones.",
+        Edit(GroupProgress, "_surviving_progress", "if not later_starts:", "if True:"),
+        seeds=range(3, SEEDS, 4),
+    ),
+    mutant(
         "new_epoch_drops_locks",
         "A leader forgets its locks in each new leader epoch.",
         Edit(

@@ -7,6 +7,7 @@ members. `share_ledger` lists the invariants of the records. These are checked a
     Progress          after the faults, the group finishes all records
     NoStarvation      then a member gets records from each partition with a backlog, even a new one
     Monotonic         the stored state never forgets a finished record
+    LostTail          after its partition has lost records, a group gets exactly the new ones
 """
 
 from __future__ import annotations
@@ -36,6 +37,8 @@ CLUSTER_SHARE: Final = 16
 """One of this many seeds has three brokers instead of one."""
 LOCK_MS: Final = 700
 GROUP: Final = "workers"
+UNSYNCED: Final = "unsynced"
+"""The name of a topic that loses records, and of its group."""
 STEPS: Final = {"ShareAcknowledge": 0.3, "ShareFetch": 0.08, "ShareGroupHeartbeat": 0.08}
 """The requests at which faults begin, with their probabilities."""
 
@@ -83,7 +86,8 @@ class ShareWorld(RequestWorld):
 
         def checked_put(progress: GroupProgress, topic_id: str, number: int, state: Any) -> None:
             old = progress.state_of(topic_id, number).progress
-            if lost := _finished(old) - _finished(state.progress):
+            lost = _finished(old) - _finished(state.progress)
+            if lost and progress._group_id != UNSYNCED:
                 violation = Violation(f"Monotonic: partition {number} loses {sorted(lost)}")
                 self.world.home.process.post(self.fail, violation)
             put(progress, topic_id, number, state)
@@ -122,6 +126,38 @@ class ShareWorld(RequestWorld):
             await self._until_finished(admin)
             self.ledger.check_finished(lost_deliveries=0)
             await self._check_backlogs(admin)
+            if self._seed % 4 == 3:
+                await self._check_lost_tail(admin)
+
+    async def _check_lost_tail(self, admin: Admin) -> None:
+        """Let a power failure drop records that a group has finished, and write new ones."""
+        broker = self.rng.choice(self.cluster.brokers)
+        replicas = {0: [broker.server.replicas.broker_id]}
+        await admin.create_topics([NewTopic(UNSYNCED, -1, -1, replicas)])
+        await admin.alter_group_configs({UNSYNCED: {"share.auto.offset.reset": "earliest"}})
+        await self._write_and_finish("synced")
+
+        await admin.alter_configs({UNSYNCED: {"durability": "replicated"}})
+        await self.world.sleep(0.2)  # until the leader knows the setting
+        await self._write_and_finish("unsynced")
+
+        self.note("tail lost", broker.name)
+        self.cluster.lose_power(broker, lose_unsynced=True)
+        await self._restart(broker)
+        await self._write_and_finish("new")
+
+    async def _write_and_finish(self, name: str) -> None:
+        values = [f"{name} {number}".encode() for number in range(self.rng.randint(1, 5))]
+        async with self.cluster.producer() as producer:
+            for value in values:
+                await producer.send_and_wait(UNSYNCED, value)
+
+        received: list[bytes] = []
+        async with self.cluster.share_consumer(UNSYNCED, group_id=UNSYNCED) as member:
+            while len(received) < len(values) and (records := await member.poll(20_000)):
+                received += [record.value for record in records]
+            require(await member.commit() == {}, "NotReached", "the commit has failed")
+        require(received == values, "LostTail", "the group got", received, "of", values)
 
     async def _check_backlogs(self, admin: Admin) -> None:
         """Let a single member read a topic that has grown, and whose partitions share a leader."""

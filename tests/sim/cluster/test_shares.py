@@ -42,3 +42,9 @@ def test_the_lock_of_a_hanging_member_expires() -> None:
 def test_an_added_replica_keeps_the_locks() -> None:
     found = find("shares", "new_epoch_drops_locks")
     assert found is not None and found.violation.startswith("LocksKept")
+
+
+@pytest.mark.slow
+def test_a_group_that_misses_the_loss_of_a_tail_is_found() -> None:
+    found = find("shares", "lost_tail_stays_finished")
+    assert found is not None and found.violation.startswith("LostTail")

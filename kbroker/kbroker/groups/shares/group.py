@@ -117,7 +117,7 @@ class ShareGroup(GroupProtocol):
         self.store = store
         self.epoch = 0
         self.members = {}
-        self.progress = GroupProgress(group_id, store, context.new_uuid)
+        self.progress = GroupProgress(group_id, store, context.new_uuid, context.log)
         self._subscribers: dict[str, list[str]] = {}
         """The sorted member ids, by topic."""
         self._context = context

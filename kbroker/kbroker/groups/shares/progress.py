@@ -7,10 +7,14 @@ The leader first *claims* the state of its partition from the coordinator, and g
 It then sends numbered snapshots of the state with that token. A later claim, or a reset of the
 group's offsets, invalidates the token, so a former leader cannot change anything.
 
+After an unclean election or a power failure, new records can reuse offsets that the group has
+finished. A claim therefore lists the leader epochs of the log. The state can cover no record of an
+epoch after that of its last snapshot, so it is cut where the first such epoch begins.
+
 The state is stored under the id of the topic, so a new topic with the same name starts without
 state. The group also stores how many partitions each topic has, to recognize those added later.
 
-Source: KIP-932, KAFKA-20742, Kafka `ShareCoordinatorShard`.
+Source: KIP-932, KIP-320, KAFKA-20742, Kafka `ShareCoordinatorShard`.
 """
 
 from __future__ import annotations
@@ -27,6 +31,7 @@ from duolog_protocol.broker.share_messages import (
 from duolog_protocol.error_codes import KafkaErrorCode
 
 from ...controller.metadata_image import MetadataImage, TopicImage
+from ...coordinator_common.event_log import EventLog
 from ...coordinator_common.record_fields import FieldReader, UnreadableRecordError
 from ..group_store import GroupStore
 from ..offsets_topic_records import KindKey
@@ -48,7 +53,9 @@ MAX_RANGES: Final = 40_000
 class GroupProgress:
     """The topics that the group has been assigned, and the states of their partitions."""
 
-    def __init__(self, group_id: str, store: GroupStore, new_uuid: Callable[[], str]) -> None:
+    def __init__(
+        self, group_id: str, store: GroupStore, new_uuid: Callable[[], str], log: EventLog
+    ) -> None:
         self.names: dict[str, str] = {}
         """The names of the topics, by their ids."""
         self._partition_counts: dict[str, int] = {}
@@ -59,6 +66,7 @@ class GroupProgress:
         self._group_id = group_id
         self._store = store
         self._new_uuid = new_uuid
+        self._log = log
 
     def restore(self, version: int, name: str, reader: FieldReader) -> None:
         """Take a record of the replay. Raises UnreadableRecordError."""
@@ -125,7 +133,7 @@ class GroupProgress:
 
     def store(self, request: StoreShareStateRequest) -> StoreShareStateResponse:
         """Apply a claim or a snapshot. The response is valid once the store has written it."""
-        _, topic_id, partition, leader_epoch, claim, sequence, progress = request
+        _, topic_id, partition, leader_epoch, claim, sequence, progress, _ = request
         if topic_id not in self.names:
             return StoreShareStateResponse(KafkaErrorCode.GROUP_ID_NOT_FOUND)
         old = self.state_of(topic_id, partition)
@@ -138,7 +146,8 @@ class GroupProgress:
         if not claim:
             # The coordinator chooses the number, so a late claim cannot revive an earlier one.
             claim, sequence = int(self._new_uuid().replace("-", "")[-15:], 16) + 1, 0
-            progress = old.progress if old.progress.start_offset >= 0 else progress
+            if old.progress.start_offset >= 0:
+                progress = self._surviving_progress(old, request)
         if progress.start_offset < 0:
             return StoreShareStateResponse(KafkaErrorCode.OFFSET_NOT_AVAILABLE)
         if claim != old.claim or sequence > old.sequence:  # else the request is a late copy
@@ -149,6 +158,29 @@ class GroupProgress:
             except StructError:
                 return StoreShareStateResponse(KafkaErrorCode.INVALID_REQUEST)
         return StoreShareStateResponse(0, claim, None if request.claim else progress)
+
+    def _surviving_progress(
+        self, old: PartitionState, claim: StoreShareStateRequest
+    ) -> ShareProgress:
+        """Return the part of a state whose records are still in the log of the new leader."""
+        # Without a claim, the state comes from a reset, whose offset belongs to no epoch.
+        if not old.claim:
+            return old.progress
+
+        later_starts = [start for epoch, start in claim.epoch_starts if epoch > old.leader_epoch]
+        if not later_starts:
+            return old.progress
+
+        progress = old.progress.before(later_starts[0])
+        if progress != old.progress:
+            self._log.info(
+                "share_progress_truncated",
+                group=self._group_id,
+                topic=self.names[claim.topic_id],
+                partition=claim.partition,
+                end_offset=later_starts[0],
+            )
+        return progress
 
     def clean_up(self, image: MetadataImage) -> None:
         """Delete the states of the topics that were missing in this call and the previous one.

@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, deque
 from collections.abc import Callable
+from itertools import starmap
 from typing import Final
 
 from duolog_protocol.broker.broker_messages import (
@@ -24,7 +25,7 @@ from duolog_protocol.broker.broker_messages import (
     LATEST_TIMESTAMP,
     ListOffsetsPartition,
 )
-from duolog_protocol.broker.share_messages import ShareProgress, StoreShareStateRequest
+from duolog_protocol.broker.share_messages import EpochStart, ShareProgress, StoreShareStateRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
@@ -41,6 +42,8 @@ from .share_states import RETRY_SECONDS, UNAVAILABLE, ShareStates
 
 _TRANSIENT: Final = {UNAVAILABLE, KafkaErrorCode.OFFSET_NOT_AVAILABLE}
 MOVED: Final = KafkaErrorCode.NOT_LEADER_OR_FOLLOWER
+MAX_EPOCH_STARTS: Final = 1_000
+"""Maximum number of leader epochs in a claim. A compacted log can keep any number of them."""
 
 
 class SharePartition:
@@ -105,6 +108,7 @@ class SharePartition:
         if window is None or self.is_closed:
             return
         if window.version > self._stored_version:
+            self._note_leader_epoch()
             self._changed.set()
         deadline_ms = window.deadline_ms()
         if deadline_ms is not None and (self._timer is None or deadline_ms < self._timer_ms):
@@ -169,7 +173,10 @@ class SharePartition:
         while self._members and not self.is_closed:
             if first.start_offset < 0:  # a later `latest` would skip the records since this fetch
                 first = ShareProgress(await host.first_offset(self.group_id, self.replica))
-            code, self._claim, progress = await host.states.store(self._request(0, first))
+            epochs = self.replica.log.epochs.entries[-MAX_EPOCH_STARTS:]
+            epoch_starts = tuple(starmap(EpochStart, epochs))
+            request = self._request(0, first)._replace(epoch_starts=epoch_starts)
+            code, self._claim, progress = await host.states.store(request)
             if code not in _TRANSIENT:
                 if progress is not None:
                     self.window = Window(progress, host.limits_of(self.group_id), host.events)
@@ -201,10 +208,14 @@ class SharePartition:
         else:
             self.close(code)
 
-    def _request(self, sequence: int, progress: ShareProgress) -> StoreShareStateRequest:
+    def _note_leader_epoch(self) -> None:
+        """Raise the epoch of the next snapshot, which must not be older than any of its records."""
         # A former leader knows its successor's epoch, but must not claim the state with it.
         if self.is_of(self.replica):
             self._leader_epoch = self.replica.state.leader_epoch
+
+    def _request(self, sequence: int, progress: ShareProgress) -> StoreShareStateRequest:
+        self._note_leader_epoch()
         return StoreShareStateRequest(
             *self.wake_key, self._leader_epoch, self._claim, sequence, progress
         )

@@ -95,7 +95,7 @@ class ShareStates:
             return await done
         try:
             response: StoreShareStateResponse = await self._calls.call(
-                broker, STORE_SHARE_STATE, request
+                broker, STORE_SHARE_STATE, request, version=None
             )
         except Error:
             return StoreShareStateResponse(UNAVAILABLE)

@@ -8,7 +8,8 @@ from ssl import SSLContext
 from typing import TYPE_CHECKING, Final
 
 from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest
-from duolog_protocol.broker.broker_messages import BROKER_APIS, MAX_FRAME_BYTES, MAX_RESPONSE_BYTES
+from duolog_protocol.broker.broker_messages import MAX_FRAME_BYTES, MAX_RESPONSE_BYTES
+from duolog_protocol.broker.catalog import ALL_APIS
 from duolog_protocol.connection import Push
 from duolog_protocol.errors import (
     ConfigError,
@@ -94,7 +95,7 @@ class Dialer(NamedTuple):
                 ssl_context=self.tls() if self.tls else None,
             )
             versions = await link.call(API_VERSIONS, HELLO, broker_error, 0)
-            link.endpoint.learn_versions(versions.message, BROKER_APIS)
+            link.endpoint.learn_versions(versions.message, ALL_APIS)
             link.endpoint.raise_limit(MAX_RESPONSE_BYTES)
             if self.login is not None:
                 await log_in(link, self.login())

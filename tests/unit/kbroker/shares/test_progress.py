@@ -4,8 +4,11 @@ from itertools import count
 from types import SimpleNamespace
 from uuid import UUID
 
+import pytest
+
 from duolog_protocol.broker.share_messages import ShareProgress, StoredRange, StoreShareStateRequest
 from duolog_protocol.error_codes import KafkaErrorCode as Code
+from duolog_runtime.logs import RecordingLogger
 from kbroker.controller.metadata_image import EMPTY_IMAGE, TopicImage
 from kbroker.groups.shares.progress import GroupProgress
 from kbroker.groups.shares.records import reader_of
@@ -17,7 +20,7 @@ GROWN = TOPIC._replace(partitions=dict.fromkeys(range(3)))
 def new_progress(records):
     numbers = count()
     store = SimpleNamespace(add=records.extend)
-    progress = GroupProgress("g", store, lambda: str(UUID(int=next(numbers))))
+    progress = GroupProgress("g", store, lambda: str(UUID(int=next(numbers))), RecordingLogger())
     progress.add_topic(TOPIC)
     return progress
 
@@ -42,6 +45,38 @@ def test_only_the_newest_snapshot_of_the_newest_claim_is_stored():
     assert store(progress, 5, 0, 0, 0).error_code == Code.GROUP_ID_NOT_FOUND
 
 
+def claim(progress, epoch, *epoch_starts):
+    request = StoreShareStateRequest("g", "id", 0, epoch, 0, 0, ShareProgress(99), epoch_starts)
+    return progress.store(request).progress
+
+
+@pytest.mark.parametrize(
+    ("next_start", "expected"),
+    [
+        (3, (3, ())),
+        (10, (10, ())),
+        (13, (10, ((2, 1, False), (1, 0, True)))),
+        (15, (10, ((2, 1, False), (3, 0, True)))),
+        (50, (10, ((2, 1, False), (3, 0, True)))),
+    ],
+)
+def test_a_claim_cuts_the_state_where_the_first_later_epoch_begins(next_start, expected):
+    progress = new_progress([])
+    claim(progress, 4, (0, 0), (4, 2))
+    store(progress, 4, 1, 1, 10, StoredRange(2, 1, False), StoredRange(3, 0, True))
+
+    epoch_starts = (0, 0), (4, 2), (6, next_start), (7, 60)
+    assert claim(progress, 7, *epoch_starts) == expected
+    assert claim(progress, 7, *epoch_starts) == expected  # a retry
+
+
+def test_a_claim_keeps_the_offset_of_a_reset():
+    progress = new_progress([])
+    claim(progress, 4, (4, 0))
+    progress.reset(TOPIC, 0, 30)
+    assert claim(progress, 6, (4, 0), (6, 10)) == (30, ())
+
+
 def test_the_records_have_the_documented_layout():
     records = []
     store(new_progress(records), 4, 0, 0, 10, StoredRange(2, 1, False))
@@ -53,7 +88,7 @@ def test_the_records_have_the_documented_layout():
 
 
 def replayed(records, topic):
-    progress = GroupProgress("g", SimpleNamespace(add=records.extend), str)
+    progress = GroupProgress("g", SimpleNamespace(add=records.extend), str, RecordingLogger())
     for key, value in dict(records).items():
         progress.restore(int.from_bytes(key[:2]), key[7:].decode(), reader_of(value))
     progress.start(EMPTY_IMAGE._replace(topics={"t": topic}))
