@@ -2,8 +2,11 @@
 
 For each request, the coordinator makes a *decision*: the records to append, and a callback that
 sends the response. The records change the state in memory only after the log has acknowledged them,
-and in the order of the log. A replay of the log therefore produces the same state. If an append
-fails, the state does not change, and the callback gets the error.
+and in the order of the log. A replay of the log therefore produces the same state. If an append is
+refused, the state does not change, and the callback gets the error.
+
+A *late* batch is in the log, but was not acknowledged in time. Its callbacks get an error, so that
+no client waits any longer. The batch still takes effect when it commits, as it would in a replay.
 """
 
 from __future__ import annotations
@@ -21,6 +24,12 @@ MAX_SHARED_BATCH_BYTES: Final = 64 * 1024
 """Maximum size of a batch with the records of several decisions. The log refuses a batch as a
 whole. This limit is far below `max.message.bytes`, so that a large commit does not make others
 fail."""
+MAX_LATE_BYTES: Final = 256 * 1024
+"""Size of the late batches from which on a coordinator appends nothing, because it keeps them."""
+LATE_ERRORS: Final = frozenset(
+    {KafkaErrorCode.REQUEST_TIMED_OUT, KafkaErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND}
+)
+"""The results of an append that is in the log, and can still commit."""
 _OK: Final = KafkaErrorCode.NONE
 
 R = TypeVar("R")
@@ -57,7 +66,7 @@ class _Decision:
 class Batch:
     """Records of one or more decisions, appended as one batch."""
 
-    __slots__ = ("decisions", "encoded", "error_code")
+    __slots__ = ("decisions", "encoded", "error_code", "on_settled")
 
     def __init__(self, decisions: list[_Decision], encoded: bytes) -> None:
         self.decisions = decisions
@@ -65,6 +74,8 @@ class Batch:
         """The record batch (`duolog_protocol.batches.records`)."""
         self.error_code: KafkaErrorCode | None = None
         """Result of the append; None while it is unknown."""
+        self.on_settled: list[Callable[[], None]] | None = None
+        """The callbacks of `when_settled`, once the batch is late."""
 
 
 class RecordWriter(Generic[R]):
@@ -86,6 +97,8 @@ class RecordWriter(Generic[R]):
         self._on_decided = on_decided
         self._decided: deque[_Decision] = deque()
         self._appended: deque[Batch] = deque()
+        self._late: deque[Batch] = deque()
+        self._late_bytes = 0
         self._decided_count = 0
         self._finished_count = 0
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
@@ -96,10 +109,16 @@ class RecordWriter(Generic[R]):
         """Whether `take_batch` returns a batch."""
         return bool(self._decided)
 
+    @property
+    def is_full(self) -> bool:
+        """Whether further batches must be refused until the late ones have a result."""
+        return self._late_bytes >= MAX_LATE_BYTES
+
     def write(self, records: Sequence[R], on_written: Callable[[KafkaErrorCode], None]) -> None:
         """Append the records, apply them, then call `on_written`.
 
-        If `on_written` gets an error code, the records were not applied.
+        If `on_written` gets an error code, the records were not applied. After one of LATE_ERRORS
+        they still can be: see `when_settled`.
         """
         self.write_encoded(record_ends(map(self._encode, records)), records, on_written)
 
@@ -122,11 +141,24 @@ class RecordWriter(Generic[R]):
         self._add(_Decision([marker], [], on_written, marker))
 
     def when_finished(self, on_finished: Callable[[], None]) -> None:
-        """Call back once every decision so far is applied or has failed. Later ones don't count."""
+        """Call back once every decision so far has had its result. Later ones don't count."""
         if self._finished_count == self._decided_count:
             on_finished()
         else:
             self._waiting.append((self._decided_count, on_finished))
+
+    def when_settled(self, error_code: KafkaErrorCode, on_settled: Callable[[], None]) -> None:
+        """Call back once the records of a decision are applied, or never will be.
+
+        Only the decision's `on_written` may call this, with the code that it was given.
+        """
+        if error_code is _OK or error_code not in LATE_ERRORS:
+            on_settled()
+            return
+
+        callbacks = self._late[-1].on_settled
+        assert callbacks is not None, error_code
+        callbacks.append(on_settled)
 
     def _finish(self, decision: _Decision, error_code: KafkaErrorCode) -> None:
         self._finished_count += 1
@@ -174,15 +206,37 @@ class RecordWriter(Generic[R]):
         """Apply a batch that the log has acknowledged, or report the error of one that failed.
 
         Results may arrive in any order. A batch takes effect once all earlier ones have a result.
+        One of LATE_ERRORS must be followed by a second call, with the final result.
         """
-        assert batch.error_code is None, batch.error_code
+        assert batch.error_code is None or batch.error_code in LATE_ERRORS, batch.error_code
         batch.error_code = error_code
+        if self._late:
+            self._settle_late_batches()
+
         appended = self._appended
-        while appended and appended[0].error_code is not None:
+        while appended and (code := appended[0].error_code) is not None:
+            if code is _OK and self._late:
+                return  # the late batches precede this one in the log, so their result is near
             first = appended.popleft()
-            assert first.error_code is not None
+            if code is not _OK and code in LATE_ERRORS:
+                first.on_settled = []
+                self._late.append(first)
+                self._late_bytes += len(first.encoded)
+
             for decision in first.decisions:
-                if first.error_code is _OK:
+                if code is _OK:
                     for record in decision.records:
                         self._apply(record)
-                self._finish(decision, first.error_code)
+                self._finish(decision, code)
+
+    def _settle_late_batches(self) -> None:
+        late = self._late
+        while late and late[0].error_code not in LATE_ERRORS:
+            batch = late.popleft()
+            self._late_bytes -= len(batch.encoded)
+            if batch.error_code is _OK:
+                for decision in batch.decisions:
+                    for record in decision.records:
+                        self._apply(record)
+            for on_settled in batch.on_settled or ():
+                on_settled()

@@ -13,6 +13,7 @@ Source: Kafka `GroupCoordinator`, `GroupMetadataManager`.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from operator import attrgetter
 from struct import error as StructError
 from typing import Final
@@ -420,7 +421,11 @@ class PartitionCoordinator:
         offsets = group.offsets
 
         def on_written(error_code: KafkaErrorCode) -> None:
-            offsets.remove_pending(commit.layout.distinct_names)
+            if error_code is OK:
+                offsets.remove_pending(commit.layout.distinct_names)
+            else:
+                end_pending = partial(offsets.remove_pending, commit.layout.distinct_names)
+                self.writer.when_settled(error_code, end_pending)
 
             # The history records a transactional commit only when its marker arrives.
             if producer is not None and source is not None and error_code is OK:
@@ -448,8 +453,8 @@ class PartitionCoordinator:
             reply(self._commit_response(request, KafkaErrorCode.INVALID_REQUEST))
             self._forget_if_unused(group)
         else:
-            # Until `on_written` runs, these offsets are pending: they keep the group from being
-            # dropped, and an OffsetFetch with `require_stable` waits for them.
+            # Until their batch is settled, these offsets are pending: they keep the group from
+            # being dropped, and an OffsetFetch with `require_stable` waits for them.
             offsets.add_pending(commit.layout.distinct_names)
 
     def _has_valid_metadata(self, partition: OffsetCommitPartition) -> bool:
@@ -652,7 +657,7 @@ class PartitionCoordinator:
 
         def on_last_written(error_code: KafkaErrorCode) -> None:
             if with_group:
-                self._forget_if_unused(group)
+                self.writer.when_settled(error_code, partial(self._forget_if_unused, group))
             first_error = next(filter(None, earlier_results), error_code)
             reply(commit_error(first_error))
 

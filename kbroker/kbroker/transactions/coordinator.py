@@ -147,7 +147,12 @@ class PartitionTransactions:
                 return
             is_late = error_code is KafkaErrorCode.REQUEST_TIMED_OUT
             reply(KafkaErrorCode.COORDINATOR_NOT_AVAILABLE if is_late else store_error(error_code))
-            self._continue(transactional_id)
+            # A late record can still take effect, so the next decision must not ignore it.
+            self.writer.when_settled(error_code, on_settled)
+
+        def on_settled() -> None:
+            if not self._is_abandoned:
+                self._continue(transactional_id)
 
         assert transactional_id not in self._changing, transactional_id
         self.writer.write([(transactional_id, value)], on_written)

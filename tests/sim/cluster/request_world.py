@@ -15,6 +15,7 @@ from duolog_cluster.sim.cluster import SimMember
 
 from .history import BrokerLog, History
 from .paths import choose_paths
+from .replays import Replays
 from .transaction_wire import Answered, Fate, Request, Wire
 
 RECOVERY_SECONDS: Final = 60
@@ -105,6 +106,7 @@ class RequestWorld(History, ABC):
         await cluster.until_zk_serves()
         for member in cluster.brokers:
             member.log = BrokerLog(self, member)
+            member.machine.after_callback = Replays(member).check
             self._start_broker(member)
         await cluster.until_registered()
         await self.world.sleep(0.05)

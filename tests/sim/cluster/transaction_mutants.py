@@ -7,6 +7,7 @@ from typing import Final
 from duolog.consumer.commits import Commits
 from duolog.core.partition_queue import PartitionQueue
 from duolog.producer.transactions import Transactions
+from kbroker.coordinator_common.record_writer import RecordWriter
 from kbroker.groups.classic.group import ClassicGroup
 from kbroker.groups.committed_offsets import CommittedOffsets
 from kbroker.groups.pending_values import PendingValues
@@ -80,6 +81,12 @@ _ALL: Final = (
         "A delayed marker of the same coordinator ends the next transaction.",
         Edit(ProducerStates, "is_late_marker", "epoch < MAX_PRODUCER_EPOCH and", "False and"),
         seeds=seeds_with(brokers=3, version=2),
+    ),
+    mutant(
+        "late_state_ignored",
+        "A state that commits after its timeout takes effect only at the next restart.",
+        Edit(RecordWriter, "_settle_late_batches", "if batch.error_code is _OK:", "if False:"),
+        seeds=range(2, SEEDS, 5),
     ),
     mutant(
         "new_producer_id_forgotten",

@@ -127,6 +127,7 @@ class TransactionWorld(RequestWorld):
                 **BROKER_SETTINGS,
                 "auto_feature_upgrade_enable": self._version == 2,
                 **draw(rng, CHOICES),
+                "offsets_commit_timeout_ms": 300 if seed % 5 == 2 else 5_000,
                 "offsets_topic_replication_factor": self._factor,
                 "transaction_state_log_replication_factor": self._factor,
             },

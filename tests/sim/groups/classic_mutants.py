@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from kbroker.coordinator_common.record_writer import RecordWriter
 from kbroker.groups.classic.group import ClassicGroup
 from kbroker.groups.replay import Replay
 from kbroker.server.coordinators import internal_topic
@@ -94,6 +95,12 @@ _ALL: Final = (
             "if self.state is not GroupState.PREPARING and not is_waiting:",
         ),
         seeds=range(30),
+    ),
+    mutant(
+        "late_batch_ignored",
+        "A batch that commits after its timeout takes effect only at the next restart.",
+        Edit(RecordWriter, "_settle_late_batches", "if batch.error_code is _OK:", "if False:"),
+        seeds=range(60),
     ),
     mutant(
         "acknowledged_before_durable",

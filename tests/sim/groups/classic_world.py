@@ -9,6 +9,7 @@ checks the responses that the members get. These invariants are checked here:
     NoAckedWriteLost  with durability=fsync, acknowledged records survive a power loss
     LatestValueKept   compaction keeps the last value of each key
     ReplayedState     the loaded groups are those that the records describe
+    MemoryIsReplay    once all appends have a result, the offsets are those of the records too
     SameState         if the log lost nothing, the loaded groups are the same as before
     LoadEnds          groups are loaded in limited time
     Progress          without faults, the members share all partitions in one generation, and the
@@ -32,6 +33,7 @@ from duolog_protocol.errors import BrokerNotAvailableError, DiskFullError, Stora
 from duolog_protocol.types import TopicPartition
 from kbroker.controller.metadata_image import MetadataImage, PartitionImage, TopicImage
 from kbroker.controller.topic_names import CONSUMER_OFFSETS
+from kbroker.coordinator_common.record_writer import LATE_ERRORS
 from kbroker.groups.coordinator import PartitionCoordinator
 from kbroker.groups.settings import GroupSettings
 from kbroker.server.apis.group_apis import GroupApis
@@ -83,12 +85,15 @@ class _RecordedTopic(InternalTopic):
         journal.unanswered_count += 1
 
         def note(code: KafkaErrorCode) -> None:
+            if code in LATE_ERRORS:  # the final result follows
+                self.world.mark(f"append failed {code.name}")
+                return
+
             journal.unanswered_count -= 1
             if code is KafkaErrorCode.NONE:
                 journal.acknowledged_end = max(journal.acknowledged_end, end)
             else:
                 journal.is_uncertain = True
-                self.world.mark(f"append failed {code.name}")
 
         def acknowledged(code: KafkaErrorCode) -> None:
             note(code)
@@ -278,6 +283,7 @@ class GroupWorld(BrokerLives):
                 self.mark("halted")
                 return
             self._check_offsets()
+            self._check_memory()
 
     async def _do_rare_things(self) -> None:
         chance = self.rng.random()
@@ -454,6 +460,12 @@ class GroupWorld(BrokerLives):
                         f"OffsetsKept: {group_id}: partition {number} has {value}, acknowledged "
                         f"was {floor}"
                     )
+
+    def _check_memory(self) -> None:
+        for number, led in self.groups._led.items():
+            journal = self.journals[number]
+            if led.coordinator in self.checked and not journal.unanswered_count:
+                journal.check_offsets(led.coordinator.groups)
 
     def _remember(self, coordinator: PartitionCoordinator) -> None:
         """Note the state of groups whose records are all acknowledged, for `SameState`."""

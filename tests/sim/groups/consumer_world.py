@@ -133,6 +133,7 @@ class ConsumerGroupWorld:
             code = Code.NOT_ENOUGH_REPLICAS if end is None else Code.NONE
             if end is not None and not self._is_calm and rng.random() < 0.03:
                 code = Code.REQUEST_TIMED_OUT
+                self._appended.insert(0, (batch, end))  # it stays in the log, and commits later
             elif end is not None:
                 self._acknowledged_count = end
             self.mark(f"append {code.name}")

@@ -39,7 +39,7 @@ class Journal:
         self.unanswered_count = 0
         """Appends without a result."""
         self.is_uncertain = False
-        """An append was reported as failed, so the state may differ from the log."""
+        """An append has failed, so the state may differ from the log."""
         self.power_was_cut = False
         self.states: dict[str, State] = {}
         """The state of groups when the coordinator ended."""
@@ -124,6 +124,13 @@ class Journal:
                     f"SameState: {group_id} was {state}, it is now {actual.get(group_id)}"
                 )
         self.states.clear()
+
+    def check_offsets(self, groups: Mapping[str, Group]) -> None:
+        """Compare the offsets of running groups with the records. Their members may be ahead."""
+        expected = {name: state[-1] for name, state in self._expected().items() if state[-1]}
+        actual = {name: offsets for name in groups if (offsets := state_of(groups[name])[-1])}
+        if actual != expected:
+            raise Violation(f"MemoryIsReplay: memory has {actual}, the records are {expected}")
 
     def _expected(self) -> dict[str, State]:
         offsets: dict[str, dict[tuple[str, int], int]] = {}

@@ -532,11 +532,14 @@ class ClassicGroup(GroupProtocol):
             tuple(members),
         )
 
-        def on_applied(error_code: KafkaErrorCode) -> None:
+        def on_settled() -> None:
             self._unapplied_count -= 1
+
+        def on_result(error_code: KafkaErrorCode) -> None:
+            self._context.writer.when_settled(error_code, on_settled)
             on_written(error_code)
 
-        self._context.writer.write([(GroupKey(self.group_id), value)], on_applied)
+        self._context.writer.write([(GroupKey(self.group_id), value)], on_result)
         self._unapplied_count += 1
 
     def _on_assignments_written(self, generation_id: int, error_code: KafkaErrorCode) -> None:

@@ -63,7 +63,8 @@ class CoordinatorTopic(Protocol):
         """Append a batch with acks=all, and return the result if it is known at once.
 
         Otherwise `on_acknowledged` gets the result in a later turn of the event loop: NONE, or the
-        error, which is REQUEST_TIMED_OUT after `offsets.commit.timeout.ms`.
+        error, which is REQUEST_TIMED_OUT after `offsets.commit.timeout.ms`. After one of
+        `LATE_ERRORS`, it is called again when the batch commits or this broker stops leading.
         """
         ...
 
@@ -259,7 +260,13 @@ class CoordinatorHost(ABC, Generic[C]):
         """Without `may_report`, the caller is not ready for a change of the state."""
         writer = led.coordinator.writer
         while (batch := writer.take_batch(self._clock.wall_ms())) is not None:
-            code = self.topic.append(led.number, batch.encoded, partial(writer.on_appended, batch))
+            code: KafkaErrorCode | None
+            if writer.is_full:
+                code = KafkaErrorCode.NOT_ENOUGH_REPLICAS
+            else:
+                on_acknowledged = partial(writer.on_appended, batch)
+                code = self.topic.append(led.number, batch.encoded, on_acknowledged)
+
             if code is not None and may_report:
                 writer.on_appended(batch, code)
             elif code is not None:

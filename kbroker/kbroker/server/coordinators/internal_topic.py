@@ -17,6 +17,7 @@ from duolog_runtime.disk import DiskExecutor, run_on_disk
 
 from ...controller.metadata_image import MetadataImage
 from ...controller.topic_names import CONSUMER_OFFSETS
+from ...coordinator_common.record_writer import LATE_ERRORS
 from ...partitions.purgatory import Purgatory
 from ...storage.repair.damage import DamagedReadError
 from ..control.every_broker.topic_creation import TopicCreation
@@ -77,8 +78,20 @@ class InternalTopic:
         appended = self._replicas.append_to(key, batch, ACKS_ALL, _COORDINATOR)
         if not appended.error_code and self._replicas.acknowledgement(key, appended) == 0:
             return _OK
-        self._wait(key, appended, on_acknowledged)
+        self._wait(key, appended, partial(self._on_result, key, appended, on_acknowledged))
         return None
+
+    def _on_result(
+        self,
+        key: tuple[str, int],
+        appended: Appended,
+        on_acknowledged: Callable[[KafkaErrorCode], None],
+        code: KafkaErrorCode,
+    ) -> None:
+        on_acknowledged(code)
+        if code is not _OK and code in LATE_ERRORS:
+            late = _LateAppend(self._replicas, self._purgatory, appended, on_acknowledged)
+            late.on_changed(key)
 
     def append_to(
         self, key: tuple[str, int], batch: bytes, on_acknowledged: Callable[[KafkaErrorCode], None]
@@ -186,3 +199,28 @@ class _Append:
 
     def _report(self, code: KafkaErrorCode) -> None:
         self._loop.call_soon(partial(self._on_acknowledged, code))
+
+
+class _LateAppend:
+    """An append that was reported as failed, but stays in the log. It waits without a deadline."""
+
+    def __init__(
+        self,
+        replicas: ReplicaManager,
+        purgatory: Purgatory,
+        appended: Appended,
+        on_settled: Callable[[KafkaErrorCode], None],
+    ) -> None:
+        self._replicas = replicas
+        self._purgatory = purgatory
+        self._appended = appended
+        self._on_settled = on_settled
+        self._loop = asyncio.get_running_loop()
+
+    def on_changed(self, key: tuple[str, int]) -> None:
+        """Report the result if the batch has committed, or this broker has stopped leading."""
+        code = self._replicas.acknowledgement(key, self._appended)
+        if code is None or code in LATE_ERRORS:
+            self._purgatory.notify_once(key, self)
+        else:
+            self._loop.call_soon(self._on_settled, KafkaErrorCode(code))

@@ -44,6 +44,55 @@ def test_commits_take_effect_in_the_order_of_the_log() -> None:
     assert (groups.offsets(), [codes(each) for each in replies]) == ({"a0": 6}, [[0], [0]])
 
 
+def test_a_commit_that_timed_out_takes_effect_when_its_batch_commits() -> None:
+    groups = Groups()
+    groups.is_writing = False
+    writer = groups.coordinator.writer
+    late_reply = groups.commit(a0=5, a1=5)
+    late = writer.take_batch(1)
+    writer.on_appended(late, KafkaErrorCode.REQUEST_TIMED_OUT)
+    assert (groups.offsets(), codes(late_reply)) == ({}, [KafkaErrorCode.REQUEST_TIMED_OUT] * 2)
+
+    # The group has no offset yet, but the periodic clean-up must keep it for the late batch.
+    groups.coordinator.clean_up(*groups.coordinator.groups)
+
+    # A refusal doesn't wait for the late batch, but a later commit must take effect after it.
+    refused_reply = groups.commit(a0=6)
+    writer.on_appended(writer.take_batch(2), KafkaErrorCode.NOT_ENOUGH_REPLICAS)
+    assert codes(refused_reply) == [KafkaErrorCode.COORDINATOR_NOT_AVAILABLE]
+    groups.commit(a0=7)
+    writer.on_appended(writer.take_batch(3), OK)
+    writer.on_appended(late, OK)
+    assert groups.offsets() == {"a0": 7, "a1": 5}
+
+
+def test_a_deletion_that_timed_out_takes_effect_when_its_batch_commits() -> None:
+    groups = Groups()
+    groups.commit(a0=5)
+    groups.is_writing = False
+    coordinator, replies = groups.coordinator, []
+    coordinator.delete_group(*coordinator.groups, replies.append)
+    late = coordinator.writer.take_batch(1)
+    coordinator.writer.on_appended(late, KafkaErrorCode.NOT_ENOUGH_REPLICAS_AFTER_APPEND)
+    assert groups.offsets() == {"a0": 5}
+
+    coordinator.writer.on_appended(late, OK)
+    assert (coordinator.groups, replies) == ({}, [KafkaErrorCode.COORDINATOR_NOT_AVAILABLE])
+
+
+def test_the_late_batches_are_limited_in_bytes() -> None:
+    groups = Groups()
+    groups.is_writing = False
+    writer = groups.coordinator.writer
+    groups.commit(**{f"a{number}": 1 for number in range(8_000)})
+    late = writer.take_batch(1)
+    writer.on_appended(late, KafkaErrorCode.REQUEST_TIMED_OUT)
+    assert writer.is_full
+
+    writer.on_appended(late, KafkaErrorCode.NOT_LEADER_OR_FOLLOWER)
+    assert (writer.is_full, groups.offsets()) == (False, {})
+
+
 def test_commits_of_one_moment_share_a_batch() -> None:
     groups = Groups()
     groups.is_writing = False

@@ -166,9 +166,28 @@ def test_the_last_epoch_is_followed_by_a_new_producer_id() -> None:
 def test_a_failed_append_changes_nothing() -> None:
     world = OpenTransaction()
     before = dict(world.coordinator.transactions)
-    world.refusal = Code.REQUEST_TIMED_OUT
+    world.refusal = Code.NOT_ENOUGH_REPLICAS
     assert world.init() + world.add(B) + world.end(True) == [Code.COORDINATOR_NOT_AVAILABLE] * 3
     assert (world.coordinator.transactions, world.prepared) == (before, [])
+
+
+@pytest.mark.parametrize("code", [Code.REQUEST_TIMED_OUT, Code.NOT_ENOUGH_REPLICAS_AFTER_APPEND])
+def test_a_late_commit_takes_effect_and_nothing_is_decided_before(code) -> None:
+    world = OpenTransaction()
+    writer, before = world.coordinator.writer, dict(world.coordinator.transactions)
+    replies = []
+    world.coordinator.end("t", (7, 0), True, replies.append)
+    batch = writer.take_batch(0)
+    writer.on_appended(batch, code)
+    assert replies == [Code.COORDINATOR_NOT_AVAILABLE]
+
+    # An abort at the timeout would contradict the commit that the log already has.
+    world.advance(TIMEOUT_MS)
+    assert (world.coordinator.transactions, world.prepared) == (before, [])
+
+    writer.on_appended(batch, Code.NONE)
+    assert world.prepared == [(State.PREPARE_COMMIT, 0)]
+    assert replies == [Code.COORDINATOR_NOT_AVAILABLE]
 
 
 def test_the_timeout_survives_a_restart_and_a_failed_append() -> None:
