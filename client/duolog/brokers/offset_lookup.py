@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from duolog_protocol.broker.broker_messages import (
@@ -52,15 +52,21 @@ async def request_positions(
     node_id: int,
     queries: Mapping[TopicPartition, int],
     isolation_level: int,
+    is_undated: Callable[[str], bool],
 ) -> dict[TopicPartition, ListOffsetsPartitionResponse]:
-    """Like `request_offsets`, but a time after the last record yields the end of the partition."""
+    """Like `request_offsets`, but a time after the last record yields the end of the partition.
+
+    So does a record from the future, if only its timestamp can show that its topic is new.
+    """
     # The ends come first, so that a record that arrives between the two requests isn't skipped.
     timed = {tp: LATEST_TIMESTAMP for tp, timestamp_ms in queries.items() if timestamp_ms >= 0}
     ends = await request_offsets(cluster, node_id, timed, isolation_level)
 
     positions = await request_offsets(cluster, node_id, queries, isolation_level)
     for tp in ends.keys() & positions.keys():
-        if positions[tp].offset < 0 and not positions[tp].error_code:
+        position = positions[tp]
+        is_implausible = position.timestamp_ms > cluster.clock.wall_ms() and is_undated(tp.topic)
+        if (position.offset < 0 or is_implausible) and not position.error_code:
             positions[tp] = ends[tp]
     return positions
 

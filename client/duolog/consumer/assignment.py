@@ -89,6 +89,10 @@ class Assignment:
         kept = {each for each in self.states if each.topic in missing}
         return metadata.partitions_of(subscription.topics) | kept
 
+    def is_undated(self, topic: str) -> bool:
+        """See `LateTopics`."""
+        return self._late_topics.is_undated(topic)
+
     def reset_timestamp_of(self, partition: TopicPartition) -> int | None:
         """Return where a partition without a position starts.
 

@@ -78,7 +78,9 @@ class NewPartitionFinder:
             node_id: int, partitions: list[TopicPartition]
         ) -> dict[TopicPartition, kb.ListOffsetsPartitionResponse]:
             queries = {tp: timestamps[tp] for tp in partitions}
-            return await request_positions(cluster, node_id, queries, isolation_level=0)
+            return await request_positions(
+                cluster, node_id, queries, isolation_level=0, is_undated=self._assignment.is_undated
+            )
 
         late = "the offsets of new partitions were not found"
         starts = await ask_leaders(cluster, timestamps, ask, timeout_ms=self._timeout_ms, late=late)

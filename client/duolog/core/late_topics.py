@@ -36,12 +36,29 @@ class LateTopics:
         self._listed_topics: frozenset[str] = frozenset()
         self._unlisted_start = 0
         """The timestamp for a topic that matches this pattern, but was missing from that list."""
+        self._earlier_topics: frozenset[str] | None = None
+        """The last list of all topics before a new pattern, until the first one after it."""
+        self._undated: set[str] = set()
+        """The topics that appeared between these two lists."""
 
     def start_of(self, topic: str) -> int:
         """Return a time in ms, EARLIEST_TIMESTAMP, or LATEST_TIMESTAMP for any other topic."""
         if self._was_unlisted(topic):
             return self._unlisted_start
-        return self._starts.get(topic, LATEST_TIMESTAMP)
+        if topic in self._starts:
+            return self._starts[topic]
+        return self._subscribed_ms + 1 if self.is_undated(topic) else LATEST_TIMESTAMP
+
+    def is_undated(self, topic: str) -> bool:
+        """Return whether a topic can be older or newer than the pattern that has added it.
+
+        Its records count as new if their timestamps lie between the subscription and now.
+        """
+        if self._was_unlisted(topic) or topic in self._starts:
+            return False
+        if topic in self._undated or self._earlier_topics is None:
+            return topic in self._undated
+        return topic not in self._earlier_topics and topic not in self._seen
 
     def update(self, subscription: Subscription, metadata: ClusterMetadata, wall_ms: int) -> None:
         """Follow a change of the subscription or of the metadata."""
@@ -51,6 +68,7 @@ class LateTopics:
             self._subscribed_ms = wall_ms
             # An earlier list doesn't show which topics are missing now.
             self._listing_count = metadata.listing_count
+            self._note_earlier_topics(metadata)
 
         recent_ms = max(self._subscribed_ms, wall_ms - MARGIN_MS, 0)
         if subscription.pattern is None:
@@ -61,8 +79,15 @@ class LateTopics:
 
         self._seen.update(filter(metadata.id_of, subscription.topics))
         self._seen &= subscription.topics
+        self._undated &= subscription.topics
         for name in self._starts.keys() - subscription.topics:
             del self._starts[name]
+
+    def _note_earlier_topics(self, metadata: ClusterMetadata) -> None:
+        self._undated.clear()
+        self._earlier_topics = None
+        if self._subscription.pattern is not None and metadata.has_all_topics:
+            self._earlier_topics = frozenset(filter(metadata.id_of, metadata.topics))
 
     def _note_missing_names(self, metadata: ClusterMetadata, recent_ms: int) -> None:
         for name in self._subscription.names:
@@ -76,9 +101,11 @@ class LateTopics:
     def _note_new_matches(self, metadata: ClusterMetadata, recent_ms: int) -> None:
         for name in filter(self._was_unlisted, self._subscription.topics):
             self._starts[name] = self._unlisted_start
+        self._undated.update(filter(self.is_undated, self._subscription.topics))
 
         # A response about some topics doesn't show that the others are still missing.
         if metadata.listing_count != self._listing_count:
+            self._earlier_topics = None
             self._listing_count = metadata.listing_count
             self._listed_pattern = self._subscription.pattern
             self._listed_topics = self._subscription.topics

@@ -130,6 +130,35 @@ async def test_a_wider_pattern_does_not_replay_an_existing_topic(scene):
         assert await drain(consumer) == "a"
 
 
+@pytest.mark.parametrize("group", GROUPS)
+def test_a_wider_pattern_gets_a_topic_that_is_created_before_its_first_refresh(group):
+    @simulated(**BROKER)
+    async def story(scene):
+        async with scene.cluster.consumer(**GROUPS[group]) as consumer:
+            consumer.subscribe(pattern="t")
+            assert await drain(consumer) == ""
+            await scene.admin.create_topics("old")
+            async with scene.cluster.producer() as producer:
+                await producer.send_and_wait("old", b"x")
+                await scene.world.sleep(0.01)
+
+                # The consumer hears nothing until the topic has its records.
+                fetch_metadata = consumer._cluster.fetch_metadata
+                is_written = asyncio.Event()
+
+                async def fetch_later(*arguments, **options):
+                    await is_written.wait()
+                    return await fetch_metadata(*arguments, **options)
+
+                consumer._cluster.fetch_metadata = fetch_later
+                consumer.subscribe(pattern="t|old|new")
+                await create(scene, "abc")
+                is_written.set()
+            assert await drain(consumer, 9_000) == "abc"
+
+    story()
+
+
 @simulated(**BROKER)
 async def test_a_wider_pattern_keeps_the_new_topics_of_the_former_one(scene):
     async with member(scene, "pattern") as consumer:
