@@ -20,6 +20,7 @@ from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource
 
 from duolog import Admin, ShareConsumer
+from duolog import Consumer as NativeConsumer
 from duolog import Producer as NativeProducer
 from duolog_cluster.ports import free_ports
 from duolog_cluster.testing.blocking import BlockingCluster
@@ -242,6 +243,28 @@ def test_time_removes_tombstones_and_idle_transactional_ids(new_cluster):
         assert (values(cluster), transactional_ids(cluster)) == ([b"2"], ["x"])
         cluster.advance_time(timedelta(days=5))
         assert transactional_ids(cluster) == []
+
+
+@pytest.mark.one_loop
+async def test_time_ages_the_offsets_of_a_group_only_while_it_is_empty():
+    async with Cluster(topics={"t": 1}) as cluster, Admin(**cluster.client_settings()) as admin:
+        settings = cluster.client_settings() | {"group_id": "g", "heartbeat_interval_ms": 3_000}
+        async with NativeConsumer("t", **settings) as consumer:
+            await cluster.produce("t", "a")
+            await consumer.getone()
+            await consumer.commit()
+            await cluster.advance_time(timedelta(days=8))
+
+        await cluster.advance_time(timedelta(days=6))
+        assert len(await admin.list_consumer_group_offsets("g")) == 1
+        await cluster.advance_time(timedelta(days=2))
+        await until_offsets_expire(admin)
+
+
+async def until_offsets_expire(admin):
+    async with asyncio.timeout(20):
+        while await admin.list_consumer_group_offsets("g"):
+            pass
 
 
 def transactional_ids(cluster):

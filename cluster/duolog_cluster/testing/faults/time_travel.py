@@ -113,8 +113,10 @@ class TimeTravel:
 
     def _expire_offsets(self, broker: Member, by_ms: int) -> None:
         for coordinator in broker.groups.coordinators:
-            for name in list(coordinator.groups):
-                age_ms = self._group_ages_ms[name] = self._group_ages_ms.get(name, 0) + by_ms
+            for name, group in list(coordinator.groups.items()):
+                age_ms = self._group_ages_ms.get(name, 0) + by_ms
+                # A group is idle only from the moment when its last member leaves.
+                self._group_ages_ms[name] = age_ms if group.is_empty else 0
                 with self.clocks[broker].ahead(age_ms):
                     coordinator.clean_up(name)
 
