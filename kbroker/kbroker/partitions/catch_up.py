@@ -17,6 +17,8 @@ SHORT_PAUSE_MS: Final = 500
 """Expected pause that is acceptable while the backlog is shrinking."""
 MAX_PAUSE_MS: Final = 1_500
 """Time for which a paused leader waits for the ISR, if the move has an alternative."""
+LONG_PAUSE_MS: Final = 5_000
+"""Expected pause that a stop accepts for a follower without which writes would be rejected."""
 ROUND_MS: Final = 1_000
 """Minimum time over which the rates of the producers and the ISR are compared."""
 
@@ -42,9 +44,14 @@ class CatchUp:
     def __init__(self, backlog: Backlog, now_ms: int) -> None:
         self._recent = deque([(now_ms, backlog.copied_bytes)])
         """Time and `copied_bytes` of each advance within the acceptable pause."""
+        self._start = backlog
+        self._start_ms = now_ms
         self._round_start = backlog
         self._round_start_ms = now_ms
         self.is_end_near = False
+        self.fits_long_pause: bool | None = None
+        """Whether the ISR would copy its backlog within `LONG_PAUSE_MS`, at its average rate.
+        None before its first progress."""
         self.load = 0.0
         """Bytes appended per byte copied, in the last round."""
         self.lost_rounds_count = 0
@@ -66,6 +73,10 @@ class CatchUp:
         while self._recent[0][0] < now_ms - pause_ms:
             self._recent.popleft()
         self.is_end_near = backlog.lag_bytes <= backlog.copied_bytes - self._recent[0][1]
+
+        total_bytes = backlog.copied_bytes - self._start.copied_bytes
+        elapsed_ms = now_ms - self._start_ms
+        self.fits_long_pause = backlog.lag_bytes * elapsed_ms <= total_bytes * LONG_PAUSE_MS
 
     def _end_round(self, backlog: Backlog, copied_bytes: int, now_ms: int) -> None:
         self.load = (backlog.appended_bytes - self._round_start.appended_bytes) / copied_bytes

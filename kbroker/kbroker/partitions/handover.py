@@ -25,13 +25,17 @@ from collections.abc import Container
 from enum import Enum, IntEnum, auto
 from typing import Final
 
-from .catch_up import MAX_PAUSE_MS, SHORT_PAUSE_MS, Backlog, CatchUp
+from .catch_up import LONG_PAUSE_MS, MAX_PAUSE_MS, SHORT_PAUSE_MS, Backlog, CatchUp
 from .partition import NO_EPOCH, IsrChange, Partition
 
 ELECTION_BACKOFF_MS: Final = 30_000
 """Time between the pauses of an election, once two of them have failed."""
 MAX_SETBACKS: Final = 12
 """Lost rounds and failed pauses after which a required move pauses for as long as it takes."""
+MAX_LONG_PAUSE_MS: Final = LONG_PAUSE_MS + MAX_PAUSE_MS
+"""Time after which a stop gives up on a long pause whose estimate was wrong."""
+MAX_STALL_MS: Final = 4_000
+"""Time for which a stop waits for progress of a needed follower. After 5 s, it leaves anyway."""
 REVOCATION_TIMEOUTS: Final = 10
 """Timeouts after which a leader gives up on a zkserver that is connected but accepts no write."""
 
@@ -55,7 +59,7 @@ class Urgency(IntEnum):
     STOPPING = auto()
     """A stop has no time for a second pause."""
     OVERDUE = auto()
-    """A stop that has waited long enough needs only the most complete follower."""
+    """A stop that has waited long enough leaves the followers behind that are not nearly done."""
 
 
 class Handover:
@@ -78,6 +82,7 @@ class Handover:
         """End offset (exclusive) of the records that the ISR must store. A pause fixes it."""
         self._offered_epoch = NO_EPOCH
         self._urgency = Urgency.OPTIONAL
+        self._began_before_overdue = False
         self._isr = state.isr
         self._catch_up = CatchUp(backlog, now_ms)
         self._failed_pauses_count = 0
@@ -122,6 +127,8 @@ class Handover:
             self._enter(HandoverStage.ENDED, now_ms)
             return
 
+        self._urgency = urgency
+        self._began_before_overdue |= urgency < Urgency.OVERDUE
         if self.stage is HandoverStage.CATCHING_UP:
             self.target_offset = backlog.log_end_offset
 
@@ -131,10 +138,9 @@ class Handover:
         self._replicated_end_offset = state.replicated_end_offset
         if has_caught_up or is_copying:
             self._progress_ms = now_ms
-        has_expired = now_ms >= min(self._requested_ms, self._progress_ms) + self._timeout_ms
+        has_expired = self._has_expired(state, now_ms)
 
         # Another ISR has another rate, and a member that leaves would look like a fast copy.
-        self._urgency = urgency
         if state.isr != self._isr:
             self._isr = state.isr
             self._catch_up = CatchUp(backlog, now_ms)
@@ -145,7 +151,7 @@ class Handover:
             # A pause would not help a dead follower, so it begins only on a sign of progress.
             if has_expired:
                 self._enter(HandoverStage.ENDED, now_ms)
-            elif has_caught_up or (is_copying and self._should_pause(now_ms)):
+            elif has_caught_up or (is_copying and self._should_pause(state, now_ms)):
                 self._enter(HandoverStage.PAUSED, now_ms)
         elif self.stage is HandoverStage.PAUSED:
             if has_expired:
@@ -163,13 +169,22 @@ class Handover:
         if is_revoking and (not self.has_open_offer(state) or now_ms >= self._give_up_ms()):
             self._enter(HandoverStage.ENDED, now_ms)
 
-    def _should_pause(self, now_ms: int) -> bool:
+    def _has_expired(self, state: Partition, now_ms: int) -> bool:
+        if now_ms >= self._requested_ms + self._timeout_ms:
+            return True
+        is_stalled = now_ms >= self._progress_ms + self._timeout_ms
+        return is_stalled and not self._needs_long_pause(state, now_ms)
+
+    def _should_pause(self, state: Partition, now_ms: int) -> bool:
         backs_off = self._urgency is Urgency.OPTIONAL and self._failed_pauses_count >= 2
         if backs_off and now_ms < self._stage_start_ms + ELECTION_BACKOFF_MS:
             return False
 
-        # Holding up a trickle of writes would not make a stop any faster.
-        is_delaying_stop = self._urgency is Urgency.OVERDUE and self._catch_up.load > 0.1
+        # Holding up a trickle of writes would not make a stop any faster, unless a follower that is
+        # always one sync behind must have them too.
+        is_delaying_stop = self._urgency is Urgency.OVERDUE and (
+            self._catch_up.load > 0.1 or self._needs_long_pause(state, now_ms)
+        )
         return self._catch_up.is_end_near or is_delaying_stop or self._is_last_attempt()
 
     def _should_resume(self, now_ms: int) -> bool:
@@ -200,13 +215,7 @@ class Handover:
         if not ends or state.pending_change is not None:
             return None
 
-        # A smaller ISR may reject writes with acks=all, so a promising pause gets its time.
-        is_finishing = (
-            self.stage is HandoverStage.PAUSED
-            and self._catch_up.is_end_near
-            and now_ms < self._stage_start_ms + MAX_PAUSE_MS
-        )
-        if self._urgency is Urgency.OVERDUE and not is_finishing:
+        if self._urgency is Urgency.OVERDUE and not self._is_worth_waiting(state, now_ms):
             best_offset = max(ends.values())
             spared = [member for member in slow if ends.get(member) != best_offset]
         else:
@@ -218,6 +227,34 @@ class Handover:
         self.left_behind.update(spared)
         isr = tuple(member for member in state.isr if member not in spared)
         return IsrChange(isr, state.partition_epoch, state.leader_epoch)
+
+    def _is_worth_waiting(self, state: Partition, now_ms: int) -> bool:
+        """Return whether an overdue stop keeps its slow followers, because they are nearly done."""
+        is_paused = self.stage is HandoverStage.PAUSED
+        paused_ms = now_ms - self._stage_start_ms if is_paused else 0
+        if is_paused and self._catch_up.is_end_near and paused_ms < MAX_PAUSE_MS:
+            return True
+        return self._needs_long_pause(state, now_ms) and paused_ms < MAX_LONG_PAUSE_MS
+
+    def _needs_long_pause(self, state: Partition, now_ms: int) -> bool:
+        """Return whether a stop would leave too small an ISR without followers that are close.
+
+        The next leader would reject writes with acks=all until they have caught up. A pause takes
+        no longer than that, and fails no write.
+        """
+        if self._urgency < Urgency.STOPPING or now_ms >= self._progress_ms + MAX_STALL_MS:
+            return False
+
+        # A slow sync can outlast the start of a stop, so that there is no estimate yet. A handover
+        # that begins later follows one that has waited in vain.
+        fits = self._catch_up.fits_long_pause
+        if not (self._began_before_overdue if fits is None else fits):
+            return False
+
+        followers_count = len(state.isr) - 1
+        slow = state.lagging_followers(self.target_offset, now_ms - SHORT_PAUSE_MS)
+        kept_count = max(followers_count - len(slow), 1)
+        return kept_count < state.min_isr <= followers_count
 
     def _give_up_ms(self) -> int:
         """Return when the leader resumes even though it could not revoke its offer."""

@@ -134,7 +134,9 @@ def test_a_stop_waits_for_no_election_if_all_zkservers_have_stopped():
 
 
 @pytest.mark.sweep
-@pytest.mark.parametrize(("is_stop", "sync_ms"), [(False, 520), (False, 700), (True, 520)])
+@pytest.mark.parametrize(
+    ("is_stop", "sync_ms"), [(False, 520), (False, 700), (True, 520), (True, 800)]
+)
 def test_a_steadily_slow_follower_allows_a_move_and_stays_in_sync(is_stop, sync_ms):
     async def write_steadily():
         while True:

@@ -1,5 +1,7 @@
 """The leader's side of a handover. Broker 1 leads in leader epoch 3 and partition epoch 7."""
 
+import pytest
+
 from duolog_protocol.types import LeaderAndEpoch
 from kbroker.partitions.catch_up import Backlog
 from kbroker.partitions.handover import Handover, HandoverStage, Urgency
@@ -152,6 +154,52 @@ def test_an_overdue_stop_keeps_a_follower_that_is_about_to_finish():
     assert leader.race([400], appended=0, copied=60) == 400
     assert leader.isr_at(1_899) == (1, 2, 3)
     assert leader.isr_at(1_900) == (1, 3)
+
+
+def stopping_leader(min_isr, backlog):
+    """Follower 2 stores 10 records every 1.2 s, while 11 arrive. Follower 3 has them all."""
+    leader = Leader(backlog, copied_offset=0, urgency=Urgency.STOPPING, isr=(1, 2, 3))
+    leader.state.on_min_isr(min_isr)
+    leader.copy(backlog, follower_id=3)
+    for now_ms in 1_200, 2_400:
+        assert leader.race([now_ms], appended=11, copied=10) is None
+        leader.copy(leader.state.stored_end_offset, follower_id=3)
+    leader.urgency = Urgency.OVERDUE
+    return leader
+
+
+def test_an_overdue_stop_pauses_for_a_needed_follower_that_is_one_slow_sync_behind():
+    leader = stopping_leader(min_isr=2, backlog=10)
+    assert leader.isr_at(3_000) == (1, 2, 3)
+    assert leader.race([3_600], appended=0, copied=1) == 3_600
+
+    # A follower that then slows down cannot hold the stop up for long.
+    for now_ms, isr in (7_000, (1, 2, 3)), (10_099, (1, 2, 3)), (10_100, (1, 3)):
+        leader.handover.on_requested(now_ms)
+        assert leader.is_paused_at(now_ms)
+        leader.race([now_ms], appended=0, copied=3)
+        assert leader.isr_at(now_ms) == isr
+
+
+@pytest.mark.parametrize(
+    ("first_urgency", "isr"), [(Urgency.STOPPING, (1, 2, 3)), (Urgency.OVERDUE, (1, 3))]
+)
+def test_only_the_first_handover_of_a_stop_awaits_a_needed_followers_first_sync(first_urgency, isr):
+    leader = Leader(10, copied_offset=0, urgency=first_urgency, isr=(1, 2, 3))
+    leader.state.on_min_isr(2)
+    leader.copy(10, follower_id=3)
+    leader.is_paused_at(0)
+
+    leader.urgency = Urgency.OVERDUE
+    leader.handover.on_requested(3_000)
+    assert leader.isr_at(3_999) == isr
+    assert leader.isr_at(4_000) == (1, 3)
+
+
+def test_an_overdue_stop_waits_for_no_follower_that_is_far_behind_or_not_needed():
+    assert stopping_leader(min_isr=2, backlog=100).isr_at(3_000) == (1, 3)
+    assert stopping_leader(min_isr=1, backlog=10).isr_at(3_000) == (1, 3)
+    assert stopping_leader(min_isr=3, backlog=10).isr_at(3_000) == (1, 3)
 
 
 def test_an_unused_offer_is_revoked_before_writes_resume():
