@@ -19,7 +19,7 @@ from typing import Final
 
 from duolog_runtime.files import Buffer, File, Files
 from kbroker.storage.directory.journal import ENTRY, TokenFile
-from kbroker.storage.directory.text_files import PARTITION_METADATA_FILE
+from kbroker.storage.file_names import PARTITION_METADATA_FILE
 from kbroker.storage.log_types import NO_ROOM
 from kbroker.storage.segment import Segment
 

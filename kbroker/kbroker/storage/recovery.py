@@ -35,34 +35,35 @@ from duolog_runtime.files import Files
 from duolog_runtime.steps import run_now
 from kbroker.storage import removal
 from kbroker.storage.compaction.segment_swap import complete_swaps
-from kbroker.storage.directory.text_files import (
+from kbroker.storage.directory.text_files import PartitionCheckpoints, write_partition_metadata
+from kbroker.storage.file_names import (
+    CLEANED_SUFFIX,
+    DELETED_SUFFIX,
+    LEADER_EPOCHS_FILE,
+    LOG_SUFFIX,
+    OFFSET_INDEX_SUFFIX,
     TEMPORARY_SUFFIX,
-    PartitionCheckpoints,
-    write_partition_metadata,
+    TIME_INDEX_SUFFIX,
+    TRUNCATION_SUFFIX,
+    file_name,
+    own_files,
+    segment_bases,
 )
 from kbroker.storage.index import MAX_RELATIVE_OFFSET
 from kbroker.storage.log import Log
 from kbroker.storage.log_types import NO_ROOM, Checkpointed, LogConfig, ProducerTracker
 from kbroker.storage.memory_tail import TailBudget
-from kbroker.storage.removal import DELETED_SUFFIX, Reason
+from kbroker.storage.removal import Reason
 from kbroker.storage.repair.salvage import valid_batches
 from kbroker.storage.repair.set_aside import Cause, SetAside, Tail
 from kbroker.storage.scan import WALK_CHUNK_BYTES, ReadProgress, read_batches, scan_headers
-from kbroker.storage.segment import (
-    CLEANED_SUFFIX,
-    LOG_SUFFIX,
-    OFFSET_INDEX_SUFFIX,
-    TIME_INDEX_SUFFIX,
-    Segment,
-    file_name,
-    segment_bases,
-)
+from kbroker.storage.segment import Segment
 from kbroker.storage.state import checkpoint_format, epoch_cache, producer_snapshot
 from kbroker.storage.state.aborted_index import AbortedIndex
 from kbroker.storage.state.checkpoint_format import LogCheckpoint
 from kbroker.storage.state.epoch_cache import EpochCache
 from kbroker.storage.state.producer_restore import restore_producers
-from kbroker.storage.truncation import TRUNCATION_SUFFIX, delete_batches
+from kbroker.storage.truncation import delete_batches
 
 _SEARCHED_BYTES = 16 * 1024 * 1024
 _MAX_OFFSET = (1 << 63) - 1
@@ -123,7 +124,7 @@ def create_log(
         checkpoints=checkpoints,
         producers=producers,
         aborted=AbortedIndex(files, directory),
-        epochs=EpochCache(files, f"{directory}/{epoch_cache.FILE_NAME}"),
+        epochs=EpochCache(files, f"{directory}/{LEADER_EPOCHS_FILE}"),
         segments=[segment],
         log_start_offset=start_offset,
         delete_batches=delete_batches,
@@ -311,9 +312,9 @@ class _Recovery:
 
     def _segment_files(self) -> list[int]:
         """Return the base offsets of all valid segments; delete leftover files."""
-        names = self.files.list(self.directory)
+        names = own_files(self.files, self.directory)
         if complete_swaps(self.files, self.directory, names):
-            names = self.files.list(self.directory)
+            names = own_files(self.files, self.directory)
         bases = segment_bases(names)
 
         # A crash has interrupted a truncation. Its deletions must be durable before its file goes.
@@ -323,7 +324,7 @@ class _Recovery:
             bases = [each for each in bases if each < cuts[0]]
             self.files.sync_dir(self.directory)
 
-        for name in self.files.list(self.directory):
+        for name in own_files(self.files, self.directory):
             self._delete_if_leftover(name, bases)
         if cuts:
             self.files.sync_dir(
@@ -341,7 +342,7 @@ class _Recovery:
         if checkpoint_format.is_checkpoint(name):
             return
         path = f"{self.directory}/{name}"
-        is_index = name.endswith((OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX)) and name[:20].isdecimal()
+        is_index = name.endswith((OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX))
         if name.endswith(DELETED_SUFFIX):
             removal.unlink_retired(self.files, [path])
         elif name.endswith(CLEANED_SUFFIX):
@@ -485,7 +486,7 @@ class _Recovery:
         """Return whether the file of the leader epochs reaches up to a checkpoint."""
         if checkpoint.end_offset <= self.log_start_offset:
             return True
-        path = f"{self.directory}/{epoch_cache.FILE_NAME}"
+        path = f"{self.directory}/{LEADER_EPOCHS_FILE}"
         stored = EpochCache(self.files, path, epoch_cache.read_entries(self.files, path) or ())
         last_offset = checkpoint.end_offset - 1
         return stored.epoch_for_offset(last_offset) == checkpoint.last_batch.leader_epoch
@@ -714,7 +715,7 @@ class _Recovery:
 
     def _recover_epochs(self) -> EpochCache:
         """Combine the checkpointed leader epochs with those of the checked batches."""
-        path = f"{self.directory}/{epoch_cache.FILE_NAME}"
+        path = f"{self.directory}/{LEADER_EPOCHS_FILE}"
         end_offset = self.segments[-1].end_offset
         stored = epoch_cache.read_entries(self.files, path)
         entries = stored

@@ -6,7 +6,7 @@ import errno
 
 from duolog_runtime.files import Files
 
-from .directory.text_files import PARTITION_METADATA_FILE
+from .file_names import PARTITION_METADATA_FILE
 
 
 def rename_directory(files: Files, source: str, target: str) -> None:

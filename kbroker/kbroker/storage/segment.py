@@ -10,7 +10,7 @@ Source: Kafka `LogSegment`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -27,6 +27,7 @@ from duolog_protocol.errors import CorruptRecordError
 from duolog_runtime.files import Buffer, File, Files
 from duolog_runtime.steps import Steps, blocking
 from kbroker.storage import removal
+from kbroker.storage.file_names import LOG_SUFFIX, OFFSET_INDEX_SUFFIX, TIME_INDEX_SUFFIX, file_name
 from kbroker.storage.index import (
     MAX_RELATIVE_OFFSET,
     OFFSET_ENTRY_BYTES,
@@ -38,13 +39,6 @@ from kbroker.storage.index import (
 from kbroker.storage.removal import Reason
 from kbroker.storage.scan import WALK_CHUNK_BYTES, scan_headers
 
-LOG_SUFFIX = ".log"
-OFFSET_INDEX_SUFFIX = ".index"
-TIME_INDEX_SUFFIX = ".timeindex"
-CLEANED_SUFFIX = ".cleaned"
-"""Suffix of the files that compaction writes. A restart deletes them."""
-SWAP_SUFFIX = ".swap"
-"""Suffix of a complete log file that replaces the segments in its range of offsets."""
 NO_TIMESTAMP: Final = -1
 # Compiled code knows the types of this module only.
 _MAX_RELATIVE_OFFSET: Final[int] = MAX_RELATIVE_OFFSET
@@ -70,20 +64,6 @@ class SegmentLimits(NamedTuple):
     index_interval_bytes: int
     index_bytes: int
     segment_jitter_ms: int = 0
-
-
-def file_name(base_offset: int, suffix: str) -> str:
-    """Kafka's name of a file of the segment that starts at `base_offset`."""
-    return f"{base_offset:020d}{suffix}"
-
-
-def segment_bases(names: Iterable[str]) -> list[int]:
-    """Return the base offsets of the log files among the names of a directory, in order."""
-    return sorted(
-        int(name[:20])
-        for name in names
-        if len(name) == 24 and name.endswith(LOG_SUFFIX) and name[:20].isdecimal()
-    )
 
 
 class Segment:

@@ -17,22 +17,20 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import TypeVar
 
 from duolog_protocol.errors import CorruptRecordError, DiskFullError
 from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.steps import Steps, blocking
+from kbroker.storage.file_names import TRUNCATION_SUFFIX, file_name
 from kbroker.storage.log import Log
 from kbroker.storage.log_types import NO_ROOM, Checkpointed, DeletedSegment
 from kbroker.storage.removal import Reason
 from kbroker.storage.repair.set_aside import Cause, SetAside, Tail
 from kbroker.storage.scan import WALK_CHUNK_BYTES, scan_headers
-from kbroker.storage.segment import Segment, file_name
+from kbroker.storage.segment import Segment
 from kbroker.storage.state import checkpoint_format, producer_snapshot
 from kbroker.storage.state.producer_restore import restore_producers
-
-TRUNCATION_SUFFIX: Final = ".truncation.tmp"
-"""Suffix of an empty file: the segments from the offset in its name on are to be deleted."""
 
 T = TypeVar("T")
 

@@ -1,5 +1,6 @@
 """Files that an operator keeps in a broker's data directory."""
 
+import shutil
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,20 @@ FOREIGN = (
     "backup-20270101/t-0/00000000000000000000.log",
     "do-not-delete/00000000000000000000.log",
     "file-to-delete",
+    "backup-20270103/00000000000000000000.log.gz",
+    "backup-20270104/00000000000000000000.log",
+    "backup-20270105/00000000000000000000.index",
+)
+INSIDE_A_LOG = (
+    "00000000000000000000.log.bak",
+    "00000000000000000999.old.index",
+    "notes.cleaned",
+    "notes.deleted",
+    "notes.log.swap",
+    "notes.tmp",
+    "notes.truncation.tmp",
+    "partition.metadata.orig",
+    "saved/notes",
 )
 
 
@@ -24,7 +39,10 @@ async def test_they_survive_restarts_and_the_deletion_of_a_topic(tmp_path):
         data = Path(broker.server.config.data)
         async with Producer(**cluster.client_settings()) as producer:
             await producer.send_and_wait("t", b"x")
-        for name in (*FOREIGN, "t-0/saved/notes"):
+        shutil.copytree(data / "t-0", data / "t-20270103")
+        copied = sorted((data / "t-20270103").iterdir())
+        (data / "empty-1").mkdir()
+        for name in (*FOREIGN, *[f"t-0/{name}" for name in INSIDE_A_LOG]):
             (data / name).parent.mkdir(parents=True, exist_ok=True)
             (data / name).write_text("mine")
 
@@ -35,4 +53,8 @@ async def test_they_survive_restarts_and_the_deletion_of_a_topic(tmp_path):
         await cluster.restart(broker)
 
     assert [(data / name).read_text() for name in FOREIGN] == ["mine"] * len(FOREIGN)
-    assert [path.name for path in data.glob("t-0.*/**/*")] == ["saved", "notes"]
+    assert sorted((data / "t-20270103").iterdir()) == copied
+    assert (data / "empty-1").is_dir()
+    (remains,) = data.glob("t-0.*")
+    kept = [str(path.relative_to(remains)) for path in remains.rglob("*") if path.is_file()]
+    assert sorted(kept) == list(INSIDE_A_LOG)

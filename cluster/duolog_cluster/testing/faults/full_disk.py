@@ -9,7 +9,7 @@ from typing import Any
 
 from duolog_runtime.files import Buffer, File, Files
 from kbroker.controller.topic_names import INTERNAL_TOPICS
-from kbroker.storage.segment import LOG_SUFFIX
+from kbroker.storage.file_names import LOG_SUFFIX
 
 _DIRECTORY_BYTES = 4096
 

@@ -24,9 +24,8 @@ from duolog_runtime.logs import Logger
 
 from ...controller.topic_names import INTERNAL_TOPICS
 from ...storage.directory.reserve import Reserve
-from ...storage.directory.text_files import TEMPORARY_SUFFIX
+from ...storage.file_names import CLEANED_SUFFIX, LOG_SUFFIX, TEMPORARY_SUFFIX
 from ...storage.repair.set_aside import is_set_aside
-from ...storage.segment import CLEANED_SUFFIX, LOG_SUFFIX
 from .metadata_file import METADATA_FILE
 
 CHECK_MS: Final = 500

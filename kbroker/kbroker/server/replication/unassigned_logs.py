@@ -17,10 +17,10 @@ from ...controller.deletion_orders import Fate, UnassignedLog, carried_out, fate
 from ...controller.metadata_image import DeletionOrder, MetadataImage, PartitionImage
 from ...storage.directory.identity import read_label
 from ...storage.directory.text_files import CheckpointFormatError, read_partition_metadata
+from ...storage.file_names import LEADER_EPOCHS_FILE, segment_bases
 from ...storage.log import Log
 from ...storage.removal import Reason
 from ...storage.repair.set_aside import Cause
-from ...storage.segment import segment_bases
 from ...storage.state import epoch_cache
 from ..logs.log_manager import LogManager
 from .replica import Replica
@@ -116,7 +116,7 @@ class UnassignedLogs:
 
         # When the controller moves a replica away, its order to delete the log names the data
         # directory. A log without a matching label gets no directory id, so no such order applies.
-        epochs = epoch_cache.read_entries(files, f"{path}/{epoch_cache.FILE_NAME}")
+        epochs = epoch_cache.read_entries(files, f"{path}/{LEADER_EPOCHS_FILE}")
         return UnassignedLog(
             topic_id,
             key.partition,

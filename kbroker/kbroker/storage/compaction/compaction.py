@@ -35,9 +35,10 @@ from kbroker.storage.compaction.transactions import (
     TransactionScan,
     TransactionTracker,
 )
+from kbroker.storage.file_names import CLEANED_SUFFIX
 from kbroker.storage.retention import SegmentInfo
 from kbroker.storage.scan import read_batches
-from kbroker.storage.segment import CLEANED_SUFFIX, Segment, SegmentLimits
+from kbroker.storage.segment import Segment, SegmentLimits
 
 SLICE_BYTES: Final = 768 * 1024
 """Work of one slice: uncompressed bytes, plus a fixed cost for each batch and each record."""

@@ -18,9 +18,8 @@ from kbroker.storage.directory.text_files import (
     encode_table,
     read_table,
 )
+from kbroker.storage.file_names import PURGE_FILE, UNCLEAN_EPOCH_FILE
 
-PURGE_FILE: Final = "purge-offset"
-EPOCH_FILE: Final = "unclean-epoch"
 NO_LIMIT: Final = 1 << 62
 
 
@@ -43,7 +42,7 @@ class PurgeState:
 
     def __init__(self, files: Files, directory: str) -> None:
         self._file = StateFile(files, f"{directory}/{PURGE_FILE}")
-        self._epoch_file = StateFile(files, f"{directory}/{EPOCH_FILE}")
+        self._epoch_file = StateFile(files, f"{directory}/{UNCLEAN_EPOCH_FILE}")
         self._matched_epoch = -1
         self._offset = 0
         self._held_end = 0

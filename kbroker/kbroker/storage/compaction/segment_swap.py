@@ -22,17 +22,18 @@ from collections.abc import Iterable, Sequence
 from duolog_protocol.errors import CorruptRecordError
 from duolog_runtime.files import Files
 from kbroker.storage import removal
-from kbroker.storage.log_types import DeletedSegment
-from kbroker.storage.removal import Reason
-from kbroker.storage.scan import scan_batches
-from kbroker.storage.segment import (
+from kbroker.storage.file_names import (
     LOG_SUFFIX,
     OFFSET_INDEX_SUFFIX,
     SWAP_SUFFIX,
     TIME_INDEX_SUFFIX,
-    Segment,
     file_name,
+    own_files,
 )
+from kbroker.storage.log_types import DeletedSegment
+from kbroker.storage.removal import Reason
+from kbroker.storage.scan import scan_batches
+from kbroker.storage.segment import Segment
 from kbroker.storage.state import producer_snapshot
 
 SWAP_LOG_SUFFIX = LOG_SUFFIX + SWAP_SUFFIX
@@ -103,7 +104,7 @@ def complete_swaps(files: Files, directory: str, names: Iterable[str]) -> bool:
         base_offset = int(name[:20])
         path = f"{directory}/{name}"
         end_offset = _end_offset(files, path)
-        old = _replaced_files(files.list(directory), base_offset, end_offset)
+        old = _replaced_files(own_files(files, directory), base_offset, end_offset)
         removal.unlink(files, [f"{directory}/{each}" for each in old], Reason.COMPACTION)
         producer_snapshot.delete_between(files, directory, above=base_offset, below=end_offset)
         files.sync_dir(directory)
@@ -133,7 +134,5 @@ def _replaced_files(names: Iterable[str], base_offset: int, end_offset: int) -> 
     return [
         name
         for name in names
-        if name.endswith(suffixes)
-        and name[:20].isdecimal()
-        and base_offset <= int(name[:20]) < end_offset
+        if name.endswith(suffixes) and base_offset <= int(name[:20]) < end_offset
     ]

@@ -18,13 +18,8 @@ from duolog_protocol.errors import DataDirectoryError
 from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import Files
 
-from .text_files import (
-    META_PROPERTIES_FILE,
-    PARTITION_METADATA_FILE,
-    CheckpointFormatError,
-    MetaProperties,
-    read_text,
-)
+from ..file_names import PARTITION_METADATA_FILE
+from .text_files import META_PROPERTIES_FILE, CheckpointFormatError, MetaProperties, read_text
 
 _LINES: Final = re.compile(
     r"^name: ([\w.-]+-\d+)\nowner: (\d+) (\S+) (.+)\n", re.MULTILINE | re.ASCII

@@ -15,7 +15,6 @@ Source: the journal of Apache BookKeeper. `FORMAT.md` describes the file format.
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing, suppress
@@ -24,15 +23,21 @@ from typing import Final
 
 from duolog_protocol.checksums import crc32c
 from duolog_runtime.files import Buffer, File, Files
+from kbroker.storage.file_names import (
+    LOG_SUFFIX,
+    TOKEN_FILE_NAME,
+    file_name,
+    segment_bases,
+    token_file_name,
+)
 from kbroker.storage.scan import read_batches
-from kbroker.storage.segment import LOG_SUFFIX, Segment, file_name, segment_bases
+from kbroker.storage.segment import Segment
 
 FILE_NAMES: Final = ("journal.0", "journal.1")
 ENTRY: Final = Struct(">QII")
 """Token, position in the segment, size of the data that follows."""
 _FRAME: Final = Struct(">II")
 """Size and CRC-32C of the entries that follow."""
-_TOKEN_FILE_NAME: Final = re.compile(r"(\d{20})\.([0-9a-f]{16})\.journal\.tmp")
 _GROWTH_STEPS: Final = 64
 _SHORT_BYTES: Final = 256 * 1024
 
@@ -49,7 +54,7 @@ class TokenFile:
         self.segment = segment
         # With a fixed seed, an earlier process can have left a file with the same token.
         self.token = token = token ^ crc32c(segment.path.encode())
-        self.path = f"{directory}/{file_name(segment.base_offset, f'.{token:016x}.journal.tmp')}"
+        self.path = f"{directory}/{token_file_name(segment.base_offset, token)}"
 
 
 class JournalFile:
@@ -154,7 +159,7 @@ def _token_files(files: Files, directory: str) -> Iterator[tuple[int, str]]:
     """Yield the token of each token file in the directory of a log, and the path of its segment."""
     with suppress(NotADirectoryError):
         for name in files.list(directory):
-            if found := _TOKEN_FILE_NAME.fullmatch(name):
+            if found := TOKEN_FILE_NAME.fullmatch(name):
                 yield int(found[2], 16), f"{directory}/{found[1]}{LOG_SUFFIX}"
 
 

@@ -23,6 +23,7 @@ from duolog_protocol.errors import DataDirectoryError, StorageError
 from duolog_protocol.remedies import ManualPage
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.files import Files
+from kbroker.storage.file_names import PARTITION_METADATA_FILE, TEMPORARY_SUFFIX
 
 RECOVERY_POINT_FILE = "recovery-point-offset-checkpoint"
 LOG_START_OFFSET_FILE = "log-start-offset-checkpoint"
@@ -30,8 +31,6 @@ HIGH_WATERMARK_FILE = "replication-offset-checkpoint"
 CLEANED_OFFSET_FILE = "cleaner-offset-checkpoint"
 META_PROPERTIES_FILE = "meta.properties"
 CLEAN_SHUTDOWN_FILE = ".kafka_cleanshutdown"
-PARTITION_METADATA_FILE = "partition.metadata"
-TEMPORARY_SUFFIX = ".tmp"
 
 _TABLE_VERSION = "0"
 _META_GUIDE = ManualPage("troubleshooting/startup.md#unreadable-metaproperties")

@@ -12,10 +12,11 @@ from collections.abc import Callable
 from duolog_protocol.types import TopicPartition
 
 from ..directory.text_files import LogDirCheckpoints, write_table
+from ..file_names import FALLBACK_FILE, LEADER_EPOCHS_FILE
 from ..flush import sync_if_present
 from ..log import Log
 from ..state import epoch_cache
-from .set_aside import FALLBACK_FILE, Copy, Fallback, SetAside
+from .set_aside import Copy, Fallback, SetAside
 
 
 def syncing(log: Log) -> Callable[[], None]:
@@ -75,5 +76,5 @@ def put_back(
 
 def epochs_of(set_aside: SetAside, copy: Copy) -> list[epoch_cache.Entry]:
     """Return the leader epochs of a fallback, with their start offsets; blocking."""
-    path = f"{set_aside.path_of(copy.name)}/{epoch_cache.FILE_NAME}"
+    path = f"{set_aside.path_of(copy.name)}/{LEADER_EPOCHS_FILE}"
     return epoch_cache.read_entries(set_aside.files, path) or []

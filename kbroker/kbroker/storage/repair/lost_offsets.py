@@ -18,8 +18,8 @@ from duolog_protocol.types import TopicPartition
 from duolog_runtime.files import Files
 
 from ..directory.text_files import OffsetCheckpoint
+from ..file_names import LOG_SUFFIX, file_name, segment_bases
 from ..log import Log
-from ..segment import LOG_SUFFIX, file_name, segment_bases
 from .salvage import valid_batches
 
 LOST_OFFSETS_FILE: Final = "lost-offset-checkpoint"

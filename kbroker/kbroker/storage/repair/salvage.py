@@ -17,9 +17,9 @@ from duolog_protocol.batches.records import HEADER_BYTES, BatchHeader
 from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import File, Files
 
+from ..file_names import LOG_SUFFIX, file_name, segment_bases
 from ..index import MAX_RELATIVE_OFFSET
 from ..scan import VERIFY_CHUNK_BYTES, read_batches, scan_headers
-from ..segment import LOG_SUFFIX, file_name, segment_bases
 from .set_aside_rules import Position, first_kept_offset
 
 _LIKE_HEADER: Final = re.compile(rb"(?<=\0\0.{14})\x02", re.DOTALL)

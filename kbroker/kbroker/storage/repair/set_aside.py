@@ -24,23 +24,26 @@ from duolog_runtime.files import File, Files
 from .. import removal
 from ..directory.identity import read_label
 from ..directory.text_files import (
-    PARTITION_METADATA_FILE,
     CheckpointFormatError,
     read_partition_metadata,
     read_table,
     write_partition_metadata,
     write_table,
 )
+from ..file_names import (
+    FALLBACK_FILE,
+    LOG_SUFFIX,
+    PARTITION_METADATA_FILE,
+    START_FILE,
+    file_name,
+    segment_bases,
+)
 from ..removal import Reason
 from ..renaming import rename_directory
 from ..scan import WALK_CHUNK_BYTES, scan_headers
-from ..segment import LOG_SUFFIX, file_name, segment_bases
 from .salvage import first_offset_after
 from .set_aside_rules import Position, set_aside_time
 
-START_FILE: Final = "start-offset"
-FALLBACK_FILE: Final = "fallback.tmp"
-"""Marks a copy as a fallback. In the directory of a log, recovery deletes it by its suffix."""
 MAX_NAME_BYTES: Final = 255
 """Maximum length of a file name. A topic name has at most 249 characters, all ASCII."""
 _CHUNK_BYTES: Final = 1024 * 1024

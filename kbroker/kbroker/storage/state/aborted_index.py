@@ -20,9 +20,8 @@ from duolog_protocol.broker.broker_messages import AbortedTransaction
 from duolog_protocol.checksums import crc32c
 from duolog_runtime.files import Files
 from kbroker.storage.directory.text_files import StateFile
+from kbroker.storage.file_names import ABORTED_TRANSACTIONS_FILE, KAFKA_TRANSACTION_INDEX_SUFFIX
 
-FILE_NAME: Final = "aborted-transactions"
-_KAFKA_SUFFIX: Final = ".txnindex"
 _VERSION: Final = 1
 _PREFIX: Final = Struct(">hI")
 _ENTRY: Final = Struct(">qqqq")
@@ -41,7 +40,7 @@ class AbortedIndex:
         self._entries = bytearray()
         self._lowest: dict[int, int] = {}
         """Cache of the lowest first offset in each complete block of entries, by its position."""
-        self._file = StateFile(files, f"{directory}/{FILE_NAME}")
+        self._file = StateFile(files, f"{directory}/{ABORTED_TRANSACTIONS_FILE}")
 
     @property
     def last_marker_offset(self) -> int:
@@ -135,14 +134,14 @@ class AbortedIndex:
         Returns false if the index must be rebuilt: the file is damaged, or Kafka wrote the log.
         """
         names = self._files.list(self._directory)
-        if FILE_NAME in names:
+        if ABORTED_TRANSACTIONS_FILE in names:
             with closing(self._files.open(self._file.path)) as file:
                 data = file.pread(file.size(), 0)
             entries = data[_PREFIX.size :]
             if data[: _PREFIX.size] == _PREFIX.pack(_VERSION, crc32c(entries)):
                 self._entries = bytearray(entries)
                 return True
-        elif not any(name.endswith(_KAFKA_SUFFIX) for name in names):
+        elif not any(name.endswith(KAFKA_TRANSACTION_INDEX_SUFFIX) for name in names):
             return True
         self._file.on_changed()
         return False

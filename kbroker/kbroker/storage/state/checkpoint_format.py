@@ -11,7 +11,6 @@ start.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
 from struct import Struct
@@ -21,10 +20,10 @@ from duolog_protocol.checksums import crc32c
 from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import Files
 from kbroker.storage.directory.text_files import write_atomically
+from kbroker.storage.file_names import CHECKPOINT_NAME, checkpoint_name
 from kbroker.storage.scan import scan_headers
 from kbroker.storage.segment import Segment
 
-_NAME: Final = re.compile(r"checkpoint-(\d{20})\.tmp")
 _VERSION: Final = 1
 _PREFIX: Final = Struct(">hI")
 _FIELDS: Final = Struct(">qqIIIiIIIIq")
@@ -81,12 +80,12 @@ class LogCheckpoint(NamedTuple):
 
 
 def checkpoint_path(directory: str, offset: int) -> str:
-    return f"{directory}/checkpoint-{offset:020d}.tmp"
+    return f"{directory}/{checkpoint_name(offset)}"
 
 
 def is_checkpoint(name: str) -> bool:
     """Return whether a file in the directory of a log is a checkpoint."""
-    return _NAME.fullmatch(name) is not None
+    return CHECKPOINT_NAME.fullmatch(name) is not None
 
 
 def encode(checkpoint: LogCheckpoint) -> bytes:
@@ -129,7 +128,7 @@ def write(files: Files, directory: str, checkpoint: LogCheckpoint) -> None:
 
 def offsets(files: Files, directory: str) -> list[int]:
     """Return the offsets of the checkpoints in the directory of a log, ascending."""
-    matches = map(_NAME.fullmatch, files.list(directory))
+    matches = map(CHECKPOINT_NAME.fullmatch, files.list(directory))
     return sorted(int(each[1]) for each in matches if each is not None)
 
 

@@ -23,7 +23,6 @@ from kbroker.storage.directory.text_files import (
     read_table,
 )
 
-FILE_NAME = "leader-epoch-checkpoint"
 UNDEFINED_EPOCH = -1
 UNDEFINED_OFFSET = -1
 _MAX_EPOCH = 2**31 - 1

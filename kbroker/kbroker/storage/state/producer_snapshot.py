@@ -19,8 +19,7 @@ from contextlib import suppress
 
 from duolog_protocol.checksums import crc32c
 from duolog_runtime.files import Files
-
-SUFFIX = ".snapshot"
+from kbroker.storage.file_names import SNAPSHOT_SUFFIX, file_name
 
 ProducerEntry = tuple[int, int, int, int, int, int, int, int]
 """producer_id, producer_epoch, last_sequence, last_offset, offset_delta, timestamp_ms,
@@ -33,7 +32,7 @@ ENTRY = struct.Struct(">qhiqiqiq")
 
 
 def snapshot_path(directory: str, offset: int) -> str:
-    return f"{directory}/{offset:020d}{SUFFIX}"
+    return f"{directory}/{file_name(offset, SNAPSHOT_SUFFIX)}"
 
 
 def encode(entries: Sequence[bytes]) -> list[bytes]:
@@ -77,8 +76,8 @@ def write(files: Files, directory: str, offset: int, entries: Sequence[bytes]) -
 
 def offsets(files: Files, directory: str) -> list[int]:
     """Return the offsets of the snapshots in a partition directory, ascending."""
-    names = (name for name in files.list(directory) if name.endswith(SUFFIX))
-    stems = (name.removesuffix(SUFFIX) for name in names)
+    names = (name for name in files.list(directory) if name.endswith(SNAPSHOT_SUFFIX))
+    stems = (name.removesuffix(SNAPSHOT_SUFFIX) for name in names)
     return sorted(int(stem) for stem in stems if len(stem) == 20 and stem.isdecimal())
 
 

@@ -14,9 +14,10 @@ from duolog_protocol.batches.records import (
     iter_headers,
 )
 from kbroker.storage.directory.text_files import write_atomically
+from kbroker.storage.file_names import ABORTED_TRANSACTIONS_FILE
 from kbroker.storage.log import Log
 from kbroker.storage.state import producer_snapshot
-from kbroker.storage.state.aborted_index import FILE_NAME, AbortedIndex
+from kbroker.storage.state.aborted_index import AbortedIndex
 from tests.unit.kbroker.storage.compaction_support import (
     compact,
     compacted_config,
@@ -151,7 +152,7 @@ def test_a_marker_stays_while_consumers_get_its_transaction_in_the_list() -> Non
     assert (log.aborted.overlapping(0, 4), markers(log)) == ((), [(3, COMMIT)])
 
 
-@pytest.mark.parametrize("name", [FILE_NAME, f"{0:020d}.txnindex"])
+@pytest.mark.parametrize("name", [ABORTED_TRANSACTIONS_FILE, f"{0:020d}.txnindex"])
 def test_a_damaged_index_and_that_of_kafka_are_rebuilt(name: str) -> None:
     store = Store()
     log = store.create()
@@ -160,7 +161,7 @@ def test_a_damaged_index_and_that_of_kafka_are_rebuilt(name: str) -> None:
         end(log, 1, number % 2)
     log.close()
     store.checkpoints.write()
-    store.files.unlink(f"{DIRECTORY}/{FILE_NAME}")
+    store.files.unlink(f"{DIRECTORY}/{ABORTED_TRANSACTIONS_FILE}")
     write_atomically(store.files, f"{DIRECTORY}/{name}", bytes(6))
     log = store.reopened().open(clean=True)
     assert log.aborted.overlapping(0, 12) == ((1, 0), (1, 4), (1, 8))
