@@ -51,10 +51,9 @@ OTHER_FILES = {
     ],
     "storage/repair/set_aside.py": [
         "self.files.rename(path, f\"{directory}/{path.rpartition('/')[2]}\")",
-        "self.files.rename(self.path_of(name), self.path_of(new_name))",
-        "self.files.rename(self.path_of(name), self.path_of(log_name))",
         "self.files.unlink(f'{self.path_of(name)}/{note}')",
     ],
+    "storage/renaming.py": ["files.rename(source, target)", "files.rmdir(source)"],
     "storage/truncation.py": ["files.unlink(truncation_file)"],
 }
 """The calls outside `removal`. They remove files without records, or give a segment a new name."""
