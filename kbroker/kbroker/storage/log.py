@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from errno import ENOENT
 from typing import NoReturn
 
 from duolog_protocol.batches.batch_headers import CONTROL_BIT, LOG_OVERHEAD_BYTES, BatchHeader
@@ -71,6 +72,11 @@ from kbroker.storage.timestamps import (
 )
 
 __all__ = ["AppendInfo", "DeletedSegment", "Log", "LogConfig", "LogSlice", "OutOfOrderAppendError"]
+
+_REMOVED_FILES_ADVICE = (
+    "files of this log were removed: put them back if you have them, and start the broker again, "
+    "which otherwise copies the log from another replica or reports its records as lost"
+)
 
 
 class Log:
@@ -675,7 +681,10 @@ class Log:
         """Raise DiskFullError, which is retriable, or take the log offline for other errors."""
         if error.errno in NO_ROOM:
             raise caused(DiskFullError(f"{self.directory}: {error}"), error)
-        raise caused(self.go_offline(f"write failed: {error}"), error)
+        problem = f"write failed: {error}"
+        if error.errno == ENOENT:
+            problem += f"; {_REMOVED_FILES_ADVICE}"
+        raise caused(self.go_offline(problem), error)
 
     def go_offline(self, why: str) -> StorageError:
         """Refuse all further use of the log. Returns the error to raise."""

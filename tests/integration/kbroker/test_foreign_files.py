@@ -1,4 +1,4 @@
-"""Files that an operator keeps in a broker's data directory."""
+"""Files that an operator keeps in a broker's data directory, or removes from it."""
 
 import shutil
 from pathlib import Path
@@ -58,3 +58,18 @@ async def test_they_survive_restarts_and_the_deletion_of_a_topic(tmp_path):
     (remains,) = data.glob("t-0.*")
     kept = [str(path.relative_to(remains)) for path in remains.rglob("*") if path.is_file()]
     assert sorted(kept) == list(INSIDE_A_LOG)
+
+
+@pytest.mark.slow
+async def test_the_removal_of_a_new_log_is_explained_and_its_loss_reported(tmp_path):
+    async with Cluster(data=str(tmp_path), topics={"t": 1}) as cluster:
+        (broker,) = cluster.brokers
+        async with Producer(**cluster.client_settings()) as producer:
+            await producer.send_and_wait("t", b"x")
+        shutil.rmtree(Path(broker.server.config.data, "t-0"))
+
+        first_run = broker.task
+        await cluster.restart(broker)
+        assert "files of this log were removed" in str(first_run.exception())
+        await cluster.leader("t")
+        assert list(broker.server.replicas.table.shortened) == [("t", 0)]
