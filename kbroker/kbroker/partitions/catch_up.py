@@ -31,6 +31,8 @@ class Backlog(NamedTuple):
     """Total size of the batches that the leader has appended."""
     lag_bytes: int
     """Size of the batches that some member of the ISR lacks."""
+    fits_one_fetch: bool = False
+    """Whether a follower can get all these batches at once."""
 
     @property
     def copied_bytes(self) -> int:
@@ -50,8 +52,7 @@ class CatchUp:
         self._round_start_ms = now_ms
         self.is_end_near = False
         self.fits_long_pause: bool | None = None
-        """Whether the ISR would copy its backlog within `LONG_PAUSE_MS`, at its average rate.
-        None before its first progress."""
+        """Whether the ISR should copy its backlog within `LONG_PAUSE_MS`; None at first."""
         self.load = 0.0
         """Bytes appended per byte copied, in the last round."""
         self.lost_rounds_count = 0
@@ -74,9 +75,11 @@ class CatchUp:
             self._recent.popleft()
         self.is_end_near = backlog.lag_bytes <= backlog.copied_bytes - self._recent[0][1]
 
+        # The rate of a follower that waits for slow syncs shows only how little was written.
         total_bytes = backlog.copied_bytes - self._start.copied_bytes
         elapsed_ms = now_ms - self._start_ms
-        self.fits_long_pause = backlog.lag_bytes * elapsed_ms <= total_bytes * LONG_PAUSE_MS
+        is_fast_enough = backlog.lag_bytes * elapsed_ms <= total_bytes * LONG_PAUSE_MS
+        self.fits_long_pause = is_fast_enough or backlog.fits_one_fetch
 
     def _end_round(self, backlog: Backlog, copied_bytes: int, now_ms: int) -> None:
         self.load = (backlog.appended_bytes - self._round_start.appended_bytes) / copied_bytes

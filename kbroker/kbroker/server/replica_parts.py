@@ -156,6 +156,7 @@ class ReplicaParts:
             self.replicas.isrs,
             self.purgatory,
             timeout_ms=config.broker_session_timeout_ms,
+            fetch_bytes=config.replica_fetch_max_bytes,
             clock=clock,
             log=log,
         )

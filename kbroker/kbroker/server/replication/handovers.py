@@ -47,15 +47,17 @@ class Handovers:
         purgatory: Purgatory,
         *,
         timeout_ms: int,
+        fetch_bytes: int,
         clock: Clock,
         log: Logger,
     ) -> None:
-        """`timeout_ms` is `broker.session.timeout.ms`."""
+        """`timeout_ms` is `broker.session.timeout.ms`, `fetch_bytes` `replica.fetch.max.bytes`."""
         self._table = table
         self._running = table.handovers
         self._isrs = isrs
         self._purgatory = purgatory
         self._timeout_ms = timeout_ms
+        self._fetch_bytes = fetch_bytes
         self._clock = clock
         self._log = log
         self._has_zkserver = True
@@ -224,7 +226,9 @@ class Handovers:
                 lag_bytes = log.segments.bytes_from(offset)
             except (StorageError, OSError):
                 lag_bytes = log.size_bytes  # the follower's fetch reports the damage
-        return Backlog(log.log_end_offset, replica.received_bytes, lag_bytes)
+
+        fits_one_fetch = lag_bytes <= self._fetch_bytes
+        return Backlog(log.log_end_offset, replica.received_bytes, lag_bytes, fits_one_fetch)
 
 
 def _can_lead(broker: BrokerInfo) -> bool:

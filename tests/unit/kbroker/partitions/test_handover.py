@@ -8,6 +8,7 @@ from kbroker.partitions.handover import Handover, HandoverStage, Urgency
 from kbroker.partitions.partition import Partition
 
 TIMEOUT_MS = 3_000
+FETCH_BYTES = 70
 
 
 class Leader:
@@ -23,7 +24,8 @@ class Leader:
 
     def backlog(self):
         end_offset = self.state.stored_end_offset
-        return Backlog(end_offset, end_offset, end_offset - self.state.replicated_end_offset)
+        lag_bytes = end_offset - self.state.replicated_end_offset
+        return Backlog(end_offset, end_offset, lag_bytes, lag_bytes <= FETCH_BYTES)
 
     def copy(self, offset, follower_id=2):
         self.state.on_fetch(follower_id, 1, offset, self.state.stored_end_offset, 0)
@@ -194,6 +196,10 @@ def test_only_the_first_handover_of_a_stop_awaits_a_needed_followers_first_sync(
     leader.handover.on_requested(3_000)
     assert leader.isr_at(3_999) == isr
     assert leader.isr_at(4_000) == (1, 3)
+
+
+def test_an_overdue_stop_keeps_a_needed_follower_whose_backlog_fits_one_fetch():
+    assert stopping_leader(min_isr=2, backlog=60).isr_at(3_000) == (1, 2, 3)
 
 
 def test_an_overdue_stop_waits_for_no_follower_that_is_far_behind_or_not_needed():
