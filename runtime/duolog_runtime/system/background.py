@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from contextlib import suppress
@@ -20,6 +21,9 @@ def fork_into_background(log: int, *, keeps_stdin: bool) -> int:
         raise Error("Windows cannot move a process into the background")
     for stream in filter(None, (sys.stdout, sys.stderr)):
         stream.flush()
+
+    # A collection would make both processes copy their shared pages, which delays the exit.
+    gc.freeze()
     if child := os.fork():
         return child
 
