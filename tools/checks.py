@@ -77,6 +77,11 @@ _PACKAGES = (
     "-p duolog_cluster -p duolog_console"
 )
 _UNDER_CHAOS = "tests/integration/documents/test_python_under_chaos.py"
+_SHORT_SWEEP = (
+    "--clients confluent --programs produce transform --jobs 6 "
+    "--only Produce.1.refuse Produce.[45].fail-after Produce.[45].disconnect"
+)
+"""Refuses a producer's first batch, and hides the result of a batch just before an abort."""
 
 # fmt: off
 CHECKS = (
@@ -135,6 +140,13 @@ CHECKS = (
           "kill brokers and transactional applications in a running pipeline (`MINUTES=20`)",
           _module("faults.pipeline --minutes ${MINUTES:-20}"),
           "faults", 40, ("MINUTES=0.1 ARGS='--clients confluent native'",), ("Java",), True),
+    Check("request-sweep", "inject each fault at each request of real clients' programs",
+          _module("faults.sweep"),
+          "faults", 15, (f"ARGS='{_SHORT_SWEEP}'",), is_in_ci=True),
+    Check("forgotten-producers",
+          "check that real producers continue after their state, batches or topic are gone",
+          _module("faults.sweep.forgotten"),
+          "faults", 15, ("ARGS='--causes expiration --sequels refusal'",), ("Java", "Go")),
     Check("run", "run the demo, which kills two leaders and checks that no record is lost",
           None,
           "faults", 15, ("ARGS=--exit",)),

@@ -66,17 +66,22 @@ def java(version: str) -> Callable[[], list[str]]:
     return lambda: java_program("java", "kafka-clients", version, *sources)
 
 
-def franz_go() -> list[str]:
-    """Run the program for Go."""
-    sources = sorted((PROGRAMS / "go").iterdir())
+def go_program(name: str, *programs: Path) -> list[str]:
+    """Build sources with franz-go, and return the command that runs them. Raises NotRunError."""
+    sources = [PROGRAMS / "go/go.mod", PROGRAMS / "go/go.sum", *programs]
 
     def build(folder: Path) -> None:
         for source in sources:
             (folder / source.name).write_text(source.read_text())
-        run(["go", "build", "-o", "scenarios", "."], folder)
+        run(["go", "build", "-o", "program", "."], folder)
 
-    folder = prepared("franz-go", [source.read_text() for source in sources], build)
-    return [str(folder / "scenarios")]
+    folder = prepared(name, [source.read_text() for source in sources], build)
+    return [str(folder / "program")]
+
+
+def franz_go() -> list[str]:
+    """Run the program for Go."""
+    return go_program("franz-go", *sorted((PROGRAMS / "go").glob("*.go")))
 
 
 def node_program(name: str, program: Path) -> list[str]:

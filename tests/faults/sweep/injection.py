@@ -1,0 +1,157 @@
+"""Counts the requests of a program, and injects the fault of its case at the chosen one."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import NamedTuple
+
+from duolog import Error, TopicPartition
+from duolog_cluster.testing.faults.exchange import Exchange, SeenRequest
+from duolog_cluster.testing.faults.request_faults import RequestFault
+from duolog_cluster.testing.member import Member
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.kafka.codec import refusal
+
+from .faults import RESTARTS, WITH_TOPIC_ERRORS, Fault, is_position
+from .outcomes import Harm, Violation
+from .stage import Run, Stage
+
+
+class Case(NamedTuple):
+    position: str
+    """Such as producer.Produce#2."""
+    fault: Fault
+
+    def __str__(self) -> str:
+        return f"{self.position} {self.fault}"
+
+
+class Injector:
+    """Watches the requests of one run."""
+
+    def __init__(
+        self,
+        stage: Stage,
+        run: Run,
+        case: Case | None,
+        restart: Callable[[Member], Awaitable[None]],
+    ) -> None:
+        self._stage = stage
+        self._run = run
+        self._case = case
+        self._restart = restart
+        self._counts: Counter[str] = Counter()
+        self._refusal: RequestFault | None = None
+        self._action: asyncio.Task[None] | None = None
+        self.positions: dict[str, SeenRequest] = {}
+        self.has_hit = False
+
+    def on_request(self, exchange: Exchange) -> None:
+        """Record a request, and inject the fault if this is its position."""
+        request = exchange.seen
+        kind = f"{request.client_id.rpartition('.')[2]}.{request.api}"
+        self._counts[kind] += 1
+        position = f"{kind}#{self._counts[kind]}"
+        if is_position(request.api, self._counts[kind]):
+            self.positions[position] = request
+            self._run.note_progress()
+
+        self._run.note(f"{position} at {request.broker}")
+        if self._case is not None and position == self._case.position:
+            self._run.note(f"fault: {self._case.fault}")
+            self._inject(exchange, self._case.fault)
+        self._trace_answer(position, exchange)
+
+    async def finish(self) -> list[Violation]:
+        """Wait for the end of the fault. Returns a violation if the cluster has failed at it."""
+        if self._refusal is not None:
+            self.has_hit = self._refusal.count > 0
+            self._refusal.remove()
+        if self._action is not None:
+            try:
+                await self._action
+            except (Error, TimeoutError) as error:
+                return [Violation(Harm.FAILED, f"the fault has not ended: {error!r}")]
+        return []
+
+    def _trace_answer(self, position: str, exchange: Exchange) -> None:
+        def note_errors(codes: Iterable[int | str]) -> None:
+            names = [KafkaErrorCode(int(code)).name for code in codes]
+            self._run.note(f"    {position} answered {' '.join(names) or 'OK'}")
+
+        def on_answer(_: Exchange) -> None:
+            note_errors(re.findall(r"error_code=(?:<.*?: )?(-?[1-9]\d*)", repr(exchange.response)))
+
+        def refuse(code: int, text: str) -> None:
+            note_errors([code])
+            Exchange.refuse(exchange, code, text)
+
+        exchange.on_answer.append(on_answer)
+        exchange.refuse = refuse  # a refusal of the whole request has no hook
+
+    def _inject(self, exchange: Exchange, fault: Fault) -> None:
+        self.has_hit = True
+        match fault.kind:
+            case "refuse":
+                self._refuse(exchange.seen, fault.detail)
+            case "fail-after":
+                exchange.on_answer.append(partial(_replace_response, KafkaErrorCode[fault.detail]))
+            case "disconnect":
+                exchange.connection.link.close()
+            case "disconnect-after":
+                exchange.is_dropped = True
+            case "move-after" | "kill-after":
+                exchange.is_dropped = True
+                exchange.on_answer.append(partial(self._start_action, fault))
+                exchange.may_answer = self._has_acted
+            case _:
+                self._start_action(fault, exchange)
+                exchange.may_start = self._has_acted
+
+    def _refuse(self, request: SeenRequest, error: str) -> None:
+        is_of_topic = request.api in WITH_TOPIC_ERRORS or error == "UNSTABLE_OFFSET_COMMIT"
+        topic = next(iter(request.topics), self._run.source) if is_of_topic else None
+        self._refusal = self._stage.cluster.fail_requests(
+            request.api, error, client_id=request.client_id, topic=topic
+        )
+
+    def _has_acted(self) -> bool:
+        # The program cannot hang while the sweep holds its request.
+        self._run.note_progress()
+        return self._action is None or self._action.done()
+
+    def _start_action(self, fault: Fault, exchange: Exchange) -> None:
+        self._action = asyncio.create_task(self._act(fault, exchange.broker))
+
+    async def _act(self, fault: Fault, broker: Member) -> None:
+        cluster = self._stage.cluster
+        if fault.kind in RESTARTS:
+            await self._restart(broker)
+        elif fault.detail:
+            await self._stage.move_leaders(self._partitions_of(fault.detail))
+        else:
+            change_group = cluster.evict if fault.kind == "evict" else cluster.rebalance
+            try:
+                await change_group(self._run.name)
+            except Error:  # the group has no member at this moment
+                self.has_hit = False
+        self._run.note("the fault is over")
+
+    def _partitions_of(self, server: str) -> list[TopicPartition]:
+        if server == "output":
+            return self._run.output.partitions
+        if server == "source":
+            return [TopicPartition(self._run.source, 0)]
+        topic = "__consumer_offsets" if server == "group" else "__transaction_state"
+        return [TopicPartition(topic, self._stage.coordinator_partition(self._run.name))]
+
+
+def _replace_response(code: KafkaErrorCode, exchange: Exchange) -> None:
+    if exchange.seen.api == "InitProducerId":  # its native response has no field for an error
+        exchange.refuse(code, "")
+    else:
+        exchange.response = refusal(exchange.key, exchange.message, code, "")
