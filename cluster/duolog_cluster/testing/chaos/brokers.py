@@ -10,12 +10,12 @@ from collections.abc import Callable, Collection
 from concurrent.futures import Future
 from typing import Final
 
-from duolog_protocol.broker import transaction_messages as txn
 from duolog_protocol.broker.broker_messages import FETCH, PRODUCE
 from duolog_protocol.error_codes import KafkaErrorCode
 
 from ..faults.exchange import Exchange, Partition
 from ..observation.findings import Findings
+from .client_bugs import ClientBugs, is_of_transaction
 from .context import ChaosContext, now_s
 from .target import ChaosTarget
 
@@ -26,16 +26,18 @@ _OUTAGE_SECONDS: Final = 5.0
 _ACTION_SECONDS: Final = 10.0
 _REFUSAL_SECONDS: Final = 0.05
 """Time for which a broker acts as a former leader: requests in flight must not overtake a retry."""
-_OF_TRANSACTIONS: Final = (txn.ADD_PARTITIONS_TO_TXN.key, txn.END_TXN.key)
 
 
 class BrokerChaos:
     """Selects the fault of a request, and injects it if it is one of this module."""
 
-    def __init__(self, context: ChaosContext, cluster: ChaosTarget, findings: Findings) -> None:
+    def __init__(
+        self, context: ChaosContext, cluster: ChaosTarget, findings: Findings, bugs: ClientBugs
+    ) -> None:
         self._context = context
         self._cluster = cluster
         self._findings = findings
+        self._bugs = bugs
         self._is_back: Callable[[], bool] = lambda: True
 
     def is_away(self, exchange: Exchange, topic: str | None = None) -> bool:
@@ -52,12 +54,13 @@ class BrokerChaos:
 
     def may_disconnect(self, exchange: Exchange) -> bool:
         """Return whether a fault may close the connection of a request."""
+        if not is_of_transaction(exchange):
+            return True
+
         # When its only broker disconnects, librdkafka bootstraps again, and its next
-        # `send_offsets_to_transaction` never ends.
-        is_transactional = exchange.seen.fields.get("transactional_id") or (
-            exchange.key in _OF_TRANSACTIONS
-        )
-        return len(self._cluster.brokers) > 1 or not is_transactional
+        # `send_offsets_to_transaction` never ends. aiokafka fails if it was looking up a
+        # coordinator on that connection.
+        return len(self._cluster.brokers) > 1 and not self._bugs.is_aiokafka(exchange.connection)
 
     def disturb(
         self,
@@ -83,7 +86,8 @@ class BrokerChaos:
             possible |= set() if is_fetch else {"lost-connection"}
         brokers = self._cluster.brokers
         if all(each.is_serving for each in brokers) and not self._context.is_acting:
-            if len(brokers) > 1:  # a restart of the only broker would be an outage
+            # A restart of the only broker would be an outage.
+            if len(brokers) > 1 and self._bugs.may_restart:
                 possible.add("restart")
             if partition is not None and (not is_fetch or is_replicated(exchange, partition)):
                 possible.add("leader-move")

@@ -23,7 +23,7 @@ from duolog_protocol.broker.broker_messages import (
     METADATA,
     PRODUCE,
 )
-from duolog_protocol.broker.group_messages import JOIN_GROUP, OFFSET_COMMIT, OFFSET_FETCH
+from duolog_protocol.broker.group_messages import OFFSET_COMMIT, OFFSET_FETCH
 from duolog_runtime.clocks import RealClock
 from duolog_runtime.logs import RecordingLogger
 
@@ -33,6 +33,7 @@ from ..observation.findings import Findings
 from ..observation.members import ObservedConsumers
 from ..servers.workers import Workers
 from .brokers import BrokerChaos
+from .client_bugs import ClientBugs
 from .consumers import ConsumerChaos
 from .context import ChaosContext
 from .crashes import Crashes
@@ -62,7 +63,8 @@ class Chaos:
         logs = [each.log for each in (*cluster.brokers, *cluster.zk_servers)]
         self._context = context = ChaosContext(logs[0] if logs else RecordingLogger())
         crashes = Crashes(context, cluster, workers, members)
-        self._brokers = BrokerChaos(context, cluster, findings)
+        self._client_bugs = ClientBugs(context, members)
+        self._brokers = BrokerChaos(context, cluster, findings, self._client_bugs)
         self._producers = ProducerChaos(context, cluster, self._brokers, crashes, findings)
         self._consumers = ConsumerChaos(context, self._brokers, crashes, members, findings)
         self._zk = ZkChaos(context, cluster, crashes)
@@ -148,6 +150,7 @@ class Chaos:
             self._watcher.on_spared_request(exchange)
             return
         if not self._brokers.is_away(exchange):
+            self._client_bugs.on_request(exchange)
             self._inject(exchange)
         self._watcher.on_request(exchange)
 
@@ -163,8 +166,6 @@ class Chaos:
             self._starts.on_metadata(exchange)
         elif key == CREATE_TOPICS.key:
             exchange.on_answer.append(self._starts.on_topics_created)
-        elif key == JOIN_GROUP.key:
-            self._starts.on_join(exchange)
         elif key == LIST_OFFSETS.key:
             self._starts.on_list_offsets(exchange)
         elif key == OFFSET_FETCH.key:

@@ -36,6 +36,7 @@ from ..faults.group_faults import evict, rebalance
 from ..observation.findings import Findings
 from ..observation.members import GroupMember, ObservedConsumers, partitions_of
 from .brokers import BrokerChaos
+from .client_bugs import is_aiokafka_member
 from .context import ChaosContext, now_s
 from .crashes import Crashes
 from .halves import Ranges, first_half, without_records
@@ -292,23 +293,15 @@ class ConsumerChaos:
         own = {"eviction"} if member and not member.is_static and _group_of(exchange) else set()
         moment = "commit" if exchange.key == OFFSET_COMMIT.key else "transactional-commit"
         partition: Partition = host.topic.name, host.partition_of(group_id)
+
+        # aiokafka's `stop()` never ends if its last commit loses the coordinator. The brokers
+        # cannot tell that commit from the others, which aiokafka retries by itself.
         kind = self._brokers.disturb(
-            exchange, moment, group_id, partition, own, keeps_coordinator=_is_aiokafka(member)
+            exchange, moment, group_id, partition, own, keeps_coordinator=is_aiokafka_member(member)
         )
         if kind == "eviction":
             assert member is not None
             self._begin(exchange, self._interrupt("eviction", member))
-
-
-def _is_aiokafka(member: GroupMember | None) -> bool:
-    """aiokafka's `stop()` never ends if its last commit loses the coordinator.
-
-    The brokers cannot tell that commit from the others, which aiokafka retries by itself. It sends
-    no name of its library, and is the only such client that prefers the assignor `roundrobin`.
-    """
-    if member is None or member.connection.software:
-        return False
-    return member.assignor == "roundrobin" or member.connection.client_id.startswith("aiokafka")
 
 
 def _on_delivered(found: _Interruption, _exchange: Exchange) -> None:

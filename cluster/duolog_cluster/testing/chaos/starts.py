@@ -20,7 +20,6 @@ from .context import ChaosContext
 
 _UNKNOWN_SECONDS: Final = 0.3
 """Time for which the brokers do not know a new topic."""
-_METADATA_SECONDS: Final = 0.3
 _REPLICATION_SECONDS: Final = 0.05
 """Time until the high watermark, which a lookup returns, has passed a new record."""
 _END_SECONDS: Final = 4.0
@@ -60,14 +59,6 @@ class StartChaos:
             ):
                 key = exchange.seen.client_id, each.name
                 self._unknown[key] = self._context.after(_UNKNOWN_SECONDS)
-
-    def on_join(self, exchange: Exchange) -> None:
-        """Give kafka-python the time to load its metadata before its first assignment.
-
-        This is no fault. Otherwise version 3.0 can assign nothing, and never recover from that.
-        """
-        if exchange.connection.software == "kafka-python" and not exchange.message.member_id:
-            exchange.may_start = self._context.after(_METADATA_SECONDS)
 
     def on_list_offsets(self, exchange: Exchange) -> None:
         """Look offsets up late. A lookup of the end waits for the next record, which it skips."""
