@@ -46,9 +46,8 @@ def test_the_example_of_faults_runs():
 
 
 def test_up_and_run_take_the_same_options(capsys):
-    assert up._parser()._option_string_actions.keys() == (
-        run_command._parser()._option_string_actions.keys()
-    )
+    of_run = run_command._parser()._option_string_actions.keys()
+    assert up._parser()._option_string_actions.keys() == of_run | {"-d", "--detach"}
     for words, text in (
         (["--faults", "--secure"], "cannot be used with --data"),
         (["--chaos=1-5"], "one seed"),
