@@ -12,6 +12,7 @@ import pytest
 
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.listening import (
+    _distinct,
     close_servers,
     listen,
     listen_on_ipv6_loopback,
@@ -152,3 +153,15 @@ async def test_waiting_connections_are_accepted_within_a_few_turns() -> None:
             turn_count += bool(made)
         await until(lambda: len(made) == 60)
     assert turn_count < 10 and all(made)
+
+
+@pytest.mark.parametrize(
+    ("addresses", "expected"),
+    [
+        (["10.0.0.5", "0.0.0.0", "::1"], ["0.0.0.0", "::1"]),
+        (["::", "::1", "127.0.0.1"], ["::", "127.0.0.1"]),
+        (["::ffff:10.0.0.5", "10.0.0.5"], ["10.0.0.5"]),
+    ],
+)
+def test_an_address_that_another_one_covers_is_dropped(addresses, expected):
+    assert _distinct(addresses) == expected
