@@ -68,6 +68,8 @@ class TimeTravel:
         """For each advance: the ends of the logs at that time, and `_total_ms` before it."""
         self._total_ms = 0
         self._group_ages_ms = group_ages_ms
+        self._running_groups: set[str] = set()
+        """The groups that had members at the last advance."""
         self._id_ages_ms: dict[tuple[str, int], int] = {}
         """Ages of transactional ids, by the id and the time of its last change."""
 
@@ -114,9 +116,14 @@ class TimeTravel:
     def _expire_offsets(self, broker: Member, by_ms: int) -> None:
         for coordinator in broker.groups.coordinators:
             for name, group in list(coordinator.groups.items()):
-                age_ms = self._group_ages_ms.get(name, 0) + by_ms
                 # A group is idle only from the moment when its last member leaves.
-                self._group_ages_ms[name] = age_ms if group.is_empty else 0
+                if not group.is_empty:
+                    self._running_groups.add(name)
+                elif name in self._running_groups:
+                    self._running_groups.remove(name)
+                    self._group_ages_ms.pop(name, None)
+
+                age_ms = self._group_ages_ms[name] = self._group_ages_ms.get(name, 0) + by_ms
                 with self.clocks[broker].ahead(age_ms):
                     coordinator.clean_up(name)
 
