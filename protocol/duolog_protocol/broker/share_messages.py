@@ -505,7 +505,7 @@ class ShareProgress(NamedTuple):
         return ShareProgress(min(self.start_offset, end_offset), tuple(ranges))
 
 
-class EpochStart(NamedTuple):
+class LeaderEpochStart(NamedTuple):
     """The offset at which a leader epoch begins in a log."""
 
     leader_epoch: int
@@ -525,7 +525,7 @@ class StoreShareStateRequest(NamedTuple):
     """Grows with each change."""
     progress: ShareProgress
     """The new state. That of a claim applies only if the partition has no state yet."""
-    epoch_starts: Annotated[tuple[EpochStart, ...], Since(1)] = ()
+    epoch_starts: Annotated[tuple[LeaderEpochStart, ...], Since(1)] = ()
     """In a claim, the newest epochs of the leader's log, in ascending order."""
 
 

@@ -25,7 +25,11 @@ from duolog_protocol.broker.broker_messages import (
     LATEST_TIMESTAMP,
     ListOffsetsPartition,
 )
-from duolog_protocol.broker.share_messages import EpochStart, ShareProgress, StoreShareStateRequest
+from duolog_protocol.broker.share_messages import (
+    LeaderEpochStart,
+    ShareProgress,
+    StoreShareStateRequest,
+)
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import Clock
 from duolog_runtime.logs import Logger
@@ -174,7 +178,7 @@ class SharePartition:
             if first.start_offset < 0:  # a later `latest` would skip the records since this fetch
                 first = ShareProgress(await host.first_offset(self.group_id, self.replica))
             epochs = self.replica.log.epochs.entries[-MAX_EPOCH_STARTS:]
-            epoch_starts = tuple(starmap(EpochStart, epochs))
+            epoch_starts = tuple(starmap(LeaderEpochStart, epochs))
             request = self._request(0, first)._replace(epoch_starts=epoch_starts)
             code, self._claim, progress = await host.states.store(request)
             if code not in _TRANSIENT:

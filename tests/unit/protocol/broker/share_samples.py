@@ -45,5 +45,7 @@ FIELDS = {
 SHARE_REQUESTS = {api.key: [api.request.cls(*each[0])] for api, each in FIELDS.items()}
 SHARE_RESPONSES = {api.key: [api.response.cls(*each[1])] for api, each in FIELDS.items()}
 SHARE_REQUESTS[m.STORE_SHARE_STATE.key].append(
-    m.StoreShareStateRequest("workers", ID, 0, 1, 0, 0, m.ShareProgress(0), (m.EpochStart(1, 5),))
+    m.StoreShareStateRequest(
+        "workers", ID, 0, 1, 0, 0, m.ShareProgress(0), (m.LeaderEpochStart(1, 5),)
+    )
 )
