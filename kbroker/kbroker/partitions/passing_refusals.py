@@ -47,22 +47,48 @@ _PASSING: Final = frozenset(
     if broker_error(code).retriable and code != KafkaErrorCode.CORRUPT_MESSAGE
 )
 """The errors after which the same batch can succeed."""
+_OF_FAILOVERS: Final = frozenset(
+    {
+        KafkaErrorCode.NOT_LEADER_OR_FOLLOWER,
+        KafkaErrorCode.BROKER_NOT_AVAILABLE,
+        KafkaErrorCode.NOT_ENOUGH_REPLICAS,
+    }
+)
+"""The errors during which the batches of an old and a new connection can interleave."""
 
 
 class _Refusal:
     """The oldest refused batch of a producer in a partition, and the batches behind it."""
 
-    __slots__ = ("code", "end_sequence", "epoch", "is_retried", "sequence", "time_ms")
+    __slots__ = (
+        "code",
+        "end_sequence",
+        "epoch",
+        "grace_end_ms",
+        "is_injected",
+        "is_retried",
+        "sequence",
+        "time_ms",
+    )
 
-    def __init__(self, header: BatchHeader, code: int, time_ms: int) -> None:
-        self.code = code
-        self.time_ms = time_ms
+    def __init__(self, header: BatchHeader, code: int, time_ms: int, is_injected: bool) -> None:
         self.epoch = header.producer_epoch
         self.sequence = header.base_sequence
         self.end_sequence = _end_sequence(header)
         """The sequence after the last batch that was refused."""
         self.is_retried = False
         """Whether the partition has accepted a batch of the producer since."""
+        self.renew(code, time_ms, is_injected)
+
+    def renew(self, code: int, time_ms: int, is_injected: bool) -> None:
+        """Note the newest passing error of these batches."""
+        self.code = code
+        self.time_ms = time_ms
+        self.is_injected = is_injected
+
+        # Without interleaving, a grace period would only use up the producer's retries.
+        may_interleave = code in _OF_FAILOVERS and not is_injected
+        self.grace_end_ms = time_ms + IN_FLIGHT_MS if may_interleave else time_ms
 
     def is_of(self, header: BatchHeader) -> bool:
         """Return whether this is the awaited retry."""
@@ -85,20 +111,23 @@ class _Refusal:
         if header.base_sequence == self.end_sequence:
             return True
 
-        # One that repeats a later batch has given up the refused one. But in a failover, the
-        # batches of an old and a new connection can interleave. After a storage error, such a grace
-        # period would only use up the producer's retries.
-        has_grace = self.code != KafkaErrorCode.KAFKA_STORAGE_ERROR
-        return has_grace and now_ms < self.time_ms + IN_FLIGHT_MS
+        # One that repeats a later batch has given up the refused one, unless the first copy came
+        # from an old connection.
+        return now_ms < self.grace_end_ms
+
+    def is_given_up_for(self, header: BatchHeader) -> bool:
+        """Return whether one repetition of this later batch proves that it is now the oldest."""
+        distance = self._distance_to(header) or 0
+        refused_count = (self.end_sequence - self.sequence) % SEQUENCE_MODULUS
+        return self.is_injected and 0 < distance < refused_count
+
+    def hold_back(self) -> None:
+        """Give the following batches an error that doesn't count against librdkafka's retries."""
+        self.code = SEND_OLDEST_BATCH
 
     def extend_to(self, header: BatchHeader) -> None:
         """Note a batch behind the refused one."""
         self.end_sequence = _end_sequence(header)
-
-    def renew(self, code: int, time_ms: int) -> None:
-        """Note that a batch behind the refused one has met a passing error of its own."""
-        self.code = code
-        self.time_ms = time_ms
 
     def on_retried(self) -> None:
         """Hold back no further batch. Those of an old connection may still find a gap."""
@@ -129,14 +158,26 @@ class PassingRefusals:
             return None if is_in_sequence else SEND_OLDEST_BATCH
 
         if refusal.precedes(header) and refusal.may_be_unseen(header, now_ms):
+            refusal.hold_back()
             return KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER
-        if not is_in_sequence and not refusal.is_of(header):
+        if not (is_in_sequence or refusal.is_of(header) or refusal.is_given_up_for(header)):
             return SEND_OLDEST_BATCH
         refusal.on_retried()
         return None
 
-    def code_for(self, key: tuple[str, int], records: Piece, code: int, now_ms: int) -> int:
-        """Record that a partition refuses a batch, and return the error code for its producer."""
+    def code_for(
+        self,
+        key: tuple[str, int],
+        records: Piece,
+        code: int,
+        now_ms: int,
+        is_injected: bool = False,
+    ) -> int:
+        """Record that a partition refuses a batch, and return the error code for its producer.
+
+        `is_injected`: a test cluster's fault has refused it. Such a cluster drops the requests of
+        closed connections, so the batches of two connections never interleave.
+        """
         try:
             header = read_header(records)
         except CorruptBatchError:
@@ -154,14 +195,14 @@ class PassingRefusals:
             if refusal.precedes(header):
                 refusal.extend_to(header)
                 if code in _PASSING:
-                    refusal.renew(code, now_ms)
+                    refusal.renew(code, now_ms, is_injected)
                     self._refusals.move_to_end(writer)
                 return code
 
         # No older batch awaits its retry, so this one does, unless its error is final.
         self._refusals.pop(writer, None)
         if code in _PASSING:
-            self._refusals[writer] = _Refusal(header, code, now_ms)
+            self._refusals[writer] = _Refusal(header, code, now_ms, is_injected)
         return code
 
     def _expire(self, now_ms: int) -> None:

@@ -59,7 +59,8 @@ async def test_a_refusal_before_the_partition_is_open_holds_until_the_retry(part
 
     # The refusal can wait behind another response, so time alone does not end it.
     partition.clock.advance(30_000)
-    assert partition.send(1, 2) == [NO_TOPIC, NO_TOPIC]
+    code = NO_TOPIC if origin is Origin.VERIFIED_V2 else RETRY
+    assert partition.send(1, 2) == [code, code]
     assert partition.send(0, 1, 2) == [0, 0, 0]
     assert partition.read() == [b"0", b"1", b"2"]
 
@@ -99,16 +100,32 @@ async def test_a_retry_does_not_pass_a_batch_that_is_refused_again(partition, co
 async def test_the_batches_of_an_old_connection_do_not_count_as_retries(partition):
     await partition.lead(0)
     partition.refuse(0, SMALL_ISR)
-    assert partition.send(3, 1, 1, 3) == [SMALL_ISR] * 4
+    assert partition.send(3, 1, 1, 3) == [RETRY] * 4
     assert partition.send(0, 1) == [0, 0]
 
 
 async def test_an_unknown_producer_that_gives_up_its_first_batch_continues(partition):
     await partition.lead(0)
     partition.refuse(0, SMALL_ISR)
-    assert partition.send(1) == [SMALL_ISR]
+    assert partition.send(1) == [RETRY]
     partition.clock.advance(2_000)
     assert partition.send(1, 1) == [RETRY, 0]
+
+
+async def test_giving_up_a_batch_after_an_injected_error_costs_the_next_one_retry(partition):
+    await partition.lead(0)
+    partition.replicas.note_refusal(KEY, partition.batch(0), SMALL_ISR, is_injected=True)
+    assert partition.send(1, 2) == [RETRY, RETRY]
+    assert partition.send(1, 2) == [0, 0]
+
+    partition.replicas.note_refusal(KEY, partition.batch(3), SMALL_ISR, is_injected=True)
+    assert partition.send(4, 4) == [SMALL_ISR, KafkaErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER]
+
+
+async def test_a_batch_that_arrives_for_the_first_time_proves_nothing(partition):
+    await partition.lead(0)
+    partition.replicas.note_refusal(KEY, partition.batch(0), SMALL_ISR, is_injected=True)
+    assert partition.send(2) == [RETRY]
 
 
 async def test_a_new_epoch_is_not_held_back_by_the_previous_one(partition):
@@ -131,7 +148,7 @@ async def test_an_aborted_batch_does_not_stand_in_for_a_refused_one(partition):
     partition.abort()
 
     partition.refuse(0, SMALL_ISR)
-    assert partition.send(1) == [SMALL_ISR]
+    assert partition.send(1) == [RETRY]
     assert partition.send(0) == [KafkaErrorCode.UNKNOWN_PRODUCER_ID]
 
 
