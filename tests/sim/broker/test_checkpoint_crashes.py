@@ -19,6 +19,7 @@ from duolog_protocol.batches.records import (
     BatchBuilder,
     iter_headers,
 )
+from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import ManualClock
 from duolog_runtime.disk import InlineDisk
@@ -159,7 +160,11 @@ class History:
                 newest[header.producer_id] = header
         assert state_of(self.log) == state_of(model)
         for header in newest.values():
-            assert isinstance(self.producers.check(header), Duplicate)
+            is_open = model.producers.is_in_transaction(header.producer_id, header.producer_epoch)
+            if header.is_transactional and not is_open:
+                assert self.producers.check(header) is KafkaErrorCode.UNKNOWN_PRODUCER_ID
+            else:
+                assert isinstance(self.producers.check(header), Duplicate)
 
 
 def state_of(log: Log) -> tuple[object, ...]:
