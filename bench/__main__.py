@@ -39,6 +39,7 @@ from .kafka import (
     shapes,
     shares,
     stalls,
+    syncs,
     transactions,
 )
 from .sweep import cliffs
@@ -64,6 +65,7 @@ CLAIMS: Final[dict[str, Callable[[list[str]], int]]] = {
     "kafka_clients": kafka_clients.main,
     "shapes": shapes.main,
     "disks": disks.main,
+    "syncs": syncs.main,
     "recovery": recovery.main,
     "neighbours": neighbours.main,
     "security": security.main,

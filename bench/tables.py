@@ -9,7 +9,7 @@ from typing import Final
 
 from .common.results import Results
 from .common.session import Row
-from .kafka import disks, overload
+from .kafka import disks, overload, syncs
 
 Table = Iterator[list[str]]
 """The cells of each line. The first line is the header."""
@@ -105,6 +105,14 @@ def _setup_of(results: Results, script: str) -> str:
     return f"{run['setup']['Processor']}, {run['at'][:10]}"
 
 
+def _syncs(results: Results) -> Table:
+    yield [_setup_of(results, "syncs"), "Syncs in a row", "Minimum"]
+    for operation in syncs.OPERATIONS.values():
+        counts = results.row("syncs", operation.what).ours
+        measured = f"{statistics.median(counts):.1f} ({min(counts):.1f}–{max(counts):.1f})"
+        yield [operation.what, measured, str(operation.minimum)]
+
+
 def _both(row: Row) -> str:
     return f"{_number(row.ours[0])} / {_number(row.theirs[0])} {row.unit}".rstrip()
 
@@ -194,6 +202,7 @@ TABLES: Final[dict[str, Callable[[Results], Table]]] = {
     "rates": _rates,
     "three replicas": _three_replicas,
     "slow disk": _slow_disk,
+    "syncs": _syncs,
     "planned": _planned,
     "overload": _overload,
     "times and memory": _times_and_memory,

@@ -320,6 +320,7 @@ BENCHMARKS = {
     "kafka_clients": ("--count 20000 --singles 50", _RDKAFKA),
     "shapes": ("single --seconds 0.1",),
     "disks": ("--loads single topics steady_12 --disks 3-serial --seconds 0.1",),
+    "syncs": ("--sync 5 --times 1",),
     "recovery": ("--topics 2 --partitions 5",),
     "neighbours": ("--seconds 0.2 --backlog 20000",),
     "security": ("--count 20000", _RDKAFKA),

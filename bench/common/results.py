@@ -35,6 +35,7 @@ SCRIPTS: Final = {
     "zk_scale": Script("--pairs 1", "--znodes 10000 --sessions 100"),
     "failover": Script("duolog librdkafka --times 3", "--times 1"),
     "fixture": Script("--pairs 3"),
+    "syncs": Script("--pairs 3", "--sync 5 --times 1", names_its_setup=True),
     "planned": Script("--pairs 1", names_its_setup=True),
     "overload": Script("--seconds 60", "--seconds 1", names_its_setup=True),
 }
