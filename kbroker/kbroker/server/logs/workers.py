@@ -40,9 +40,12 @@ class SyncTime:
 
     def __init__(self) -> None:
         self._samples_ms: deque[int] = deque(maxlen=SAMPLES_COUNT)
+        self.is_slow = False
+        """Whether the estimate is at least 1 ms. Followers read this at every fetch."""
 
     def add(self, duration_ms: int) -> None:
         self._samples_ms.append(duration_ms)
+        self.is_slow = duration_ms > 0 and self.estimate_ms > 0
 
     @property
     def estimate_ms(self) -> int:

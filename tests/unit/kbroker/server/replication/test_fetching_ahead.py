@@ -6,6 +6,7 @@ import pytest
 
 from duolog_protocol.errors import BrokerError
 from kbroker.controller.liveness import TIMEOUT_TICKS
+from kbroker.server.logs.workers import SAMPLES_COUNT
 from kbroker.server.replication.replica_fetcher import (
     DEFAULT_LIMITS,
     MAX_AHEAD_BYTES,
@@ -28,7 +29,9 @@ async def begin(tmp_path, count=2, *, sync_ms=3, is_busy=True, leader_version=3)
         cluster.nodes[broker_id].fetch(2)
 
     follower.hold_syncs()
-    follower.logs.syncs._sync_time = SimpleNamespace(estimate_ms=sync_ms, add=lambda _ms: None)
+    sync_time = follower.logs.syncs.sync_time
+    for _ in range(SAMPLES_COUNT):
+        sync_time.add(sync_ms)
     if is_busy:
         follower.logs.syncs.sync_for_upkeep(follower.replica.log)
     return leader, follower
