@@ -76,6 +76,14 @@ KNOWN_BUGS: Final = (
         symptom="",
         cause=r"fault: (restart|kill-after)",
     ),
+    # `isAbortableCommitErr` in pkg/kgo/txn.go lacks these two retriable errors.
+    KnownBug(
+        name="no retry of TxnOffsetCommit",
+        library="franz-go",
+        harm=Harm.FAILED,
+        symptom="commit transaction offsets: .*(REQUEST_TIMED_OUT|UNKNOWN_TOPIC_OR_PARTITION)",
+        cause=r"TxnOffsetCommit#\d+ answered (REQUEST_TIMED_OUT|UNKNOWN_TOPIC_OR_PARTITION)",
+    ),
     # `mergeTopicPartitions` in pkg/kgo/metadata.go never adopts the new id of a topic.
     *[
         KnownBug(
