@@ -53,7 +53,7 @@ class _Report:
 def _summary(counts: Counter[str]) -> str:
     return (
         f"{counts['cases']} cases, {counts['violations']} with violations, {counts['known']} with "
-        f"known bugs; {counts['missed']} more missed their position"
+        f"known bugs; {counts['missed']} more missed their position or were too slow"
     )
 
 

@@ -21,7 +21,7 @@ from tests.harness.waits import until, wait
 from .clients import Client, Hosts
 from .faults import RESTARTS, faults_at
 from .injection import Case, Injector
-from .outcomes import Violation
+from .outcomes import Harm, Violation
 from .programs import INPUTS_COUNT, value_of
 from .stage import Output, Run, Stage, new_stage
 
@@ -54,9 +54,13 @@ class _SharedRestarts:
         """One for each case that has reached its position."""
         self.is_over = asyncio.Event()
 
-    async def request(self, broker: Member) -> None:
+    async def request(self, broker: Member) -> bool:
+        """Wait for the restarts. Returns false if the case has come too late for them."""
+        if self.is_over.is_set():
+            return False
         self.brokers.append(broker)
         await self.is_over.wait()
+        return True
 
 
 class Sweep:
@@ -174,4 +178,9 @@ class Sweep:
             await stage.cluster.create_topic(name, 2)
             slot = slot._replace(output=Output(name))
         self._slots.put_nowait(slot)
-        return Result(case, run, injector.positions, injector.has_hit, violations)
+
+        # If a busy machine has stretched the fault, only the data can be judged.
+        excused = (Harm.FAILED, Harm.HUNG) if injector.was_too_slow else ()
+        judged = [violation for violation in violations if violation.harm not in excused]
+        has_hit = injector.has_hit and judged == violations
+        return Result(case, run, injector.positions, has_hit, judged)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import re
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from duolog import Error, TopicPartition
 from duolog_cluster.testing.faults.exchange import Exchange, SeenRequest
@@ -19,6 +20,9 @@ from duolog_protocol.kafka.codec import refusal
 from .faults import RESTARTS, WITH_TOPIC_ERRORS, Fault, is_position
 from .outcomes import Harm, Violation
 from .stage import Run, Stage
+
+_MAX_FAULT_SECONDS: Final = 30
+"""Time after which clients rightly give up on requests and transactions."""
 
 
 class Case(NamedTuple):
@@ -38,7 +42,7 @@ class Injector:
         stage: Stage,
         run: Run,
         case: Case | None,
-        restart: Callable[[Member], Awaitable[None]],
+        restart: Callable[[Member], Awaitable[bool]],
     ) -> None:
         self._stage = stage
         self._run = run
@@ -49,6 +53,7 @@ class Injector:
         self._action: asyncio.Task[None] | None = None
         self.positions: dict[str, SeenRequest] = {}
         self.has_hit = False
+        self.was_too_slow = False
 
     def on_request(self, exchange: Exchange) -> None:
         """Record a request, and inject the fault if this is its position."""
@@ -129,8 +134,9 @@ class Injector:
 
     async def _act(self, fault: Fault, broker: Member) -> None:
         cluster = self._stage.cluster
+        started_s = time.monotonic()
         if fault.kind in RESTARTS:
-            await self._restart(broker)
+            self.has_hit = await self._restart(broker)
         elif fault.detail:
             await self._stage.move_leaders(self._partitions_of(fault.detail))
         else:
@@ -140,6 +146,7 @@ class Injector:
             except Error:  # the group has no member at this moment
                 self.has_hit = False
         self._run.note("the fault is over")
+        self.was_too_slow = time.monotonic() - started_s > _MAX_FAULT_SECONDS
 
     def _partitions_of(self, server: str) -> list[TopicPartition]:
         if server == "output":

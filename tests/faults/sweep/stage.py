@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
-from duolog import Admin, ConsumerRecord, Producer, TopicPartition
+from duolog import Admin, ConsumerRecord, Producer, RequestTimeoutError, TopicPartition
 from duolog_cluster.testing import Cluster
 from duolog_cluster.testing.faults.exchange import Exchange
 from tests.harness.waits import until
@@ -25,6 +25,7 @@ _KNOWN_HANG_SECONDS: Final = 12
 """The same, if the trace shows the cause of a known hang."""
 _MAX_REPETITIONS: Final = 200
 _TICK_SECONDS: Final = 0.25
+_ELECTION_SECONDS: Final = 8
 _RECOVERY_SECONDS: Final = 120
 _BROKER_SETTINGS: Final = {
     "default_replication_factor": 3,
@@ -210,8 +211,16 @@ class Stage:
 
             await self.admin.alter_partition_reassignments(orders)
             await self._until(orders, lambda state, new: state.replicas[0] == new in state.isr)
-            await self.admin.elect_leaders(list(orders))
+            await self._elect(list(orders))
             await self._until(orders, lambda state, new: state.leader_id == new)
+
+    async def _elect(self, partitions: list[TopicPartition]) -> None:
+        """Ask repeatedly, because a handover backs off for 30 s if followers are slow twice."""
+        async with asyncio.timeout(_RECOVERY_SECONDS):
+            while True:
+                with suppress(RequestTimeoutError):
+                    await self.admin.elect_leaders(partitions, timeout=_ELECTION_SECONDS)
+                    return
 
     async def _until(self, orders: dict[TopicPartition, list[int]], holds) -> None:
         """Wait until all brokers see a condition of each partition and its new leader."""
