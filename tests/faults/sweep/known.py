@@ -76,6 +76,14 @@ KNOWN_BUGS: Final = (
         symptom="",
         cause=r"fault: (restart|kill-after)",
     ),
+    # `CommitRequestManager.OffsetFetchRequestState` passes the error on instead of rejoining.
+    KnownBug(
+        name="eviction before OffsetFetch",
+        library="Java",
+        harm=Harm.FAILED,
+        symptom="UnknownMemberIdException",
+        cause=r"OffsetFetch#\d+ answered UNKNOWN_MEMBER_ID",
+    ),
     # `isAbortableCommitErr` in pkg/kgo/txn.go lacks these two retriable errors.
     KnownBug(
         name="no retry of TxnOffsetCommit",

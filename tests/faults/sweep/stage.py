@@ -145,6 +145,11 @@ class Run:
         return Violation(Harm.HUNG, f"no progress; the last event: {last}")
 
 
+def _patient_settings(cluster: Cluster) -> dict[str, Any]:
+    """Return the arguments of a client that neither the faults nor a busy machine disturb."""
+    return cluster._own_settings() | {"request_timeout_ms": 100_000}
+
+
 class Stage:
     """Three brokers, and a client that no fault affects."""
 
@@ -157,7 +162,7 @@ class Stage:
     async def create_coordinators(self) -> None:
         """Create the internal topics, so that a first run has the same requests as later ones."""
         await self.admin.list_consumer_group_offsets("first")
-        async with Producer(**self.cluster._own_settings(), transactional_id="first"):
+        async with Producer(**_patient_settings(self.cluster), transactional_id="first"):
             await self.until_in_sync()
 
     def coordinator_partition(self, name: str) -> int:
@@ -189,7 +194,7 @@ class Stage:
     async def _end_transaction(self, run: Run) -> bool:
         """Return whether the output has no open transaction, once the markers are written."""
         # A new instance aborts what the program has left open, and waits for the markers.
-        async with Producer(**self.cluster._own_settings(), transactional_id=run.name):
+        async with Producer(**_patient_settings(self.cluster), transactional_id=run.name):
             producers = await self.admin.describe_producers(run.output.partitions)
         states = [state for partition in run.output.partitions for state in producers[partition]]
         return all(state.transaction_start_offset is None for state in states)
@@ -251,7 +256,7 @@ async def new_stage(
     # The public faults cannot select the nth request.
     observers = cluster._observers
     cluster._observers = observers._replace(watchers=(*observers.watchers, *watchers))
-    async with cluster, Admin(**cluster._own_settings()) as admin:
+    async with cluster, Admin(**_patient_settings(cluster)) as admin:
         try:
             yield Stage(cluster, admin)
         except Exception as error:
