@@ -159,6 +159,6 @@ class Injector:
 
 def _replace_response(code: KafkaErrorCode, exchange: Exchange) -> None:
     if exchange.seen.api == "InitProducerId":  # its native response has no field for an error
-        exchange.refuse(code, "")
+        exchange._send = partial(exchange._request.refuse, code, "")
     else:
         exchange.response = refusal(exchange.key, exchange.message, code, "")
