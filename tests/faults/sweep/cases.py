@@ -165,6 +165,7 @@ class Sweep:
         await self._until_brokers_keep_up()
         name = next(x for x in self._names if stage.coordinator_partition(x) == slot.number)
         run = Run(self._client, program, name, f"source{slot.number}", slot.output)
+        run.note(f"case: {case}")
         injector = Injector(stage, run, case, self._restarts.request)
 
         self._injectors[name] = injector

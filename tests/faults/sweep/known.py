@@ -74,7 +74,7 @@ KNOWN_BUGS: Final = (
         library="kafka-python",
         harm=Harm.HUNG,
         symptom="",
-        cause=r"fault: (restart|kill-after)",
+        cause=r"case: \S+ (restart|kill-after)",
     ),
     # `CommitRequestManager.OffsetFetchRequestState` passes the error on instead of rejoining.
     KnownBug(
