@@ -78,7 +78,7 @@ _PACKAGES = (
 )
 _UNDER_CHAOS = "tests/integration/documents/test_python_under_chaos.py"
 _SHORT_SWEEP = (
-    "--clients confluent --programs produce transform --jobs 6 "
+    "--clients confluent --programs produce transform --jobs 14 "
     "--only Produce.1.refuse Produce.[45].fail-after Produce.[45].disconnect"
 )
 """Refuses a producer's first batch, and hides the result of a batch just before an abort."""
