@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import cached_property
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
 from .apis import Api, Q, R
 from .codec import (
@@ -105,7 +105,12 @@ def schema_of(cls: type[Any], defaults_since: int = 0) -> Schema[Any]:
 
 
 def _note(annotation: Any, kind: type[M]) -> M | None:
-    return next((x for x in getattr(annotation, "__metadata__", ()) if isinstance(x, kind)), None)
+    for note in getattr(annotation, "__metadata__", ()):
+        # `typing` caches equal annotations. After this module is imported a second time, a note can
+        # therefore belong to the first copy of its class.
+        if isinstance(note, kind) or type(note).__name__ == kind.__name__:
+            return cast(M, note)
+    return None
 
 
 def _field(annotation: Any, *, nullable: bool = False) -> FieldType:
