@@ -79,7 +79,7 @@ def test_simultaneous_commands_share_one_cluster_until_down(user):
         cluster, *others = threads.map(lambda _: user.start(), range(3))
     assert others == [cluster, cluster]
     assert send(cluster) == 0
-    assert "server_started" in Path(cluster["log"]).read_text()
+    poll(lambda: "server_started" in Path(cluster["log"]).read_text())
     assert os.getsid(cluster["pid"]) == cluster["pid"]
     assert user.state.stat().st_mode & 0o777 == 0o700
 
