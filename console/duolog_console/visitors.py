@@ -34,7 +34,7 @@ class Coordination(NamedTuple):
     """The way to the zkservers."""
 
     client: Json
-    """Arguments of `ZkClient`."""
+    """Arguments of `ZkClient`. Its hosts are empty if the zkservers are unknown."""
     read_servers: Callable[[], Awaitable[list[Json]]]
     is_guess: bool = False
     """The address is the default, which can only belong to kbrokers."""
@@ -56,7 +56,9 @@ class Visitor:
     @property
     def has_znodes(self) -> bool:
         """Whether the cluster has coordination servers, as far as the console knows."""
-        return not (self._zk.is_guess and self.monitor.is_foreign)
+        return bool(self._zk.client["hosts"]) and not (
+            self._zk.is_guess and self.monitor.is_foreign
+        )
 
     async def _read_zkservers(self) -> list[Json]:
         is_allowed = self._is_open or self.monitor.reader.may_describe_cluster

@@ -25,7 +25,9 @@ OTHER_AWS_LOGINS: Final = (
 
 def environment_with(variables: Mapping[str, str]) -> dict[str, str]:
     """Return the environment of this process with the variables of a cluster."""
-    dropped = OTHER_AWS_LOGINS if "AWS_ACCESS_KEY_ID" in variables else ()
+    dropped = ["DUOLOG_PROFILE"]  # it names another cluster
+    if "AWS_ACCESS_KEY_ID" in variables:
+        dropped += OTHER_AWS_LOGINS
     kept = {name: value for name, value in os.environ.items() if name not in dropped}
     return {**kept, **variables}
 

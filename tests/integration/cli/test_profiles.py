@@ -9,15 +9,16 @@ import pytest
 from duolog import ConfigError
 from duolog_cluster.__main__ import main
 from duolog_cluster.cli import zk
-from duolog_cluster.cli.admin import cluster
+from duolog_cluster.cli.admin import cluster, schema
 from duolog_cluster.cli.common.times import time_ms, time_text
 from duolog_cluster.cli.records import consume
-from duolog_cluster.cli.records.schema_options import registry_url
 
 
 @pytest.fixture(autouse=True)
 def file(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.delenv("SCHEMA_REGISTRY_URL", raising=False)
     for each in ("BOOTSTRAP_SERVERS", "COMMAND_CONFIG", "PROFILE", "ZOOKEEPER"):
         monkeypatch.delenv(f"DUOLOG_{each}", raising=False)
     prod = ["-b", "prod:1", "-z", "zk:2", "-r", "http://ann:secret@r", "--sasl-plain-username=ann"]
@@ -31,21 +32,78 @@ def target(*words):
     return options.bootstrap_servers, options.sasl_plain_username
 
 
+def registry(*words):
+    return consume._parser().parse_args(["t", *words]).registry
+
+
 def test_the_default_profile_gives_all_options():
     assert target() == ("prod:1", "ann")
-    assert (
-        registry_url(None, consume._parser().parse_args(["t"]).stored_registry)
-        == "http://ann:secret@r"
-    )
+    assert registry("--decode") == "http://ann:secret@r" and registry() is None
     assert zk._parser().parse_args(["ls"]).zookeeper == "zk:2"
     assert cluster._parser().parse_args(["health"]).zookeeper == "zk:2"
 
 
 def test_another_address_gets_nothing_from_the_default_profile(monkeypatch):
     assert target("-b", "other:1") == ("other:1", None)
-    monkeypatch.setenv("DUOLOG_PROFILE", "prod")
     monkeypatch.setenv("DUOLOG_BOOTSTRAP_SERVERS", "temporary:1")
     assert target() == ("temporary:1", None)
+    with pytest.raises(ConfigError, match="of DUOLOG_BOOTSTRAP_SERVERS has no registry: add it"):
+        schema._parser().parse_args(["delete", "orders-value"])
+    with pytest.raises(ConfigError, match="of DUOLOG_BOOTSTRAP_SERVERS has no zookeeper"):
+        zk._parser().parse_args(["rm", "/app"])
+
+
+def test_a_missing_address_comes_only_from_a_source_of_the_same_cluster(monkeypatch):
+    assert registry("--decode", "-b", "localhost:9092") == "127.0.0.1:8081"
+    assert registry("--decode", "-b", "prod:1") == "http://ann:secret@r"
+    monkeypatch.setenv("DUOLOG_BOOTSTRAP_SERVERS", "dev:1,dev:2")
+    monkeypatch.setenv("SCHEMA_REGISTRY_URL", "http://dev")
+    assert registry("--decode") == registry("--decode", "-b", "dev:2") == "http://dev"
+    for other in ("other:1", "localhost:9092"):
+        with pytest.raises(ConfigError, match=f"-b {other} has no registry: add it with -r"):
+            registry("--decode", "-b", other)
+    assert registry("-b", "other:1", "-r", "http://other") == "http://other"
+
+
+def test_the_variable_of_a_registry_redirects_only_commands_that_use_one(monkeypatch):
+    monkeypatch.setenv("SCHEMA_REGISTRY_URL", "http://dev")
+    assert target() == ("prod:1", "ann")
+    assert schema._parser().parse_args(["list"]).registry == "http://dev"
+    with pytest.raises(ConfigError, match="of SCHEMA_REGISTRY_URL has no brokers"):
+        target("--decode")
+
+
+def test_the_brokers_of_a_file_rank_with_the_flag_or_variable_that_names_it(monkeypatch, tmp_path):
+    (path := tmp_path / "client.properties").write_text("bootstrap.servers=file:1")
+    monkeypatch.setenv("DUOLOG_COMMAND_CONFIG", str(path))
+    assert target() == ("file:1", None)
+    with pytest.raises(ConfigError, match="has no registry"):
+        schema._parser().parse_args(["list"])
+    monkeypatch.setenv("DUOLOG_BOOTSTRAP_SERVERS", "dev:1")
+    assert target() == ("dev:1", None)
+    assert target("--command-config", str(path)) == ("file:1", None)
+
+
+def test_two_variables_must_name_one_cluster(monkeypatch):
+    monkeypatch.setenv("DUOLOG_PROFILE", "prod")
+    monkeypatch.setenv("DUOLOG_BOOTSTRAP_SERVERS", "prod:1")
+    assert target() == ("prod:1", "ann")
+    monkeypatch.setenv("DUOLOG_BOOTSTRAP_SERVERS", "temporary:1")
+    with pytest.raises(ConfigError, match="not the cluster of DUOLOG_BOOTSTRAP_SERVERS: unset one"):
+        target()
+    assert target("--profile", "test") == ("test:1", None)
+
+
+def test_an_empty_name_selects_no_default(monkeypatch):
+    for flag in ("--profile", "-b", "-r"):
+        with pytest.raises(ConfigError, match=f"{flag} is empty"):
+            target(flag, "")
+    monkeypatch.setenv("DUOLOG_BOOTSTRAP_SERVERS", "")
+    with pytest.raises(ConfigError, match="DUOLOG_BOOTSTRAP_SERVERS has no brokers"):
+        target()
+    monkeypatch.setenv("DUOLOG_PROFILE", "")
+    with pytest.raises(ConfigError, match="DUOLOG_PROFILE is empty"):
+        target()
 
 
 def test_a_named_profile_replaces_the_environment_but_no_flag(monkeypatch):
@@ -55,8 +113,9 @@ def test_a_named_profile_replaces_the_environment_but_no_flag(monkeypatch):
     assert cluster._parser().parse_args(["health", "--profile=test"]).zookeeper is None
     with pytest.raises(ConfigError, match="has no zookeeper"):
         zk._parser().parse_args(["ls", "--profile=test"])
-    with pytest.raises(ConfigError, match="the profile has no registry"):
-        registry_url(None, consume._parser().parse_args(["t", "--profile=test"]).stored_registry)
+    with pytest.raises(ConfigError, match="profile 'test' has no registry"):
+        registry("--profile=test", "--decode")
+    assert registry("--profile=test", "-r", "http://added") == "http://added"
     with pytest.raises(ConfigError, match="does not exist: use prod, test"):
         target("--profile", "Prod")
 

@@ -141,7 +141,7 @@ def _parser() -> argparse.ArgumentParser:
         metavar="SECONDS",
         help="wait up to this long for the cluster to become healthy and finish any reassignments",
     )
-    health.set_defaults(action=_health)
+    health.set_defaults(action=_health, verifies_zookeeper=True)
     add_settings(subcommand("settings", "show or change the settings of running brokers", 30))
     text = "show how evenly replicas, leaders and data are spread; rebalance them with --execute"
     add_balance(subcommand("balance", text, 30))

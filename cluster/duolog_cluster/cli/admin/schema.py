@@ -15,7 +15,7 @@ from duolog_runtime.text_files import read_small_text
 from ...extras import require
 from ..common import parser, run_async, sentence, table
 from ..common.profiles import add_profile
-from ..records.schema_options import add_registry, registry_url
+from ..records.schema_options import add_registry
 
 if TYPE_CHECKING:
     from duolog_registry.remote import Remote
@@ -30,7 +30,7 @@ def run(words: Sequence[str]) -> int:
     from duolog_registry.remote import remote_of
 
     async def act() -> None:
-        async with remote_of(registry_url(options.registry, options.stored_registry)) as registry:
+        async with remote_of(options.registry) as registry:
             found, text = await options.action(registry, options)
         print(json.dumps(found) if options.json else text)
 

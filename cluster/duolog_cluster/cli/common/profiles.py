@@ -1,9 +1,6 @@
 """Profiles: the addresses and login options of one cluster, stored under a name.
 
-With `--profile NAME`, a command takes its options from that profile, except those that are given as
-flags. Without `--profile`, a command uses the default profile, but only if no flag or environment
-variable gives the address of a server. The credentials in the default profile are therefore never
-sent to another cluster.
+The module `cluster_choice` decides when a command uses a profile.
 """
 
 from __future__ import annotations
@@ -12,7 +9,7 @@ import argparse
 import json
 import os
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from duolog_runtime.problems import UsageError
 
@@ -25,9 +22,6 @@ KEYS: Final = (
     "bootstrap_servers", "zookeeper", "registry", "security_protocol", "sasl_mechanism",
     "sasl_plain_username", "wire_protocol", *FILES,
 )  # fmt: skip
-_OF_ZKSERVER: Final = ("zookeeper", "command_config", "digest_file")
-"""The other keys describe the brokers. A file has `zookeeper.ssl.` settings for TLS."""
-_ADDRESSES: Final = ("bootstrap_servers", "zookeeper", "registry")
 
 
 class Fallback(str):
@@ -64,6 +58,13 @@ def path_of_profiles() -> Path:
     """Return the place of the file."""
     base = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
     return Path(base, "duolog", "profiles.toml")
+
+
+def state_path() -> str:
+    """Return the directory with the folders of the background clusters. It need not exist."""
+    # TMPDIR and XDG_RUNTIME_DIR would not do: they vary between shells, or vanish at logout.
+    base = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
+    return os.path.abspath(f"{base}/duolog")
 
 
 def read_profiles() -> Profiles:
@@ -125,33 +126,3 @@ def add_profile(to: argparse._ActionsContainer) -> None:
         help=f"saved connection profile to use (default when no address is given: ${VARIABLE}, or "
         "the one chosen with `duolog profile use`)",
     )
-
-
-def apply_profile(given: dict[str, Any]) -> None:
-    """Fill the options from their profile, if they have one. Raises ConfigError."""
-    if "profile" not in given:
-        return
-    address = next(each for each in _ADDRESSES if each in given)
-    name = given["profile"]
-    if not name:
-        if given.get("command_config") or not isinstance(given[address], Fallback | None):
-            return
-        if address == "registry" and "SCHEMA_REGISTRY_URL" in os.environ:
-            return
-        name = os.environ.get(VARIABLE) or read_profiles().default
-    if not name:
-        return
-    profile = read_profiles().get(name)
-    for key in _OF_ZKSERVER if address == "zookeeper" else KEYS:
-        if key == "registry":  # the flag also means "decode"
-            given["stored_registry"] = profile.get(key, "")
-        elif key in given and isinstance(given[key], Fallback | Inherited | None):
-            unset = Fallback(given[key]) if isinstance(given[key], Fallback) else None
-            given[key] = Inherited(profile[key]) if key in profile else unset
-    if address != "registry" and isinstance(given[address], Fallback | None):
-        if address == "zookeeper" or not given["command_config"]:
-            flag = "-z" if address == "zookeeper" else "-b"
-            raise UsageError(
-                "profile", name, f"profile {name!r} has no {address}: add it with {flag}"
-            )
-        given[address] = Fallback()

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import argparse
-import os
 from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import TYPE_CHECKING
 
 from duolog import ConsumerRecord
-from duolog_runtime.problems import UsageError
 
 from ...extras import require
 from ..common.notices import say
@@ -20,7 +18,6 @@ if TYPE_CHECKING:
 
 def add_registry(to: argparse.ArgumentParser) -> None:
     """Add --registry."""
-    to.set_defaults(stored_registry=os.environ.get("SCHEMA_REGISTRY_URL", "127.0.0.1:8081"))
     to.add_argument(
         "-r",
         "--registry",
@@ -38,15 +35,6 @@ def serde_for(url: str | None) -> AbstractAsyncContextManager[Serde | None]:
     from duolog_registry.remote import serde_of
 
     return serde_of(url)
-
-
-def registry_url(flag: str | None, stored: str) -> str:
-    """Return --registry, or else the address of the profile or the variable. Raises ConfigError."""
-    if not (flag or stored):  # the schemas of another cluster have other ids
-        raise UsageError(
-            "--registry", "", "--registry is required, because the profile has no registry"
-        )
-    return flag or stored
 
 
 async def decoded(serde: Serde, records: Sequence[ConsumerRecord]) -> list[ConsumerRecord]:

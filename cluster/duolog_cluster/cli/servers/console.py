@@ -11,14 +11,14 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from duolog.core.zk_session import parse_hosts
-from duolog_protocol.remedies import Context
+from duolog_protocol.remedies import SOME_ADDRESS, Context
 
 from ...extras import require
 from ...operations.health.zkservers import observe_zkserver
 from ...operations.server_controls import ServerControls
 from ...operations.zk_words import Reach
 from ...security.logins import Source, zk_arguments
-from ..common import DEFAULT_ZOOKEEPER, add_zookeeper, parser
+from ..common import add_zookeeper, parser
 from ..common.credentials import ConnectionOptions
 from ..common.profiles import Fallback
 from ..zk.status import look
@@ -70,8 +70,8 @@ def _parser() -> argparse.ArgumentParser:
 def server_of(options: ConsoleOptions, controls: ServerControls | None = None) -> Server:
     """Return the server. With `controls`, its visitors can inject faults. Raises Error."""
     require("console")
-    hosts = options.zookeeper or DEFAULT_ZOOKEEPER
-    addresses = parse_hosts(hosts).addresses
+    hosts = options.zookeeper or ""
+    addresses = parse_hosts(hosts).addresses if hosts else ()
     # The flags for TLS describe the brokers; only the file has settings for the zkservers.
     login = zk_arguments(Source(options.web.connection.file, {}), Source({}, {}))
 
@@ -101,8 +101,10 @@ def server_of(options: ConsoleOptions, controls: ServerControls | None = None) -
         zk,
         read_zkservers,
         is_read_only=options.is_read_only,
-        context=Context(("-b", options.web.connection.bootstrap_servers), ("-z", hosts)),
-        is_zk_guess=isinstance(options.zookeeper, Fallback | None),
+        context=Context(
+            ("-b", options.web.connection.bootstrap_servers), ("-z", hosts or SOME_ADDRESS)
+        ),
+        is_zk_guess=isinstance(options.zookeeper, Fallback),
         controls=controls,
     )
     return server

@@ -42,6 +42,7 @@ class SuiteAddresses:
                 )
             self._variables[name] = value
         config.add_cleanup((patch := pytest.MonkeyPatch()).undo)
+        patch.delenv("DUOLOG_PROFILE", raising=False)  # it names another cluster
         for name, value in self._variables.items():
             patch.setenv(name, value)
         self.check()
