@@ -122,7 +122,7 @@ async def state_of(
             return ServerState(address, Reach.UNREACHABLE, problem="no answer to srvr")
 
         general = fields_of(text, ": ")
-        problem = _DISK_FULL if "Disk" in general else ""
+        problem = _DISK_FULL if "Disk" in general else general.get("Waiting", "")
         if _NOT_SERVING in text:
             return ServerState(address, Reach.NOT_SERVING, problem=problem)
         if NOT_ALLOWED in text:

@@ -320,7 +320,7 @@ def test_controllers_are_healthy_with_a_quorum(tmp_path, monkeypatch, capsys):
         for port in (first, peers[0]):
             socket.create_connection(("127.0.0.1", port)).close()
         assert ask_controller(monkeypatch, one, first) == 1
-        assert "a majority of the voters must be running" in capsys.readouterr().err
+        assert "after it has heard from server 2" in capsys.readouterr().err
 
         with in_background("duolog", "server", "--image", **two):
             poll(lambda: ask_controller(monkeypatch, one, first) == 0, 60, AssertionError)

@@ -114,6 +114,8 @@ def draw_mix(seed: int) -> FaultMix:
     mix.mean_action_ms = rng.choice((300, 800, 2_000))
     mix.mean_trouble_ms = rng.choice((200, 800, 2_500))
     mix.actions = tuple(each for each in ACTIONS if rng.random() < 0.4) or ("calm",)
+    if rng.random() < 0.4:
+        mix.actions += ("lose volume", "lose the leader's volume")
     return mix
 
 
@@ -180,6 +182,10 @@ class Nemesis:
                 self._crash(rng.sample(ids, rng.randint(2, len(ids))))
             case "crash leader":
                 self._crash([leader])
+            case "lose volume":
+                world.lose_volume(world.machine(one))
+            case "lose the leader's volume":
+                world.lose_volume(world.machine(leader))
             case "cut pair":
                 self._cut([(one, other), (other, one)])
             case "cut one way":

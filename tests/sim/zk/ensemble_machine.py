@@ -23,11 +23,9 @@ class Machine:
         self.world = world
         self.config = config
         self.server_id = config.server_id
-        self.disk = SimDisk(
-            random.Random(f"{world.seed} disk {self.server_id}"),
-            crash_points=lambda when, kind, _: world.disk_crash_point(self, f"{when} {kind}"),
-            checks_open_files=True,
-        )
+        self.lost_volumes: list[tuple[int, list[bytes]]] = []
+        """The current epoch and the records of each earlier volume."""
+        self.disk = self._new_disk()
         self.durable: list[bytes] = []
         """Records that must survive a crash. A truncation removes them when it starts."""
         self.gone: set[bytes] = set()
@@ -41,6 +39,26 @@ class Machine:
         """Decides whether and how the machine crashes at a crash point."""
         self.life_count = 0
         self.life: Life | None = None
+
+    def _new_disk(self) -> SimDisk:
+        return SimDisk(
+            random.Random(
+                f"{self.world.seed} disk {self.server_id}" + "+" * len(self.lost_volumes)
+            ),
+            crash_points=lambda when, kind, _: self.world.disk_crash_point(self, f"{when} {kind}"),
+            checks_open_files=True,
+        )
+
+    def replace_volume(self) -> None:
+        """Give a machine that is down an empty disk."""
+        assert self.life is None
+        self.lost_volumes.append((self.current_epoch, self.durable))
+        self.disk = self._new_disk()
+        self.durable = []
+        self.gone = set()
+        self.taking_over = None
+        self.accepted_epoch = 0
+        self.current_epoch = 0
 
     def boot(self) -> None:
         """Start a process. Raises PowerLoss at a crash point, OSError on a full disk."""

@@ -1,7 +1,7 @@
 """A simulated ensemble with elections, crashes and partitions, under the invariants of ZAB.
 
 One seed determines one history. First there are faults: servers crash at the worst moments,
-connections break, processes pause, and disks are full, while the leader proposes records. The
+connections break, processes pause, and disks are full or lost, while the leader proposes. The
 invariants of `checks.py` are checked after every event. Then all faults end; in some seeds, those
 of a quorum end first. Within a limited time there must be one leader that all servers follow, and a
 new record on all servers, without further elections.
@@ -35,7 +35,7 @@ from zkserver.zab.peer_config import PeerConfig
 from .checks import Checks
 from .ensemble_faults import FaultMix, Nemesis, draw_mix
 from .ensemble_machine import Machine
-from .ensemble_records import number_of
+from .ensemble_records import last_zxid_of, number_of
 from .ensemble_server import Life
 from .ensemble_trace import describe
 from .invariants import Ensemble, NoAckedWriteLost
@@ -140,8 +140,13 @@ class EnsembleWorld:
 
     def _heal_a_quorum(self) -> None:
         """End the faults of a minimal quorum; the other voters stay down or partly disconnected."""
+        # An empty server needs all voters, so it can't be part of that quorum.
+        with_history = [machine for machine in self.ensemble.voters if machine.current_epoch]
+        if len(with_history) < self.quorum:
+            return
+
         self.mark("only a quorum was healed")
-        voters = self._rng.sample(self.ensemble.voters, self.quorum)
+        voters = self._rng.sample(with_history, self.quorum)
         core = [machine for machine in self.machines if machine in voters]
         others = [machine for machine in self.machines if machine not in core]
         how = self._rng.choice(("down", "cut off", "deaf", "mute"))
@@ -342,6 +347,26 @@ class EnsembleWorld:
             machine.disk.kill()
         delay_us = int(machine.crash_rng.expovariate(1) * self.mix.mean_down_ms * 1_000)
         self.scheduler.after(delay_us, lambda: self._start(machine))
+
+    def lose_volume(self, machine: Machine) -> None:
+        """Crash a machine and empty its disk, unless no other voter has the committed history."""
+        ensemble = self.ensemble
+        zxids = [life.peer.last_committed_zxid for life in self.lives()]
+        committed_zxid = max([last_zxid_of(ensemble.committed), *zxids])
+        has_copy = any(
+            voter.current_epoch >= ensemble.last_established_epoch
+            and last_zxid_of(voter.durable) >= committed_zxid
+            for voter in ensemble.voters
+            if voter is not machine
+        )
+        if not has_copy or not self.happens(f"server {machine.server_id} loses its volume"):
+            return
+
+        self.mark("volume lost")
+        if machine.life is not None:
+            self.crash(machine)
+        machine.replace_volume()
+        ensemble.forget_unknown_epochs()
 
     def _start(self, machine: Machine) -> None:
         if machine.life is not None or machine in self._left_out:

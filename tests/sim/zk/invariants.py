@@ -52,6 +52,13 @@ class Ensemble:
         self.history_counts: dict[int, int] = {}
         """Epoch -> number of records that its leader had at the start."""
 
+    def forget_unknown_epochs(self) -> None:
+        """Allow a new leader for the epochs that no remaining disk of a voter has adopted."""
+        known_epoch = max(voter.current_epoch for voter in self.voters)
+        for table in (self.epoch_leaders, self.epoch_logs, self.history_counts):
+            for epoch in [epoch for epoch in table if epoch > known_epoch]:
+                del table[epoch]
+
 
 class Invariant:
     """A property that must hold. Subclasses override the methods for the events that they need."""
@@ -187,9 +194,12 @@ class CommittedByQuorum(Invariant):
         self._count = index + 1
         count = 0
         for machine in ensemble.voters:
-            durable = machine.durable
-            if index < len(durable) and durable[index] == record and machine.current_epoch >= epoch:
-                count += 1
+            # An acknowledgement may have left just before its volume was lost.
+            volumes = [(machine.current_epoch, machine.durable), *machine.lost_volumes]
+            count += any(
+                adopted_epoch >= epoch and durable[index : index + 1] == [record]
+                for adopted_epoch, durable in volumes
+            )
         if count < ensemble.quorum:
             self.fail(life, "applies", tell([record]), f"which {count} voters have on disk")
 

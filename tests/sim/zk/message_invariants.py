@@ -198,15 +198,15 @@ class DurableBeforeSent(Invariant):
 
 
 class PromisedOnce(Invariant):
-    """A server promises an epoch to only one leader, also after restarts."""
+    """A server promises an epoch to only one leader, also after restarts with the same volume."""
 
     def __init__(self, ensemble: Ensemble) -> None:
         super().__init__(ensemble)
-        self._promised: set[tuple[int, int]] = set()
+        self._promised: set[tuple[int, int, int]] = set()
 
     def tells(self, life: Life, link: Link, message: Any) -> None:
         if isinstance(message, AckEpoch) and message.is_promise:
-            promise = (life.server_id, life.peer.epoch)
+            promise = (life.server_id, len(life.machine.lost_volumes), life.peer.epoch)
             if promise in self._promised:
                 self.fail(life, "promises epoch", life.peer.epoch, "a second time")
             self._promised.add(promise)

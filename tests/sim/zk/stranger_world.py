@@ -20,6 +20,7 @@ from duolog_runtime.files import make_directory
 from tests.sim.script import Script
 from tests.sim.violation import Violation
 from zkserver.storage.file_header import Identity, write_small_file
+from zkserver.storage.recovery import INITIALIZE
 from zkserver.storage.removal import set_aside_folders
 from zkserver.tools.importing import Imported, forget_members, write_directory
 from zkserver.tools.json_lines import dump_line, parse_state, state_lines
@@ -127,6 +128,11 @@ class StrangerWorld(ServedWorld):
             self._import(_export(rng.choice(self._lives()).driver.core.state), victims)
         else:
             self._replace({machine: {} for machine in victims})
+
+        # Without this file, empty servers would wait for the data of the others.
+        if kind == "wiped" and rng.random() < 0.7:
+            for machine in victims:
+                write_small_file(machine.disk, DIRECTORY, INITIALIZE, b"")
 
         # Isolate the other servers, or the one with the most data would nearly always win.
         if rng.random() < 0.7:

@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.sim.mutants import find
+from tests.sim.violation import Violation
+from tests.sim.zk.ensemble_faults import draw_mix
+from tests.sim.zk.ensemble_world import EnsembleWorld
 
 ROOT = Path(__file__).resolve().parents[3]
 PRINT_HASHES = """
@@ -70,3 +73,17 @@ def test_a_seed_gives_the_same_history_in_every_process() -> None:
 def test_random_seeds_find_mutants(name: str) -> None:
     """Mutants that most seeds find; `python -m tests.sim --mutants` runs all of them."""
     assert find("ensemble", name, range(20)), f"{name} was not found"
+
+
+@pytest.mark.long
+def test_the_checker_notices_when_empty_servers_vote_without_having_heard_all():
+    def simulate_seeds():
+        for seed in range(100):
+            mix = draw_mix(seed)
+            mix.actions = ("lose volume", "lose the leader's volume", "isolate", "crash many")
+            mix.mean_action_ms = 300
+            mix.limits["initialize"] = True
+            EnsembleWorld(seed, mix).simulate()
+
+    with pytest.raises(Violation, match=r"leads with|lacks|ForeignHistory"):
+        simulate_seeds()

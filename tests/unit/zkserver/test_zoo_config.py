@@ -181,11 +181,9 @@ def test_the_dynamic_file_lists_the_members(tmp_path):
         converted(f"dynamicConfigFile={file}")
 
 
-def test_the_file_initialize_lets_an_empty_server_vote(tmp_path):
+def test_a_server_that_may_not_create_its_database_only_joins(tmp_path):
     text = f"dataDir={tmp_path} db.autocreate=false datadir.autocreate=false"
     assert loaded(text)("join_only")
-    (tmp_path / "initialize").touch()
-    assert not loaded(text)("join_only")
 
 
 def test_features_that_are_switched_off_are_known():

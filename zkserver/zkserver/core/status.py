@@ -30,6 +30,8 @@ class MemberStatus(NamedTuple):
     pending_syncs: int = 0
     is_change_pending: bool = False
     """Whether the settings of this server list other members than the log."""
+    missing_voters: frozenset[int] = frozenset()
+    """The voters that this server must still hear before it votes, because it is empty."""
     election_time: Tally = Tally()
     """Times from the loss of a leader until clients were served again, in ms."""
 

@@ -90,6 +90,7 @@ from zkserver.zab.peer_events import (
     DialFailed,
     DropSnapshot,
     HistorySetAside,
+    InitializeFound,
     InstallSnapshot,
     LeadConfirmed,
     LinkLost,
@@ -122,6 +123,7 @@ from zkserver.zab.peer_events import (
 from zkserver.zab.unapplied import Unapplied
 
 from .core_driver import CoreDriver, DriverOptions, Shell
+from .empty_member import EmptyMember
 from .peer_disk import PeerDisk
 from .proof_keeper import ProofKeeper
 from .snapshot_taker import SnapshotView
@@ -220,6 +222,7 @@ class EnsembleDriver(CoreDriver[CoreEvent | PeerEvent]):
             on_written=self._on_written,
         )
         self._proof = ProofKeeper(data, disk, self.halt_for_disk)
+        self._empty_member = EmptyMember(data.files, data.path, disk, log, clock.now_ms())
         self._next_proof_ms = 0
         self._unapplied = Unapplied()
         self._new_appends: list[Append] = []
@@ -312,7 +315,16 @@ class EnsembleDriver(CoreDriver[CoreEvent | PeerEvent]):
             self._leaderless_ms = self._now_ms
         self._use_members(self.peer.membership)
         self._perform_peer(self.peer.start(self._now_ms))
+        self._check_empty_member()
         self._arm()
+
+    def _check_empty_member(self) -> None:
+        """While this server has no history, look for `initialize`, or say whom it waits for."""
+        if self.peer.current_epoch or self.halted:
+            return
+        if self._empty_member.may_go_ahead():
+            self.step(InitializeFound())
+        self._empty_member.warn(self.peer.missing_voters, self._now_ms)
 
     @property
     def idle(self) -> bool:
@@ -360,6 +372,7 @@ class EnsembleDriver(CoreDriver[CoreEvent | PeerEvent]):
             voters=len(peer.membership.voters),
             pending_syncs=peer.pending_syncs,
             is_change_pending=is_pending(peer.membership, self._listed),
+            missing_voters=peer.missing_voters,
             election_time=self._election_time,
         )
 
@@ -441,6 +454,7 @@ class EnsembleDriver(CoreDriver[CoreEvent | PeerEvent]):
         peer_ms = self.peer.deadline_ms()
         if peer_ms is not None and peer_ms <= now_ms:
             self.step(PeerTimerFired())
+            self._check_empty_member()
             self._peer_disk.write_trailer_if_idle()
             if self.mode == "leader":
                 self._save_proof()
@@ -586,6 +600,7 @@ class EnsembleDriver(CoreDriver[CoreEvent | PeerEvent]):
     def _serve(self, epoch: int, leader_id: int) -> None:
         self._log.info("serving", epoch=epoch, leader=leader_id, mode=_MODES[self.peer.role])
         self._election_time.add(self._now_ms - self._not_serving_ms)
+        self._empty_member.remove_file()
         if leader_id == self._config.server_id:
             wall_ms = self._clock.wall_ms()
             self._perform(self.core.lead(epoch, self._now_ms, wall_ms))

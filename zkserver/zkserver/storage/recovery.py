@@ -54,6 +54,7 @@ from .unfinished_import import is_marked, settle_import, unfinished_import_error
 from .verified_snapshots import VerifiedSnapshots
 
 LOCK: Final = "lock"
+INITIALIZE: Final = "initialize"
 FAILED_SYNC_FILE: Final = "sync-failed"
 _UNFINISHED: Final = re.compile(r"snapshot\.[0-9a-f]{16}\.tmp")
 """Name of an incomplete snapshot. In a directory without `identity`, only an import writes one."""

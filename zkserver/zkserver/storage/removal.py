@@ -32,6 +32,7 @@ class Reason(Enum):
     UNFINISHED = "the file never got its final name, or has no record"
     COPIED = "a durable file has the same records"
     OBSOLETE = "the file has no records, and describes a history that has left the directory"
+    USED = "the file is an order of the operator, which has been carried out"
     OPERATOR = "the operator has deleted a set-aside folder"
 
 

@@ -39,10 +39,13 @@ best vote it receives. A server does not vote for:
 - an outsider if neither its own log nor the outsider's log names the members: the settings of the
   two servers may differ, and then two disjoint quorums could exist
 
-Servers with empty logs do not elect one of themselves once they have received a vote from a server
-whose log names the members. They are new members of an existing ensemble, and such an election
-would found a second ensemble. With the setting `join_only`, a server with an empty log does not
-vote at all, and follows the leader that the others have elected.
+An *empty* server, one without a complete history, may have lost its disk, and with it writes that
+only one other voter still has. So it supports a candidate only after it has heard the vote of every
+voter, and only the best of them. It can always follow a leader that the others have elected, but
+then does not count toward that leader's quorum (`Decision.is_supported`). With the setting
+`join_only`, it never votes. The operator's file `initialize` lifts both rules. Even then, empty
+servers do not elect one of themselves once they have received a vote from a server whose log names
+the members, because that would found a second ensemble.
 
 Source: ZooKeeper `FastLeaderElection`, which accepts only known voters.
 """
@@ -71,6 +74,9 @@ class Decision(NamedTuple):
     vote: Vote
     election_round: int
     """Round in which the leader was elected. It may be lower than this server's round."""
+    is_supported: bool = True
+    """Whether the leader may count this server's promise of its epoch. False if this server is
+    empty, and can't tell whether the leader has all acknowledged writes."""
 
 
 def reply_to_looking(sender_id: int, received: Notification, ours: Notification) -> Notify | None:
@@ -107,10 +113,15 @@ class Looking:
         assert election_round > 0, election_round
         self._config = config
 
-        # With `join_only`, a server abstains until it has a complete history. Imported records
-        # count, but those left by an interrupted first synchronization don't.
+        # Imported records count as a history, but not those of an interrupted first
+        # synchronization.
         is_imported = own_vote.zxid > 0 and not accepted_epoch
-        self._abstains = config.join_only and not own_vote.epoch and not is_imported
+        is_empty = not own_vote.epoch and not is_imported
+        self._needs_all_voters = is_empty and not config.initialize
+        self._abstains = self._needs_all_voters and config.join_only
+        self._histories: dict[int, tuple[int, int]] = {config.server_id: own_vote[:2]}
+        """Epoch and zxid of each server's latest vote, which its own history doesn't exceed."""
+
         may_lead = may_lead and not self._abstains
         self._accepts_outsiders = accepts_outsiders or not may_lead
         """Whether this server may vote for candidates that its log doesn't list as voters. Always
@@ -165,6 +176,7 @@ class Looking:
         self._heard_servers.add(sender_id)
         self._has_heard_members |= notification.names_members
         self._newest_round = max(self._newest_round, notification.election_round)
+        self._note_history(sender_id, notification)
 
         if notification.vote.server_id == self._config.server_id and not self._may_lead:
             # The sender doesn't know yet that this server is no longer a candidate.
@@ -232,6 +244,13 @@ class Looking:
         """Whether this server has heard from a quorum of its voters, as it must in order to win."""
         return self._quorums.has_quorum(self._heard_servers)
 
+    @property
+    def missing_voters(self) -> frozenset[int]:
+        """The voters that this server must still hear before it votes, because it is empty."""
+        if not self._needs_all_voters or self._abstains:
+            return frozenset()
+        return frozenset(self._quorums.voters - self._histories.keys())
+
     def decision(self) -> Decision | None:
         """Return the decision, or None before there is one."""
         return self._decision
@@ -249,6 +268,32 @@ class Looking:
         # After an election, only the leader names itself.
         votes_for_itself = vote.server_id == sender_id
         return state == PeerState.LOOKING or (state == PeerState.LEADING) == votes_for_itself
+
+    def _note_history(self, sender_id: int, notification: Notification) -> None:
+        """Record the most history that the sender can have, if its vote shows that."""
+        state, vote, _, _ = notification
+
+        # A server that has decided repeats the vote that elected its leader, and may have logged
+        # more since. But nothing is logged before the founder of an ensemble has an epoch.
+        if vote == NO_VOTE or (state != PeerState.LOOKING and vote.epoch):
+            return
+
+        was_waiting = bool(self.missing_voters)
+        self._histories[sender_id] = vote[:2]
+        if was_waiting and not self.missing_voters:
+            self._to_notify |= self._others  # they reply with the better votes that we passed over
+
+    def _may_support(self, vote: Vote) -> bool:
+        """Return whether electing this candidate can't lose a write that this server has lost."""
+        if not self._needs_all_voters:
+            return True
+        if self._abstains or self.missing_voters:
+            return False
+
+        # The others may still be voting for the history that this server had before.
+        if vote.server_id == self._config.server_id and vote != self._own_vote:
+            return False
+        return all(vote[:2] >= self._histories[voter] for voter in self._quorums.voters)
 
     def _is_later_leader(self, notification: Notification) -> bool:
         """Return whether the sender leads in an epoch at least as new as our accepted epoch.
@@ -324,13 +369,17 @@ class Looking:
             return
 
         # A newer round or a better vote replaces ours. A sender with a worse vote is told ours.
+        # An empty server keeps up with the rounds even while it can't support their candidate.
+        candidate = vote if self._may_support(vote) else self._initial_vote
+        if candidate == NO_VOTE:
+            return
         if election_round > self.election_round:
             self.election_round = election_round
             self._round_votes.clear()
             # Do not keep the vote of the previous round: its candidate may be gone.
-            self._adopt(max(self._initial_vote, vote), now_ms)
-        elif vote > self.vote:
-            self._adopt(vote, now_ms)
+            self._adopt(max(self._initial_vote, candidate), now_ms)
+        elif candidate > self.vote:
+            self._adopt(candidate, now_ms)
         elif vote < self.vote:
             self._reply_to(sender_id)
         self._round_votes[sender_id] = vote
@@ -485,16 +534,20 @@ class Looking:
 
         # Empty servers must not found a second ensemble beside one that already exists.
         would_split = has_no_history and self._has_heard_members
-        if not self._quorums.has_quorum(supporters) or would_split:
+        may_win = self._may_support(self.vote) and not would_split
+        if not self._quorums.has_quorum(supporters) or not may_win:
             self._finalize_ms = None
         elif supporters >= self._quorums.voters and not self._accepts_outsiders:
             # The vote is unanimous, so no better one can arrive.
             self._decide(self.vote, self.election_round)
         elif self._finalize_ms is None:
             # Leave time for a better vote, and more if a server with data may yet turn up.
-            extra_wait_ms = self._config.first_election_wait_ms if has_no_history else 0
+            may_miss_data = has_no_history and not self._needs_all_voters
+            extra_wait_ms = self._config.first_election_wait_ms if may_miss_data else 0
             self._finalize_ms = now_ms + self._config.finalize_wait_ms + extra_wait_ms
 
     def _decide(self, vote: Vote, election_round: int) -> None:
         assert self._may_lead or vote.server_id != self._config.server_id, vote
-        self._decision = Decision(vote.server_id, vote, election_round)
+        is_supported = self._may_support(vote)
+        if is_supported or vote.server_id != self._config.server_id:  # a leader counts itself
+            self._decision = Decision(vote.server_id, vote, election_round, is_supported)

@@ -92,10 +92,20 @@ _LOGGING_PHASES: Final = (Phase.HISTORY, Phase.ADOPTING, Phase.ADOPTED, Phase.BR
 class Follower:
     """The follower or observer role, from connecting to one leader until losing it."""
 
-    def __init__(self, config: PeerConfig, ledger: Ledger, leader_id: int, now_ms: int) -> None:
+    def __init__(
+        self,
+        config: PeerConfig,
+        ledger: Ledger,
+        leader_id: int,
+        now_ms: int,
+        *,
+        may_promise: bool = True,
+    ) -> None:
+        """Without `may_promise`, the leader must find its quorum among the other servers."""
         assert ledger.is_idle, "the follower's term began while the log was still being written"
         self._config = config
         self._ledger = ledger
+        self._may_promise = may_promise
         self.leader_id = leader_id
         self.epoch = 0
         """The leader's epoch; 0 before LEADERINFO."""
@@ -257,7 +267,7 @@ class Follower:
     def on_epoch_accepted(self, epoch: int) -> None:
         """Send ACKEPOCH to the leader, now that the accepted epoch is durable."""
         assert epoch == self.epoch and self._phase is Phase.PROMISING, (epoch, self._phase)
-        self._ack_epoch(is_promise=True)
+        self._ack_epoch(is_promise=self._may_promise)
 
     def _on_foreign_history(self, epoch: int) -> None:
         phases = (Phase.DISCOVERY, Phase.SYNCHRONIZATION)

@@ -13,6 +13,8 @@ are ZooKeeper's names for messages to the learners.
     BROADCAST        the history is committed; propose, count acknowledgements, commit
 
 A learner with a foreign history (see the module `lineage`) must first set that history aside.
+An empty learner that makes no promise may have lost its disk, and with it the promises that it gave
+to a later leader. It is synchronized only after a quorum of the others has confirmed this leader.
 
 A leader never commits records of older epochs by counting acknowledgements, never serves clients
 before a quorum has adopted its epoch, and never continues without a quorum. If a learner sends an
@@ -99,7 +101,9 @@ class Learner:
     """What the leader knows about one connected follower or observer."""
 
     __slots__ = (
+        "has_set_aside",
         "heard_ms",
+        "is_unproven",
         "last_zxid",
         "level",
         "link",
@@ -123,6 +127,10 @@ class Learner:
         self.proof: HistoryProof | None = None
         """The learner's summary of its log, which shows whether it conflicts with the leader's.
         None if the learner has no history, or runs a release that sends no summary."""
+        self.has_set_aside = False
+        """Whether this leader has told the learner to set its history aside."""
+        self.is_unproven = False
+        """Whether the learner came empty, and has not promised this epoch."""
         self.stage = LearnerStage.CONNECTED
         self.last_zxid = 0
         """The learner's last zxid: first from its ACKEPOCH, later from its latest ACK."""
@@ -137,7 +145,7 @@ class Learner:
 
 _Token = Callable[[], None] | Learner
 """A waiter for a quorum to confirm that this server still leads: the callback of a request such as
-sync, or a learner that will be told to set its conflicting log aside."""
+sync, a learner that will be told to set its conflicting log aside, or an empty one."""
 
 
 class Leader:
@@ -408,6 +416,8 @@ class Leader:
         expect(learner.stage == LearnerStage.EPOCH_SENT, "unexpected ACKEPOCH", learner.stage)
         learner.stage = LearnerStage.PROMISED
         learner.last_zxid = message.last_zxid
+        is_empty = not message.current_epoch and not learner.has_set_aside
+        learner.is_unproven = is_empty and not message.is_promise
 
         # A learner that had already accepted this epoch may have promised it to another leader, so
         # only a new promise counts toward the quorum.
@@ -423,7 +433,7 @@ class Leader:
 
         # `_on_promise` synchronizes the learners that form the quorum; this handles latecomers.
         if self._has_promises and learner.stage == LearnerStage.PROMISED:
-            self._sync(learner)
+            self._admit(learner)
 
     def _on_promise(self, server_id: int) -> None:
         """Count a server's ACKEPOCH. A quorum of them ends discovery and starts synchronization."""
@@ -433,7 +443,18 @@ class Leader:
             self._ledger.adopt_epoch(self.epoch)
             for learner in list(self._learners.values()):
                 if learner.stage == LearnerStage.PROMISED:
-                    self._sync(learner)
+                    self._admit(learner)
+
+    def _admit(self, learner: Learner) -> None:
+        """Synchronize a learner, but an unproven one only when a quorum has confirmed this leader.
+
+        Otherwise a leader that was replaced could regain a quorum through a server that has
+        forgotten its successor. `_establish` admits the learners that are still waiting.
+        """
+        if not learner.is_unproven:
+            self._sync(learner)
+        elif self.is_established:
+            self.on_confirm(learner)
 
     # ---- synchronization ------------------------------------------------------------------------
 
@@ -449,6 +470,7 @@ class Leader:
         with an empty log.
         """
         learner.proof = None
+        learner.has_set_aside = True
         learner.stage = LearnerStage.EPOCH_SENT
         self._send(learner, ForeignHistory(self.epoch))
 
@@ -535,6 +557,8 @@ class Leader:
         for learner in self._learners.values():
             if learner.stage == LearnerStage.SYNCED:
                 self._send(learner, UpToDate(committed))
+            elif learner.stage == LearnerStage.PROMISED:
+                self._admit(learner)
 
     # ---- broadcast ------------------------------------------------------------------------------
 
@@ -632,10 +656,16 @@ class Leader:
                 if not isinstance(token, Learner):
                     self._ledger.effects.append(LeadConfirmed(token))
                 elif token.link in self._learners:
-                    self._reject_history(token)
+                    self._on_confirmed_for(token)
             self._round_tokens = []
             if self._next_round_tokens:
                 self._begin_round()
+
+    def _on_confirmed_for(self, learner: Learner) -> None:
+        if learner.stage == LearnerStage.PROMISED:
+            self._sync(learner)
+        else:
+            self._reject_history(learner)
 
     # ---- time -----------------------------------------------------------------------------------
 

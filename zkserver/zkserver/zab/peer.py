@@ -51,6 +51,7 @@ from .peer_events import (
     EpochAdopted,
     HistorySent,
     HistorySetAside,
+    InitializeFound,
     LinkLost,
     LinkOpened,
     Logged,
@@ -215,6 +216,11 @@ class Peer:
         return self._ledger.memberships.current
 
     @property
+    def missing_voters(self) -> frozenset[int]:
+        """The voters that this server must still hear before it votes, because it is empty."""
+        return self._role.missing_voters if isinstance(self._role, Looking) else frozenset()
+
+    @property
     def _others(self) -> tuple[int, ...]:
         return self.membership.others(self._config.server_id)
 
@@ -328,6 +334,8 @@ class Peer:
 
             case NotificationReceived():
                 self._on_notification(event.sender_id, event.notification)
+            case InitializeFound():
+                self._on_initialize_found()
             case PeerTimerFired():
                 if not isinstance(self._role, Draining):
                     self._role.on_timer(self._now_ms)
@@ -357,6 +365,7 @@ class Peer:
                     self._role.on_epoch_accepted(epoch)
             case EpochAdopted(epoch=epoch):
                 self._ledger.on_epoch_adopted(epoch)
+                self._config = self._config._replace(initialize=False)  # it is good for one use
                 if isinstance(self._role, Leader | Follower):
                     self._role.on_epoch_adopted(epoch)
             case Truncated(zxid=zxid):
@@ -402,6 +411,14 @@ class Peer:
             reply = reply_to_looking(sender_id, notification, ours)
             if reply is not None:
                 self._ledger.effects.append(reply)
+
+    def _on_initialize_found(self) -> None:
+        """Let this server vote although it is empty, beginning with a new election."""
+        if self._config.initialize or self._ledger.current_epoch:
+            return
+        self._config = self._config._replace(initialize=True)
+        if isinstance(self._role, Looking):
+            self._restart_election(self._role)
 
     def _check_elected_leader(self, sender_id: int, notification: Notification) -> None:
         """Raise RoleFailed if the leader that we follow withdraws or votes for another server."""
@@ -654,7 +671,13 @@ class Peer:
         waiting = self._early_learners
         self._early_learners = {}
         if decision.leader_id != self._config.server_id:
-            self._role = Follower(self._config, self._ledger, decision.leader_id, self._now_ms)
+            self._role = Follower(
+                self._config,
+                self._ledger,
+                decision.leader_id,
+                self._now_ms,
+                may_promise=decision.is_supported,
+            )
             for link in waiting:
                 self._ledger.effects.append(CloseLink(link, "this server is not the leader"))
             return

@@ -229,6 +229,12 @@ class PeerTimerFired:
     __slots__ = ()
 
 
+class InitializeFound:
+    """The operator has created the file `initialize`; see `PeerConfig.initialize`."""
+
+    __slots__ = ()
+
+
 PeerEvent = (
     NotificationReceived
     | LinkOpened
@@ -251,6 +257,7 @@ PeerEvent = (
     | StepDown
     | LogPurged
     | PeerTimerFired
+    | InitializeFound
 )
 
 

@@ -33,6 +33,9 @@ public final class Peers {
     private static void describe(QuorumPeer peer, Settings settings) throws IOException {
         Path data = Port.dataOf(peer.getTxnFactory());
         Files.writeString(Files.createDirectories(data).resolve("myid"), String.valueOf(peer.getMyId()));
+        if (Files.exists(data.resolveSibling("initialize"))) {
+            Files.move(data.resolveSibling("initialize"), data.resolve("initialize"), StandardCopyOption.REPLACE_EXISTING);
+        }
         settings.add("dataDir", data)
             .add("tickTime", peer.getTickTime())
             .add("initLimit", peer.getInitLimit())

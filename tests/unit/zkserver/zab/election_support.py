@@ -18,7 +18,7 @@ NEVER = 1 << 30
 
 
 def config_of(server_id: int, voters: set[int], observers: set[int]) -> PeerConfig:
-    return PeerConfig(server_id, frozenset(voters), frozenset(observers))
+    return PeerConfig(server_id, frozenset(voters), frozenset(observers), initialize=True)
 
 
 class Elector:

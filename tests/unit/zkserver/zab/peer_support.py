@@ -352,7 +352,9 @@ class Ensemble:
         observers = frozenset(range(voter_count + 1, voter_count + observer_count + 1))
         ids = sorted(voters | observers)
         self.now_ms = 0
-        self.servers = {each: Server(self, PeerConfig(each, voters, observers)) for each in ids}
+        self.servers = {
+            each: Server(self, PeerConfig(each, voters, observers, initialize=True)) for each in ids
+        }
         self.ways: dict[tuple[int, int], deque[InFlight]] = {
             (a, b): deque() for a in ids for b in ids if a != b
         }

@@ -93,9 +93,8 @@ def test_ackepoch_does_not_count_if_the_learner_had_already_accepted_that_epoch(
     ensemble.forge(2, 3, AckEpoch(0, 0, is_promise=False))
     assert ensemble[3].messages(NewLeader) == []
     ensemble.forge(1, 3, AckEpoch(0, 0, is_promise=True))
-    assert len(ensemble[3].messages(NewLeader)) == 2, (
-        "both are synchronized after the first new promise"
-    )
+    assert ensemble[3].messages(NewLeader, to=1) == [NewLeader(1)]
+    assert ensemble[3].messages(NewLeader, to=2) == [], "an empty one waits for the others' quorum"
 
 
 @pytest.mark.parametrize("history", [(0, make_zxid(1, 0)), (1, 0)])

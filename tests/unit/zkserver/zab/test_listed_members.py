@@ -58,7 +58,7 @@ def test_the_configured_server_list_is_ignored_after_a_reconfig():
 
 @pytest.mark.parametrize("hears_old_member", [False, True])
 def test_empty_servers_elect_no_leader_once_they_hear_from_an_existing_ensemble(hears_old_member):
-    config = PeerConfig(5, frozenset((1, 4, 5)), first_election_wait_ms=1000)
+    config = PeerConfig(5, frozenset((1, 4, 5)), first_election_wait_ms=1000, initialize=True)
     own = Vote(0, 0, 5)
     looking = Looking(config, Membership(config.voters), 0, own, 1, 0, may_lead=True)
     looking.start()
