@@ -115,8 +115,13 @@ class RollingCluster:
         return sum(each.done_count for each in self._writers)
 
 
-def main(description: str, story: Callable[[RollingCluster], Awaitable[str]]) -> None:
-    """Run a story and print its summary. The directory stays after a failure."""
+def main(
+    description: str, story: Callable[[RollingCluster], Awaitable[str]], flags: str = ""
+) -> None:
+    """Run a story and print its summary. The directory stays after a failure.
+
+    The brokers start with `flags`.
+    """
     options = argparse.ArgumentParser(
         description=description, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -127,6 +132,8 @@ def main(description: str, story: Callable[[RollingCluster], Awaitable[str]]) ->
     print(f"data and logs: {directory}", flush=True)
     python = f"{checkout}/.venv/bin/python" if checkout else sys.executable
     rolling = RollingCluster(directory, python)
+    for broker in rolling.cluster.brokers:
+        broker.flags += flags.split()
     with rolling.cluster:
         print(asyncio.run(story(rolling)))
     shutil.rmtree(directory)

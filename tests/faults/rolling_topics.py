@@ -8,7 +8,7 @@ creation must succeed, unless it is in flight while a broker shuts down. Its out
 unknown, on Apache Kafka too, and the program repeats it.
 
 With CHECKOUT, the cluster starts from that release, and two more stories come first. The old
-release loses a broker, which must get no replicas after the upgrade. The brokers then have mixed
+release loses a broker, which must still get replicas after the upgrade. The brokers then have mixed
 releases while each of them stops.
 """
 
@@ -22,8 +22,7 @@ from typing import Final, TypeVar
 import confluent_kafka
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from duolog import Consumer, TopicPartition, ZkClient
-from kbroker.controller import znodes
+from duolog import Consumer, TopicPartition
 from tests.harness.clusters import SIZE, Kbroker
 from tests.harness.waits import until, wait
 
@@ -140,22 +139,13 @@ async def _start(rolling: RollingCluster, broker: Kbroker, python: str = sys.exe
     await asyncio.to_thread(rolling.cluster.wait_until_in_sync)
 
 
-async def _keeps_members(rolling: RollingCluster) -> bool:
-    async with ZkClient(f"127.0.0.1:{rolling.cluster.ensemble.servers[0].port}") as zk:
-        return await zk.exists(znodes.MEMBERS) is not None
-
-
 async def _shrink_and_upgrade(rolling: RollingCluster, writer: TopicWriter) -> None:
     *remaining, former = rolling.cluster.brokers
-    is_still_member = await _keeps_members(rolling)
     await _stop(rolling, writer, former)
     for broker in remaining:
         await rolling.restart(broker)
         await asyncio.to_thread(rolling.cluster.wait_until_in_sync, without=former)
-    if not is_still_member:
-        await writer.expect_refusal(SIZE)
-        print("the former broker gets no replica", flush=True)
-    await writer.add_topic(SIZE - 1)
+    await writer.add_topic()
     await _start(rolling, former, rolling.first_python)
 
 
@@ -163,13 +153,9 @@ async def _stop_each_of_mixed_releases(rolling: RollingCluster, writer: TopicWri
     """Each broker returns with the old release, so the first controller is new and the last old."""
     for broker in reversed(rolling.cluster.brokers):
         await _stop(rolling, writer, broker)
-        controller = await asyncio.to_thread(rolling.cluster.controller)
-        is_current = controller.python == sys.executable
-        # A controller before 0.10.0 counts only the running brokers.
-        factor = SIZE if is_current else SIZE - 1
         for _ in range(TOPICS_PER_STEP):
-            await writer.add_topic(factor)
-        print(f"mixed releases without broker {broker.server_id}: {factor} replicas", flush=True)
+            await writer.add_topic()
+        print(f"mixed releases without broker {broker.server_id}", flush=True)
         await _start(rolling, broker, rolling.first_python)
         await writer.add_topic()
     for broker in rolling.cluster.brokers:

@@ -2,17 +2,16 @@
 
     python -m tests.faults.rolling_upgrade CHECKOUT
 
-Three zkservers and three brokers start from CHECKOUT/.venv, such as that of commit 24301de.
-Producers, a consumer group and a transactional producer work all the time. After each step, members
-of the consumer protocol and of share groups try to join. The run fails unless:
+Three zkservers and three brokers start from CHECKOUT/.venv, first with their default settings, and
+then with feature levels that are held back. Producers, a consumer group and a transactional
+producer work all the time. After each step, members of the consumer protocol and of share groups
+try to join. The run fails unless:
 
 - every record is stored once and delivered, and every transaction is complete or absent;
-- the internal topics get no new kind of record while a broker is old, or down and not upgraded;
-- a broker can return to the old release until then, and gets no role with that release afterwards,
-  unless it supports all feature levels;
-- the internal topics have all new kinds of records in the end;
+- a broker can return to the old release at any step;
+- the internal topics get no new kind of record while the levels are held back, and all afterwards;
 - no broker keeps a log of the topics that are created and deleted all the time, except as `-stray`
-  after a deletion by an old controller, and set-aside records of the old release stay readable.
+  while the levels are held back, and set-aside records of the old release stay readable.
 """
 
 from __future__ import annotations
@@ -28,7 +27,6 @@ from duolog.client_config import arguments_of
 from duolog_cluster.operations.samples import calls_of
 from duolog_cluster.operations.set_aside import list_copies, read_copy
 from kbroker.controller import znodes
-from kbroker.controller.features import SUPPORTED, Features
 from kbroker.controller.topic_names import CONSUMER_OFFSETS, TRANSACTION_STATE
 from kbroker.transactions.state_records import decode_record
 from tests.harness.clusters import SIZE
@@ -40,6 +38,7 @@ from .cluster_clients import PAUSE_S, REQUEST_MS
 from .rolling import STEP_S, TOPIC, RollingCluster, main
 
 TRANSFERS: Final = "transfers"
+HOLD_LEVELS: Final = "--auto-feature-upgrade-enable=false"
 DOOMED: Final = "doomed-"
 NEW_KINDS: Final = {"consumer group", "share group", "transaction version 2"}
 LAST_CLASSIC_KEY, FIRST_SHARE_KEY = 2, 1000
@@ -140,7 +139,7 @@ class Deletions:
             copy.rename(copy.with_name(copy.name.replace("unassigned", "stray")))
 
     async def check(self) -> int:
-        """Return the number of logs that are kept after their deletion by an old controller."""
+        """Return the number of logs that are kept, because held-back levels have no orders."""
         brokers = self._rolling.cluster.brokers
         async with Admin(bootstrap_servers=self._servers) as admin:
             await self.create(admin, f"{DOOMED}last")
@@ -161,10 +160,9 @@ async def _join_new_groups(port: int) -> None:
     member = {"member_id": "m" * 22, "member_epoch": 0, "subscribed_topic_names": [TOPIC]}
     consumer = member | {"rebalance_timeout_ms": 10_000, "topic_partitions": []}
     link = await Link.open(port)
-    with suppress(ConnectionError):  # an old broker does not know these requests
-        for number in range(PROBING_GROUPS):
-            await link.ask("ConsumerGroupHeartbeat", 1, group_id=f"consumer-{number}", **consumer)
-            await link.ask("ShareGroupHeartbeat", 1, group_id=f"share-{number}", **member)
+    for number in range(PROBING_GROUPS):
+        await link.ask("ConsumerGroupHeartbeat", 1, group_id=f"consumer-{number}", **consumer)
+        await link.ask("ShareGroupHeartbeat", 1, group_id=f"share-{number}", **member)
     link.close()
 
 
@@ -208,13 +206,6 @@ def _zk_client(rolling: RollingCluster) -> ZkClient:
     return ZkClient(f"127.0.0.1:{rolling.cluster.brokers[0].seen[0].client_port}")
 
 
-async def _has_all_levels(rolling: RollingCluster) -> bool:
-    async with _zk_client(rolling) as zk:
-        if not await zk.exists(znodes.FEATURES):
-            return False
-        return Features.of(znodes.decode_features((await zk.get(znodes.FEATURES))[0])) == SUPPORTED
-
-
 async def _roll(rolling: RollingCluster, transfers: Transfers, settings: dict[str, str]) -> None:
     first, second, last = rolling.cluster.brokers
 
@@ -223,10 +214,9 @@ async def _roll(rolling: RollingCluster, transfers: Transfers, settings: dict[st
         print(f"{state}: new kinds of records: {sorted(found) or 'none'}", flush=True)
         assert found == kinds, (state, found)
 
-    before = await _new_kinds(rolling, transfers)
-    print(f"all old: new kinds of records: {sorted(before) or 'none'}", flush=True)
-    assert before in (set(), NEW_KINDS), before
-    may_return = await _has_all_levels(rolling)
+    is_held_back = HOLD_LEVELS in first.flags
+    before = set() if is_held_back else NEW_KINDS
+    await expect(before, "all old")
     await rolling.roll_zkservers("", first_wait=0)
     for broker, is_old in ((first, False), (first, True), (first, False), (second, False)):
         await rolling.restart(broker, **({"python": rolling.first_python} if is_old else {}))
@@ -236,25 +226,19 @@ async def _roll(rolling: RollingCluster, transfers: Transfers, settings: dict[st
     await expect(before, "the last old broker is down")
     await rolling.restart(last)
     await rolling.until_healthy(settings)
-    await transfers.progress()
-    await expect(NEW_KINDS, "all upgraded")
-    await rolling.restart(last, python=rolling.first_python)
-    if may_return:
+    await expect(before, "all upgraded")
+
+    if is_held_back:
+        for broker in rolling.cluster.brokers:
+            broker.flags.remove(HOLD_LEVELS)
+        await rolling.roll_brokers("", settings)
+        await transfers.progress()
+        await expect(NEW_KINDS, "the levels may rise")
+
+    for python in (rolling.first_python, sys.executable):
+        await rolling.restart(last, python=python)
         await rolling.until_healthy(settings)
-    elif before:  # such a release knows feature levels, and refuses the new ones
-        await until(lambda: not last.is_running, STEP_S)
-        assert "run a newer release" in last.log.read_text()
-    else:
-        await until(lambda: "too old" in first.log.read_text(), STEP_S)
-    await rolling.until_committed()
-    await transfers.progress()
-    await asyncio.to_thread(
-        rolling.cluster.wait_until_in_sync, without=None if may_return else last
-    )
-    state = "in sync" if may_return else "has no role"
-    print(f"broker {last.server_id} is old again, and {state}", flush=True)
-    await rolling.restart(last)
-    await rolling.until_healthy(settings)
+        await transfers.progress()
 
 
 async def upgrade(rolling: RollingCluster) -> str:
@@ -285,3 +269,4 @@ async def upgrade(rolling: RollingCluster) -> str:
 
 if __name__ == "__main__":
     main(__doc__, upgrade)
+    main(__doc__, upgrade, HOLD_LEVELS)

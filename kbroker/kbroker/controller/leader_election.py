@@ -169,7 +169,7 @@ def unclean_election(partition: PartitionImage, brokers: Mapping[int, BrokerInfo
     order = sorted([*order, *live], key=lambda replica: brokers[replica].directory_epoch)
 
     # A report that is still awaited could reveal a longer log. If none is awaited, a replica
-    # without one runs an earlier release that won't send it, and wins anyway if it is proven.
+    # without one has not promised to send it, and wins anyway if it is proven.
     if any(_is_awaited(brokers[replica]) for replica in live):
         order = [replica for replica in order if is_proven(partition, brokers[replica])]
     elif ends:
@@ -289,7 +289,7 @@ def _by_comparison(
 
 
 def _is_awaited(broker: BrokerInfo) -> bool:
-    """Return whether a broker will report its log. Earlier releases leave out some logs, or all."""
+    """Return whether a broker has yet to report its log, and has promised to answer."""
     return broker.log_end is None and broker.written_zxid >= 0
 
 

@@ -137,6 +137,8 @@ class BrokerInfo(NamedTuple):
     """Its disk has completed no sync for `broker.session.timeout.ms`."""
     has_hung_disk: bool = False
     """Set by `with_fitness`: its disk is overdue, while that of another broker works."""
+    release: str = ""
+    """Its version of duolog; empty for 0.16.0 and earlier."""
 
     @property
     def can_store(self) -> bool:

@@ -18,6 +18,7 @@ from urllib.parse import quote
 from duolog_protocol.errors import CorruptRecordError
 from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import Stat
+from duolog_runtime.version import VERSION
 
 from .features import NO_FEATURES, Features
 from .listeners import PLAINTEXT, NamedListener, parse_listener
@@ -197,6 +198,7 @@ def encode_broker(
             for name, level in features.by_name().items()
             if level
         },
+        "release": VERSION,
     }
 
     # The other fields are left out while they have their defaults. "holds_features" forbids the
@@ -264,7 +266,7 @@ def encode_broker(
 def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
     """Decode a broker's registration; its czxid is the broker epoch.
 
-    Most fields extend Kafka's format, and are optional because earlier releases lack them. They
+    Most fields extend Kafka's format, and are left out while they have their defaults. They
     describe the broker's logs for leader elections, and its disk and peers for failure detection.
     Raises CorruptZnodeError.
     """
@@ -330,9 +332,10 @@ def decode_broker(broker_id: int, data: bytes | None, stat: Stat) -> BrokerInfo:
         # The broker and zkserver have each timed the same write with their own clock.
         clock_offset_ms=int(written) - stat.mtime if written.isdecimal() else 0,
         unreached=epochs("unreached"),
-        # An empty report says that all peers are fine. An earlier release makes no report.
+        # An empty report says that all peers are fine. A missing one says nothing.
         links=links if "overdue" in value else None,
         is_disk_overdue=value.get("disk_overdue") is True,
+        release=_optional(path, value, "release", str, ""),
         # Where logs ended before they lost records, so that no new leader reuses those offsets.
         former_ends={
             (topic_id, number): end

@@ -46,7 +46,7 @@ def leader_purge_offset(
     """Return the offset below which the leader may remove tombstones and transaction markers.
 
     All replicas must have compacted that far. `reported` has the followers' compacted offsets. A
-    follower without a report holds the offset back: it is down, new, or of an earlier release.
+    follower without a report holds the offset back: it is down or new.
     """
     lowest = min([own.compacted_offset, *[reported.get(broker_id, 0) for broker_id in followers]])
     return max(own.purge_offset, lowest)

@@ -9,7 +9,7 @@ their directories.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 from duolog.zk import WatchedEvent, ZkClient
@@ -116,13 +116,23 @@ class ZnodeReader:
             self._pass_over(error.path, error.problem)
             return NO_MEMBERS
 
-    def able(self, brokers: dict[int, BrokerInfo], features: Features) -> dict[int, BrokerInfo]:
-        """Return the brokers that support the levels. The others must not lead or join an ISR."""
-        found = {key: each for key, each in brokers.items() if each.features.includes(features)}
-        for key in brokers.keys() - found.keys():
-            problem = "the release is too old for the feature levels of the cluster: upgrade it"
-            self._pass_over(znodes.broker_path(key), problem)
-        return found
+    def able(
+        self, brokers: dict[int, BrokerInfo], features: Features, too_old: Mapping[int, str]
+    ) -> dict[int, BrokerInfo]:
+        """Return the brokers that may lead and join an ISR.
+
+        They support the levels, and have no problem in `too_old`.
+        """
+        able = {}
+        for broker_id, broker in brokers.items():
+            if broker_id in too_old:
+                self._pass_over(znodes.broker_path(broker_id), too_old[broker_id])
+            elif not broker.features.includes(features):
+                problem = "the release is too old for the feature levels of the cluster: upgrade it"
+                self._pass_over(znodes.broker_path(broker_id), problem)
+            else:
+                able[broker_id] = broker
+        return able
 
     def controller(self, data: bytes | None) -> int:
         """Decode the data of `/controller`. Returns `NO_LEADER` if it is invalid."""

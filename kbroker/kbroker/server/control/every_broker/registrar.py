@@ -98,6 +98,11 @@ class Registrar:
         return self._registration.features
 
     @property
+    def has_ever_registered(self) -> bool:
+        """Whether this process has had a registration."""
+        return self._first_epoch != NO_EPOCH
+
+    @property
     def has_registered_in_session(self) -> bool:
         """Whether the present session has created a registration, and is not replacing it."""
         return self._registered_session_id == session_id_of(self._zk)
