@@ -3,7 +3,7 @@
 Owns the conversion from a DER certificate to the text that Java's
 `getSubjectX500Principal().getName()` prints, and the check whether a text is such a name. The
 conversion follows RFC 2253 and Java's deviations from it, so that ACLs written for ZooKeeper still
-match. It also reads the validity, the usages and the hosts. Only TLS verifies certificates.
+match. Only TLS verifies certificates.
 
 Source: X.501, X.690 (DER), RFC 2253; ZooKeeper `X509AuthenticationProvider`; the behaviour of Java
 17 in edge cases, which the tests list.
@@ -21,17 +21,8 @@ MAX_NAME_CHARS: Final = 1024
 """Maximum length of a subject; an ACL entry can hold no more."""
 
 _SET: Final = 0x31
-_UTC_TIME: Final = 0x17
 _OID: Final = 0x06
-_OCTET_STRING: Final = 0x04
 _EXPLICIT_VERSION: Final = 0xA0
-_EXPLICIT_EXTENSIONS: Final = 0xA3
-_AUTHORITY_KEY_IDENTIFIER: Final = bytes.fromhex("551d23")
-_EXTENDED_KEY_USAGE: Final = bytes.fromhex("551d25")
-_SUBJECT_ALT_NAME: Final = bytes.fromhex("551d11")
-_COMMON_NAME: Final = bytes.fromhex("550403")
-_DNS_NAME: Final = 0x82
-_IP_ADDRESS: Final = 0x87
 _STRINGS: Final = {0x0C, 0x13, 0x14, 0x16, 0x1B, 0x1E}
 """String tags that Java decodes as UTF-8: UTF8, Printable, T61, IA5, General, and even BMP."""
 _KEYWORDS: Final = {
@@ -76,89 +67,6 @@ def issuer_name(certificate: bytes) -> str:
     return format_name(_from_issuer(certificate).element())
 
 
-def not_before(certificate: bytes) -> str:
-    """Return the start of a DER certificate, as `not_after` does its end. Raises DecodeError."""
-    return _next_time(_from_validity(certificate).enter(SEQUENCE))
-
-
-def not_after(certificate: bytes) -> str:
-    """Return the end of a DER certificate as ISO 8601 (RFC 5280, 4.1.2.5). Raises DecodeError."""
-    validity = _from_validity(certificate).enter(SEQUENCE)
-    validity.skip()
-    return _next_time(validity)
-
-
-def _next_time(validity: DerReader) -> str:
-    tag = validity.next_tag()
-    text = validity.content(tag).decode("latin-1")
-    if tag == _UTC_TIME:
-        text = ("19" if text >= "50" else "20") + text
-    return f"{text[:8]}T{text[8:]}"
-
-
-def extended_key_usages(certificate: bytes) -> list[bytes] | None:
-    """Return the encoded object ids of the permitted usages; None if there is no restriction.
-
-    Raises DecodeError.
-    """
-    listed = _extension(certificate, _EXTENDED_KEY_USAGE)
-    if listed is None:
-        return None
-    usages = []
-    while listed.has_more():
-        usages.append(listed.content(_OID))
-    return usages
-
-
-def certified_hosts(certificate: bytes) -> tuple[list[str], list[bytes]]:
-    """Return the host names and the packed IP addresses of a certificate. Raises DecodeError.
-
-    The common name counts only if no alternative name is a DNS name (RFC 6125, 6.4.4).
-    """
-    names, addresses = [], []
-    listed = _extension(certificate, _SUBJECT_ALT_NAME)
-    while listed is not None and listed.has_more():
-        tag = listed.next_tag()
-        content = listed.content(tag)
-        if tag == _DNS_NAME:
-            names.append(content.decode("latin-1"))
-        elif tag == _IP_ADDRESS:
-            addresses.append(content)
-    return names or _common_names(certificate), addresses
-
-
-def _common_names(certificate: bytes) -> list[str]:
-    fields = _from_validity(certificate)
-    fields.skip()
-    subject = fields.enter(SEQUENCE)
-    names = []
-    while subject.has_more():
-        pairs = subject.enter(_SET)
-        while pairs.has_more():
-            pair = pairs.enter(SEQUENCE)
-            if pair.content(_OID) == _COMMON_NAME:
-                names.append(pair.content(pair.next_tag()).decode("latin-1"))
-    return names
-
-
-def _extension(certificate: bytes, object_id: bytes) -> DerReader | None:
-    """Return a reader of the sequence in an extension; None if the certificate lacks it."""
-    fields = _from_validity(certificate)
-    while fields.has_more() and fields.next_tag() != _EXPLICIT_EXTENSIONS:
-        fields.skip()
-    if not fields.has_more():
-        return None
-    extensions = fields.enter(_EXPLICIT_EXTENSIONS).enter(SEQUENCE)
-    while extensions.has_more():
-        extension = extensions.enter(SEQUENCE)
-        if extension.content(_OID) != object_id:
-            continue
-        if extension.next_tag() != _OCTET_STRING:
-            extension.skip()  # the flag `critical`
-        return extension.enter(_OCTET_STRING).enter(SEQUENCE)
-    return None
-
-
 def subject_name(certificate: bytes) -> str:
     """Return the subject of a DER certificate, "" if it is empty. Raises DecodeError."""
     fields = _from_validity(certificate)
@@ -175,11 +83,6 @@ def public_key_info(certificate: bytes) -> bytes:
     fields.skip()
     fields.skip()
     return fields.element()
-
-
-def names_issuer_key(certificate: bytes) -> bool:
-    """Return whether a DER certificate has an authority key identifier. Raises DecodeError."""
-    return _extension(certificate, _AUTHORITY_KEY_IDENTIFIER) is not None
 
 
 def format_name(der: bytes) -> str:

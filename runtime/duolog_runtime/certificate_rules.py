@@ -15,16 +15,7 @@ from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from typing import Final, Literal
 
-from duolog_protocol.distinguished_name import (
-    certified_hosts,
-    extended_key_usages,
-    issuer_name,
-    names_issuer_key,
-    not_after,
-    not_before,
-    public_key_info,
-    subject_name,
-)
+from duolog_protocol.distinguished_name import public_key_info, subject_name
 from duolog_protocol.errors import DecodeError
 from duolog_protocol.tuples import NamedTuple
 
@@ -35,10 +26,6 @@ Usage = Literal["serverAuth", "clientAuth"]
 MAX_WARNING_MS: Final = 14 * 86_400_000
 _WARNING_SHARE: Final = 4
 """The warning covers at most the last quarter of a lifetime. ACME clients renew before that."""
-_OBJECT_IDS: Final = {
-    "serverAuth": bytes.fromhex("2b06010505070301"),
-    "clientAuth": bytes.fromhex("2b06010505070302"),
-}
 
 
 class CertificateTerms(NamedTuple):
@@ -81,26 +68,6 @@ class CertificateTerms(NamedTuple):
         """Return whether the end is near, compared with the lifetime, or has passed."""
         warning_ms = min(MAX_WARNING_MS, (self.end_ms - self.start_ms) // _WARNING_SHARE)
         return wall_ms > self.end_ms - warning_ms
-
-
-def terms_of(certificate: bytes, issuers: Sequence[bytes] = ()) -> CertificateTerms:
-    """Read a DER certificate and those that are sent with it. Raises DecodeError, ValueError."""
-    intermediates = [each for each in issuers if subject_name(each) != issuer_name(each)]
-    allowed = extended_key_usages(certificate)
-    forbidden = []
-    if allowed is not None:
-        forbidden = [name for name, object_id in _OBJECT_IDS.items() if object_id not in allowed]
-    names, addresses = certified_hosts(certificate)
-    return CertificateTerms(
-        start_ms=_ms_of(not_before(certificate)),
-        end_ms=_ms_of(not_after(certificate)),
-        forbidden_usages=tuple(forbidden),
-        names=tuple(each.lower() for each in names),
-        addresses=tuple(addresses),
-        intermediates=tuple(map(subject_name, intermediates)),
-        issuer=issuer_name(certificate),
-        names_issuer_key=names_issuer_key(certificate),
-    )
 
 
 def refusal_to_renew(
@@ -164,7 +131,3 @@ def time_text(wall_ms: int) -> str:
     """Format a time for messages."""
     moment = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=wall_ms)
     return f"{moment:%Y-%m-%d %H:%M} UTC"
-
-
-def _ms_of(text: str) -> int:
-    return int(datetime.fromisoformat(text).timestamp()) * 1000

@@ -1,7 +1,8 @@
 """A small HTTP server for operators: each connection carries one request and one response.
 
-This module owns the listener, the parsing of requests and all limits: the size of headers and body,
-the duration and the number of connections. The daemon provides a handler for each path. The server
+This module owns the listener and all limits: the size of headers and body, the duration and the
+number of connections. h11 parses and writes HTTP; it is imported at the first request, so that it
+doesn't delay the start. The daemon provides a handler for each path. The server
 ignores the headers that a proxy adds, such as X-Forwarded-For (CVE-2024-51504). It supports neither
 persistent connections nor streaming. On a loopback address it accepts only requests whose `Host` is
 an IP address or localhost. This protects it from web pages that reach it by DNS rebinding, because
@@ -18,8 +19,8 @@ import functools
 import ipaddress
 from collections.abc import Callable, Mapping
 from http import HTTPStatus
-from typing import Final, cast
-from urllib.parse import parse_qsl
+from typing import TYPE_CHECKING, Final, cast
+from urllib.parse import parse_qsl, urlsplit
 
 from duolog_protocol.tuples import NamedTuple
 
@@ -27,6 +28,9 @@ from .config import is_loopback
 from .listening import listen, port_of
 from .logs import Logger
 from .progress import ProgressTimer, undelivered_bytes
+
+if TYPE_CHECKING:
+    import h11
 
 MAX_HEAD_BYTES: Final = 8 * 1024
 MAX_BODY_BYTES: Final = 64 * 1024
@@ -37,7 +41,6 @@ CONNECTION_SECONDS: Final = 5.0
 RESPONSE_SECONDS: Final = 60.0
 """Maximum time without progress after a complete request. A scrape can have many megabytes."""
 TEXT: Final = "text/plain; charset=utf-8"
-_END_OF_HEAD: Final = b"\r\n\r\n"
 
 
 class HttpRequest(NamedTuple):
@@ -60,8 +63,8 @@ class HttpResponse(NamedTuple):
     body: bytes = b""
     status: HTTPStatus = HTTPStatus.OK
     kind: str = TEXT
-    headers: tuple[str, ...] = ()
-    """Further header lines, without line ends."""
+    headers: tuple[tuple[str, str], ...] = ()
+    """Names and values of further headers."""
 
 
 Respond = Callable[[HttpResponse], None]
@@ -160,7 +163,7 @@ def method_refused(methods: tuple[str, ...]) -> HttpResponse:
     """Return the response for a method that a path does not support."""
     allowed = ", ".join(("GET", "HEAD", *methods[1:]) if methods[0] == "GET" else methods)
     refusal = text_response(f"allowed methods: {allowed}", HTTPStatus.METHOD_NOT_ALLOWED)
-    return refusal._replace(headers=(f"Allow: {allowed}",))
+    return refusal._replace(headers=(("Allow", allowed),))
 
 
 def _is_for_this_machine(host: str) -> bool:
@@ -192,7 +195,7 @@ class _HttpConnection(asyncio.Protocol):
     def __init__(self, server: HttpServer, loop: asyncio.AbstractEventLoop) -> None:
         self._server = server
         self._loop = loop
-        self._received = bytearray()
+        self._exchange = _Exchange()
         self._transport: asyncio.Transport | None = None
         self._deadline: asyncio.TimerHandle | ProgressTimer | None = None
         self._asked = False
@@ -205,30 +208,31 @@ class _HttpConnection(asyncio.Protocol):
         if not self._server.accept(self):
             self._asked = True
             status = HTTPStatus.SERVICE_UNAVAILABLE
-            self._finish(False, text_response("too many connections", status))
+            self._finish(text_response("too many connections", status))
 
     def data_received(self, data: bytes) -> None:
         if self._asked:
             return
-        self._received += data
         try:
-            request = _parse(self._received)
+            request = self._exchange.feed(data)
         except _BadRequest as error:
             self._asked = True
-            self._finish(False, text_response(str(error), error.status), linger=True)
+            self._finish(text_response(str(error), error.status), linger=True)
             return
         if request is not None:
             self._asked = True
-            self._received.clear()
             assert self._deadline is not None
             self._deadline.cancel()
             self._deadline = ProgressTimer(
                 self._loop, RESPONSE_SECONDS, self._delivered_bytes, self.abort
             )
-            respond = functools.partial(self._finish, request.method == "HEAD")
             assert self._transport is not None
             peer = self._transport.get_extra_info("peername")
-            self._server.answer(request._replace(address=peer[0] if peer else ""), respond)
+            self._server.answer(request._replace(address=peer[0] if peer else ""), self._finish)
+
+    def eof_received(self) -> bool:
+        """Stay open for a client that only closes its sending side after the request."""
+        return self._asked and not self._answered
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._answered = True
@@ -246,7 +250,7 @@ class _HttpConnection(asyncio.Protocol):
         assert self._transport is not None
         self._transport.abort()
 
-    def _finish(self, head_only: bool, response: HttpResponse, linger: bool = False) -> None:
+    def _finish(self, response: HttpResponse, linger: bool = False) -> None:
         """Send the response and close the connection.
 
         With `linger`, wait until the peer closes it. Otherwise data that the peer is still sending
@@ -256,7 +260,7 @@ class _HttpConnection(asyncio.Protocol):
             return
         self._answered = True
         assert self._transport is not None
-        data = _encode(response, head_only)
+        data = self._exchange.encode(response)
         self._sent_bytes = len(data)
         self._transport.write(data)
         if linger:
@@ -265,68 +269,79 @@ class _HttpConnection(asyncio.Protocol):
             self._transport.close()
 
 
-def _parse(received: bytearray) -> HttpRequest | None:
-    """Return the request, or None while it is incomplete. Raises _BadRequest."""
-    end = received.find(_END_OF_HEAD)
-    if end > MAX_HEAD_BYTES or (end < 0 and len(received) > MAX_HEAD_BYTES):
-        raise _BadRequest(
-            HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, f"the headers exceed {MAX_HEAD_BYTES} bytes"
-        )
-    if end < 0:
+class _Exchange:
+    """Decodes one request and encodes its response. No I/O."""
+
+    def __init__(self) -> None:
+        import h11
+
+        self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_HEAD_BYTES)
+        self._received_bytes = 0
+        self._head: h11.Request | None = None
+        self._body = bytearray()
+
+    def feed(self, data: bytes) -> HttpRequest | None:
+        """Return the request, or None while it is incomplete. Raises _BadRequest."""
+        import h11
+
+        self._received_bytes += len(data)
+        self._http.receive_data(data)
+        try:
+            while (event := self._http.next_event()) is not h11.NEED_DATA:
+                if isinstance(event, h11.Request):
+                    self._on_head(event)
+                elif isinstance(event, h11.Data):
+                    self._body += event.data
+                    _check_body_size(len(self._body))
+                else:
+                    return self._request()
+        except h11.RemoteProtocolError as error:
+            status = HTTPStatus(error.error_status_hint)
+            raise _BadRequest(status, f"invalid HTTP/1 request: {error}") from error
         return None
-    request_line, *lines = received[:end].decode("latin-1").split("\r\n")
-    parts = request_line.split(" ")
-    if len(parts) != 3 or not parts[2].startswith("HTTP/1."):
-        raise _BadRequest(HTTPStatus.BAD_REQUEST, "not an HTTP/1 request")
-    headers = {}
-    for line in lines:
-        name, colon, value = line.partition(":")
-        if not colon or name != name.strip() or not name:
-            raise _BadRequest(HTTPStatus.BAD_REQUEST, "invalid header line")
-        headers[name.lower()] = value.strip()
-    start = end + len(_END_OF_HEAD)
-    length = _body_bytes(headers)
-    if len(received) - start < length:
-        return None
-    path, _, query = parts[1].partition("?")
-    return HttpRequest(
-        parts[0], path, _query(query), headers, bytes(received[start : start + length])
-    )
+
+    def _on_head(self, head: h11.Request) -> None:
+        self._head = head
+
+        # h11 limits only a head that is still incomplete.
+        if self._received_bytes - len(self._http.trailing_data[0]) > MAX_HEAD_BYTES:
+            status = HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE
+            raise _BadRequest(status, f"the headers exceed {MAX_HEAD_BYTES} bytes")
+        _check_body_size(int(dict(head.headers).get(b"content-length", 0)))
+
+    def _request(self) -> HttpRequest:
+        head = self._head
+        assert head is not None
+        headers = {name.decode(): value.decode("latin-1") for name, value in head.headers}
+        path, _, query = head.target.decode().partition("?")
+        try:
+            # The host of an absolute target replaces the header (RFC 9112, 3.2.2).
+            if not path.startswith("/") and (url := urlsplit(path)).netloc:
+                path = url.path or "/"
+                headers["host"] = url.netloc
+            fields = parse_qsl(query, keep_blank_values=True, max_num_fields=MAX_QUERY_FIELDS)
+        except ValueError as error:
+            text = f"the URL is invalid, or its query has more than {MAX_QUERY_FIELDS} fields"
+            raise _BadRequest(HTTPStatus.BAD_REQUEST, text) from error
+        return HttpRequest(head.method.decode(), path, dict(fields), headers, bytes(self._body))
+
+    def encode(self, response: HttpResponse) -> bytes:
+        """Return the bytes of the response; for HEAD, without the body."""
+        import h11
+
+        headers = [
+            ("Content-Type", response.kind),
+            ("Content-Length", str(len(response.body))),
+            *response.headers,
+            ("Connection", "close"),
+        ]
+        status = response.status
+        head = h11.Response(status_code=status.value, reason=status.phrase, headers=headers)
+        is_head_only = self._head is not None and self._head.method == b"HEAD"
+        return (self._http.send(head) or b"") + (b"" if is_head_only else response.body)
 
 
-def _body_bytes(headers: Mapping[str, str]) -> int:
-    if "transfer-encoding" in headers:
-        raise _BadRequest(
-            HTTPStatus.LENGTH_REQUIRED, "a request with a body requires Content-Length"
-        )
-    text = headers.get("content-length", "0")
-    if not (text.isascii() and text.isdigit()) or len(text) > 12:
-        raise _BadRequest(HTTPStatus.BAD_REQUEST, "Content-Length is not a valid number")
-    length = int(text)
-    if length > MAX_BODY_BYTES:
-        raise _BadRequest(
-            HTTPStatus.REQUEST_ENTITY_TOO_LARGE, f"the body exceeds {MAX_BODY_BYTES} bytes"
-        )
-    return length
-
-
-def _query(text: str) -> dict[str, str]:
-    try:
-        return dict(parse_qsl(text, keep_blank_values=True, max_num_fields=MAX_QUERY_FIELDS))
-    except ValueError as error:
-        raise _BadRequest(
-            HTTPStatus.BAD_REQUEST, f"the query has more than {MAX_QUERY_FIELDS} fields"
-        ) from error
-
-
-def _encode(response: HttpResponse, head_only: bool) -> bytes:
-    status = response.status
-    lines = [
-        f"HTTP/1.1 {status.value} {status.phrase}",
-        f"Content-Type: {response.kind}",
-        f"Content-Length: {len(response.body)}",
-        *response.headers,
-        "Connection: close",
-    ]
-    head = "\r\n".join([*lines, "", ""]).encode()
-    return head if head_only else head + response.body
+def _check_body_size(size_bytes: int) -> None:
+    if size_bytes > MAX_BODY_BYTES:
+        status = HTTPStatus.REQUEST_ENTITY_TOO_LARGE
+        raise _BadRequest(status, f"the body exceeds {MAX_BODY_BYTES} bytes")

@@ -19,7 +19,7 @@ import ssl
 from collections.abc import Callable, Collection
 from typing import Final, Generic, Literal, TypeVar
 
-from duolog_protocol.errors import ConfigError, DecodeError
+from duolog_protocol.errors import ConfigError
 from duolog_protocol.stream_decoder import READ_BYTES
 from duolog_protocol.tuples import NamedTuple
 
@@ -30,7 +30,6 @@ from .certificate_rules import (
     ambiguous_names,
     refusal_of_chain,
     refusal_to_renew,
-    terms_of,
     time_text,
 )
 from .clocks import Clock
@@ -365,6 +364,9 @@ def _offer_of(files: TlsFiles) -> _Offer:
 
     if not files.has_identity:
         return _Offer()
+
+    from .certificate_reading import terms_of
+
     accepting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     pem = _load_own(accepting, files)
     try:
@@ -377,14 +379,7 @@ def _offer_of(files: TlsFiles) -> _Offer:
         dialling.check_hostname = False
         _load_authorities(dialling, files)
         trial = PeerContexts(accepting, dialling)
-    return _Offer(certificate, _terms_of(certificate, issuers), trial)
-
-
-def _terms_of(certificate: bytes, issuers: list[bytes]) -> CertificateTerms | None:
-    try:
-        return terms_of(certificate, issuers)
-    except (DecodeError, ValueError):
-        return None
+    return _Offer(certificate, terms_of(certificate, issuers), trial)
 
 
 class ServerTls(FollowedFiles[ssl.SSLContext]):

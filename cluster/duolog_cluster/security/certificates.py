@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ipaddress
 import re
-import sys
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 from typing import Final, Self
@@ -15,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from duolog_protocol.errors import ConfigError
+from duolog_runtime.certificate_reading import original_datetime
 from duolog_runtime.clocks import RealClock
 
 AUTHORITY_DAYS: Final = 3650
@@ -91,21 +91,8 @@ def _draft(
 
 
 def _signed(draft: x509.CertificateBuilder, key: ec.EllipticCurvePrivateKey) -> x509.Certificate:
-    """Sign a certificate while the module `datetime` has its own class.
-
-    cryptography keeps the class that it finds there first. With the subclass of a test that has
-    frozen the time, it would refuse the dates of all later tests.
-    """
-    names = vars(sys.modules["datetime"])
-    current = names["datetime"]
-    originals = [x for x in getattr(current, "__mro__", ()) if x.__module__ == "datetime"]
-    if not originals or originals[0] is current:
+    with original_datetime():
         return draft.sign(key, hashes.SHA256())
-    names["datetime"] = originals[0]
-    try:
-        return draft.sign(key, hashes.SHA256())
-    finally:
-        names["datetime"] = current
 
 
 def _subject(name: str) -> x509.Name:

@@ -25,7 +25,7 @@ from duolog_runtime.http_server import (
 from duolog_runtime.logs import RecordingLogger
 from tests.harness.waits import until
 
-FIRST = "GET /ok?a=1 HTTP/1.1\r\n"
+FIRST = "GET /ok?a=1 HTTP/1.1\r\nHost: localhost\r\n"
 
 
 class Served:
@@ -61,9 +61,10 @@ class Served:
             writer.close()
 
     async def ask(
-        self, line: str, *, headers: str = "Host: localhost\r\n", body: bytes = b""
+        self, line: str, *, host: str = "localhost", headers: str = "", body: bytes = b""
     ) -> str:
-        return (await self.send(f"{line} HTTP/1.1\r\n{headers}\r\n".encode() + body)).decode()
+        head = f"{line} HTTP/1.1\r\nHost: {host}\r\n{headers}\r\n"
+        return (await self.send(head.encode() + body)).decode()
 
 
 @pytest_asyncio.fixture
@@ -107,7 +108,7 @@ async def test_a_route_responds_and_the_connection_is_closed(served: Served) -> 
 async def test_on_loopback_other_host_names_are_rejected(
     served: Served, host: str, answered: bool
 ) -> None:
-    answer = await served.ask("GET /ok", headers=f"Host: {host}\r\n")
+    answer = await served.ask("GET /ok", host=host)
     assert ("200 OK" in answer) is answered
     assert ("421 Misdirected Request" in answer) is not answered
     assert len(served.asked) == answered
@@ -116,7 +117,7 @@ async def test_on_loopback_other_host_names_are_rejected(
 async def test_on_other_addresses_every_host_name_is_accepted() -> None:
     served = Served()
     served.port = await served.server.start("0.0.0.0", 0, "port")
-    assert "200 OK" in await served.ask("GET /ok", headers="Host: monitored.example.org\r\n")
+    assert "200 OK" in await served.ask("GET /ok", host="monitored.example.org")
     await served.server.close()
 
 
@@ -145,6 +146,32 @@ async def test_a_request_can_have_a_body(served: Served) -> None:
     assert request.headers["content-length"] == "5"
 
 
+@pytest.mark.parametrize("over", [0, 1])
+async def test_a_chunked_body_has_the_same_limit(served: Served, over: int) -> None:
+    chunks = [b"x" * (MAX_BODY_BYTES - 1), b"y" * (1 + over), b""]
+    body = b"".join(b"%x\r\n%s\r\n" % (len(chunk), chunk) for chunk in chunks)
+    answer = await served.ask("POST /change", headers="Transfer-Encoding: chunked\r\n", body=body)
+    assert answer.startswith("HTTP/1.1 413" if over else "HTTP/1.1 200")
+    assert [request.body for request in served.asked] == ([] if over else [b"".join(chunks)])
+
+
+async def test_an_absolute_target_names_the_host_and_the_path(served: Served) -> None:
+    assert "200 OK" in await served.ask("GET http://127.0.0.1:80/ok?a=1", host="proxy.example.org")
+    assert "421" in await served.ask("GET http://rebound.example.org/ok")
+    assert [(request.path, request.query) for request in served.asked] == [("/ok", {"a": "1"})]
+
+
+async def test_a_client_that_closes_its_sending_side_gets_a_late_response(served: Served) -> None:
+    reader, writer = await asyncio.open_connection("127.0.0.1", served.port)
+    writer.write(b"GET /late HTTP/1.0\r\n\r\n")
+    writer.write_eof()
+    await until(lambda: bool(served.waiting))
+    await served.ask("GET /ok")  # the server has then seen the end of the first request too
+    served.waiting[0](HttpResponse(b"complete"))
+    assert (await reader.read()).endswith(b"complete")
+    writer.close()
+
+
 async def test_a_handler_can_respond_later_but_only_once(served: Served) -> None:
     answer = asyncio.create_task(served.ask("GET /late"))
     await until(lambda: bool(served.waiting))
@@ -168,12 +195,14 @@ async def test_an_exception_of_a_handler_is_logged(served: Served) -> None:
         (b"GET /ok SPDY/3\r\n\r\n", HTTPStatus.BAD_REQUEST),
         (b"\x00\xff\r\n\r\n", HTTPStatus.BAD_REQUEST),
         (b"GET  /ok HTTP/1.1\r\n\r\n", HTTPStatus.BAD_REQUEST),
-        (b"GET /ok HTTP/1.1\r\nno colon\r\n\r\n", HTTPStatus.BAD_REQUEST),
-        (b"GET /ok HTTP/1.1\r\n folded: x\r\n\r\n", HTTPStatus.BAD_REQUEST),
-        (b"GET /ok HTTP/1.1\r\nContent-Length: -1\r\n\r\n", HTTPStatus.BAD_REQUEST),
-        (b"GET /ok HTTP/1.1\r\nContent-Length: 1e3\r\n\r\n", HTTPStatus.BAD_REQUEST),
-        (b"GET /ok HTTP/1.1\r\nContent-Length: " + b"9" * 99, None),
-        (b"GET /ok HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n", HTTPStatus.LENGTH_REQUIRED),
+        (b"GET /ok HTTP/1.0\r\nno colon\r\n\r\n", HTTPStatus.BAD_REQUEST),
+        (b"GET /ok HTTP/1.0\r\n folded: x\r\n\r\n", HTTPStatus.BAD_REQUEST),
+        (b"GET /ok HTTP/1.0\r\nContent-Length: -1\r\n\r\n", HTTPStatus.BAD_REQUEST),
+        (b"GET /ok HTTP/1.0\r\nContent-Length: 1e3\r\n\r\n", HTTPStatus.BAD_REQUEST),
+        (b"GET /ok HTTP/1.0\r\nContent-Length: " + b"9" * 99, None),
+        (b"GET /ok HTTP/1.0\r\nTransfer-Encoding: gzip\r\n\r\n", HTTPStatus.NOT_IMPLEMENTED),
+        (b"GET /ok HTTP/1.1\r\n\r\n", HTTPStatus.BAD_REQUEST),
+        (b"GET http://[/ok HTTP/1.0\r\n\r\n", HTTPStatus.BAD_REQUEST),
         (b"\r\n\r\n", HTTPStatus.BAD_REQUEST),
     ],
 )
@@ -190,7 +219,7 @@ async def test_an_invalid_request_gets_an_error_response(
 @pytest.mark.parametrize("over", [0, 1])
 async def test_the_size_of_the_headers_is_limited(served: Served, over: int) -> None:
     head = f"{FIRST}X: "
-    head += "a" * (MAX_HEAD_BYTES - len(head) + over)
+    head += "a" * (MAX_HEAD_BYTES - len(head) - len("\r\n\r\n") + over)
     answer = await served.send(f"{head}\r\n\r\n".encode())
     assert (b"200 OK" in answer) == (over == 0)
     assert (b"431" in answer) == (over == 1)
@@ -231,7 +260,7 @@ async def test_the_number_of_connections_is_limited(
 
 async def test_a_request_can_arrive_in_several_parts(served: Served) -> None:
     reader, writer = await asyncio.open_connection("127.0.0.1", served.port)
-    for piece in (b"POST /cha", b"nge HTTP/1.1\r\nContent-", b"Length: 2\r\n\r", b"\n1", b"2"):
+    for piece in (b"POST /cha", b"nge HTTP/1.0\r\nContent-", b"Length: 2\r\n\r", b"\n1", b"2"):
         writer.write(piece)
         await writer.drain()
         await asyncio.sleep(0)
@@ -254,7 +283,7 @@ async def test_a_response_may_take_longer_than_a_request(
 ) -> None:
     monkeypatch.setattr(http_server, "CONNECTION_SECONDS", 0.2)
     reader, writer = await asyncio.open_connection("127.0.0.1", served.port)
-    writer.write(b"GET /late HTTP/1.1\r\n\r\n")
+    writer.write(b"GET /late HTTP/1.0\r\n\r\n")
     await until(lambda: bool(served.waiting))
     with contextlib.suppress(ConnectionResetError):
         await served.send(b"")  # ends at its time limit, which is later than that of the first
@@ -268,7 +297,7 @@ async def test_a_client_that_does_not_read_is_disconnected(
 ) -> None:
     monkeypatch.setattr(http_server, "RESPONSE_SECONDS", 0.05)
     _reader, writer = await asyncio.open_connection("127.0.0.1", served.port, limit=1024)
-    writer.write(b"GET /late HTTP/1.1\r\n\r\n")
+    writer.write(b"GET /late HTTP/1.0\r\n\r\n")
     await until(lambda: bool(served.waiting))
     long = HttpResponse(bytes(64 * 1024 * 1024))
     served.waiting[0](long)
