@@ -40,8 +40,12 @@ class Kbroker(Server):
 
     def fail(self, number: signal.Signals) -> None:
         """Send SIGKILL or SIGSTOP, and wait until the process cannot answer any more."""
+        was_suspended = self.is_suspended
         self.send_signal(number)
-        os.waitid(os.P_PID, self.pid, os.WEXITED | os.WSTOPPED | os.WNOWAIT)
+        if number == signal.SIGKILL:
+            self.popen.wait()
+        elif not was_suspended:
+            os.waitpid(self.pid, os.WUNTRACED)
 
     def metadata(self, topics: tuple[str, ...] | None = None) -> MetadataResponse | None:
         """Return this broker's metadata, by default of all topics; None if it does not answer."""

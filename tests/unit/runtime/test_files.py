@@ -18,6 +18,8 @@ from duolog_runtime import files as files_module
 from duolog_runtime.files import MAX_BUFFERS, DirectoryLockedError, RealFile, RealFiles
 from duolog_runtime.system import cached_reads
 
+SYNC = "fdatasync" if hasattr(os, "fdatasync") else "fsync"
+
 
 @pytest.fixture
 def files() -> RealFiles:
@@ -196,14 +198,14 @@ def test_preallocate_raises_the_error_of_its_sync(
     def fail(*_: Any) -> None:
         raise OSError(errno.EINVAL, "lost")
 
-    monkeypatch.setattr(os, "posix_fallocate", lambda *_: None)
-    monkeypatch.setattr(os, "fdatasync", fail)
+    monkeypatch.setattr(os, "posix_fallocate", lambda *_: None, raising=False)
+    monkeypatch.setattr(os, SYNC, fail)
     with pytest.raises(OSError, match="lost"):
         file.preallocate(100)
 
 
 @pytest.mark.skipif(
-    sys.platform != "linux",
+    not hasattr(os, "posix_fadvise"),
     reason="requires posix_fadvise; on other systems `begin_sync` does nothing",
 )
 def test_begin_sync_advises_the_system_and_ignores_errors(
@@ -231,7 +233,7 @@ def test_preallocate_works_on_systems_without_support(
     def refuse(*_: Any) -> None:
         raise OSError(number, "no")
 
-    monkeypatch.setattr(os, "posix_fallocate", refuse)
+    monkeypatch.setattr(os, "posix_fallocate", refuse, raising=False)
     file.preallocate(100)
     assert file.size() == 100
     monkeypatch.delattr(os, "posix_fallocate")
@@ -243,7 +245,7 @@ def test_preallocate_raises_on_a_full_disk(file: RealFile, monkeypatch: pytest.M
     def full(*_: Any) -> None:
         raise OSError(errno.ENOSPC, "full")
 
-    monkeypatch.setattr(os, "posix_fallocate", full)
+    monkeypatch.setattr(os, "posix_fallocate", full, raising=False)
     with pytest.raises(OSError, match="full"):
         file.preallocate(100)
 
@@ -254,7 +256,7 @@ def test_sync_raises_the_error_of_the_system(
     def fail(fd: int) -> None:
         raise OSError(errno.EIO, "broken")
 
-    monkeypatch.setattr(os, "fdatasync", fail)
+    monkeypatch.setattr(os, SYNC, fail)
     with pytest.raises(OSError, match="broken"):
         file.sync()
 
@@ -334,7 +336,7 @@ def test_a_durable_write_is_one_call_if_the_system_supports_it(
 ) -> None:
     """Without this support it is a write followed by a sync."""
     calls: list[str] = []
-    pwritev, fdatasync = os.pwritev, os.fdatasync
+    pwritev, fdatasync = os.pwritev, getattr(os, SYNC)
 
     def write(fd: int, buffers: Sequence[Any], position: int, flags: int = 0) -> int:
         calls.append("through" if flags else "write")
@@ -347,7 +349,7 @@ def test_a_durable_write_is_one_call_if_the_system_supports_it(
         fdatasync(fd)
 
     monkeypatch.setattr(os, "pwritev", write)
-    monkeypatch.setattr(os, "fdatasync", sync)
+    monkeypatch.setattr(os, SYNC, sync)
     refuses = False
     file.pwritev_durably([b"ab", b"cd"], 1)
     if files_module.WRITE_THROUGH is not None:
@@ -375,7 +377,7 @@ def test_a_short_durable_write_is_completed_and_synced(
         return pwritev(fd, [b"".join(buffers)[:3]], position)
 
     monkeypatch.setattr(os, "pwritev", three_bytes)
-    monkeypatch.setattr(os, "fdatasync", synced.append)
+    monkeypatch.setattr(os, SYNC, synced.append)
     file.pwritev_durably([b"ab", b"cdef"], 0)
     assert file.pread(100, 0) == b"abcdef"
     assert len(synced) == 1
