@@ -114,10 +114,6 @@ CODECS = (
     "kbroker/*/fast_paths/native_*",
 )
 """Patterns of the files that build messages from bytes, field by field."""
-RELEASED_TWICE = {
-    "duolog_protocol": {"DescribedAssignment", "DescribedTopic", "NamedPartitions"},
-}
-"""Names of two classes in one package that must stay, because their modules are public."""
 
 
 def sources(package: str) -> list[Path]:
@@ -344,7 +340,7 @@ def test_no_class_name_occurs_twice_in_a_package(package: str) -> None:
         if isinstance(node, ast.ClassDef)
     )
     repeated = {name for name, count in counts.items() if count > 1}
-    assert repeated == RELEASED_TWICE.get(package, set())
+    assert not repeated
 
 
 @pytest.mark.parametrize("package", PACKAGES)

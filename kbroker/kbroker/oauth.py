@@ -19,7 +19,6 @@ import jwt
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.clocks import Clock, RealClock
 from duolog_runtime.name_lookup import require_well_formed
-from duolog_runtime.text_files import encoding_of
 
 from .access.sasl import LoggedIn, LoginError
 from .config import BrokerConfig
@@ -137,7 +136,7 @@ class TokenVerifier:
             require_well_formed(urlsplit(self._url).hostname or "")
             with urlopen(self._url, timeout=_TIMEOUT_SECONDS) as response:
                 data = response.read(_MAX_BYTES)
-            self._keys = _usable_keys(json.loads(data.decode(encoding_of(data))))
+            self._keys = _usable_keys(json.loads(data))
         except (OSError, HTTPException) as error:
             self._problem = f"cannot be read: {error}"
             if isinstance(error, HTTPError):

@@ -372,13 +372,9 @@ class BrokerError(ServerError):
 
 
 def _set_flags(error: BrokerError | type[BrokerError]) -> None:
-    for name, value in (
-        ("retriable", error.code in reactions.RETRY),
-        ("refresh_metadata", error.code in reactions.REFRESH),
-        ("definite", error.code not in reactions.INDEFINITE),
-    ):
-        if name not in vars(error):  # a program's subclass can have its own
-            setattr(error, name, value)
+    error.retriable = error.code in reactions.RETRY
+    error.refresh_metadata = error.code in reactions.REFRESH
+    error.definite = error.code not in reactions.INDEFINITE
 
 
 class OffsetOutOfRangeError(BrokerError):

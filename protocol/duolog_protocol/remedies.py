@@ -2,8 +2,7 @@
 
 The code that finds a problem rarely knows how its reader reaches the cluster, or which kind of
 configuration file they edit. So it puts `str(remedy)` into its error, response or log event, and
-the code that prints the message passes it to `render` with a `Context`. Brokers of earlier releases
-also send their commands in backticks, so their advice gets the same treatment.
+the code that prints the message passes it to `render` with a `Context`.
 """
 
 from __future__ import annotations

@@ -19,9 +19,7 @@ under headings, in `--help` and in the reference documentation; see the function
 from __future__ import annotations
 
 import dataclasses
-import io
 import ipaddress
-import math
 import os
 import re
 import sys
@@ -44,7 +42,7 @@ from duolog_protocol.remedies import Context, render
 from duolog_protocol.tuples import NamedTuple
 
 from .problems import PROPERTIES, SettingErrors, SettingTypeError, SettingUsageError, UsageError
-from .text_files import encoding_of
+from .text_files import NOT_UTF_8
 from .version import VERSION
 
 A = TypeVar("A")
@@ -190,12 +188,11 @@ def converted(
     """Convert a program's values for fields to their types. Raises ConfigError.
 
     Compiled code checks its annotations, so a float must not reach it in place of an integer.
-    Infinity, which no text can give, stays a valid float.
     """
     by_field = {each.field: each for each in _settings(classes).values()} if values else {}
     return {
         field: by_field[field]._replace(name=field).convert(value, source)
-        if field in by_field and not (by_field[field].kind is float and value == math.inf)
+        if field in by_field
         else value
         for field, value in values.items()
     }
@@ -583,7 +580,9 @@ def _from_file(
         raise ConfigError(
             "config", path, f"the file cannot be read: {error.strerror or error}"
         ) from error
-    except ValueError as error:  # invalid TOML or invalid UTF-8
+    except UnicodeError:
+        raise ConfigError("config", path, f"the file {NOT_UTF_8}") from None
+    except ValueError as error:
         rule = f"the file is not valid TOML: {error}"
         if str(path).endswith((".cfg", ".properties")):
             rule += "; pass a file in Apache's format as the first argument, without --config"
@@ -600,7 +599,7 @@ def _from_file(
 
 
 def _read_text(path: str) -> str:
-    with open(path, "rb") as raw, io.TextIOWrapper(raw, encoding_of(raw.peek())) as file:
+    with open(path, encoding="utf-8-sig") as file:
         return file.read()
 
 

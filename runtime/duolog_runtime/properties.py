@@ -1,6 +1,6 @@
 """Reads the settings files of Java programs. Errors never show a line: it may have a password.
 
-Source: `java.util.Properties.load`. Unlike Java, this module also reads UTF-8 and UTF-16, and
+Source: `java.util.Properties.load`. Unlike Java, this module reads UTF-8 instead of Latin-1, and
 ignores blanks after the backslash that continues an unfinished `sasl.jaas.config`.
 """
 
@@ -15,13 +15,14 @@ from duolog_protocol.tuples import NamedTuple
 
 from .given import Given, GivenSettings
 from .system import IS_WINDOWS
-from .text_files import MAX_SMALL_BYTES, encoding_of
+from .text_files import MAX_SMALL_BYTES, NOT_UTF_8
 
 _BLANKS: Final = " \t\f"
 _TRIMMED: Final = "".join(map(chr, range(33)))
 """The characters that Java's `String.trim` removes."""
 _LINE: Final = r"(?s)((?:\\.|[^\\=: \t\f])*)[ \t\f]*[=:]?[ \t\f]*(.*)"
 _ESCAPE: Final = r"(?s)\\(u[0-9a-fA-F]{4}|.)"
+_UNDECODED_BYTE: Final = "[\udc80-\udcff]"
 _PATH_NAME: Final = r"data(dir)?|dynamicconfigfile|log\.dirs?|.*[._](location|file|login\.config)"
 _LOST_BACKSLASH: Final = r"^[A-Za-z]:(?![/\\])|[\x00-\x1f]"
 """A drive without a root, or a control character: `C:\\data` and `\\tmp` after Java's escapes."""
@@ -75,6 +76,9 @@ def read_entries(setting: str, path: str, literal: tuple[str, ...] = ()) -> Iter
     The values of the names in `literal` have no escapes and no continued lines.
     """
     for number, line in _logical_lines(_lines(setting, path), literal):
+        if re.search(_UNDECODED_BYTE, line):
+            raise ConfigError(setting, path, f"line {number} is not UTF-8: save the file as UTF-8")
+
         name, value = _split(line)
         if name.lower() in literal:
             yield Property(number, name, value)
@@ -127,23 +131,17 @@ def _lines(setting: str, path: str) -> list[str]:
             data = file.read(MAX_SMALL_BYTES + 1)
         if len(data) > MAX_SMALL_BYTES:
             raise ConfigError(setting, path, f"is larger than {MAX_SMALL_BYTES} bytes")
-        if encoding_of(data) == "utf-16":
-            data = data.decode("utf-16").encode()
     except OSError as error:
         raise ConfigError(setting, path, f"cannot be read: {error.strerror or error}") from error
-    except UnicodeError:
-        raise ConfigError(setting, path, "is not valid UTF-16: save it as UTF-8") from None
-    if b"\0" in data:
-        raise ConfigError(setting, path, "is not a text file in UTF-8: save it as UTF-8")
+
+    # Comments may be in any encoding, so only `read_entries` refuses other bytes.
+    text = data.decode("utf-8-sig", "surrogateescape")
+    if "\0" in text:
+        raise ConfigError(setting, path, NOT_UTF_8)
+
     # Java continues a last line into an empty one only after CR LF.
-    return [_decoded(each) for each in data.splitlines()] + [""] * data.endswith(b"\r\n")
-
-
-def _decoded(line: bytes) -> str:
-    try:
-        return line.decode("utf-8-sig")
-    except UnicodeDecodeError:
-        return line.decode("latin-1")
+    lines = re.split("\r\n|\r|\n", text)
+    return lines[:-1] if text.endswith(("\r", "\n")) and not text.endswith("\r\n") else lines
 
 
 def unescaped(text: str, errors: str = "replace") -> str:

@@ -1,8 +1,7 @@
-"""Reads text files in UTF-8, or in UTF-16 with a byte-order mark. The mark is removed."""
+"""Reads small text files in UTF-8, with or without a byte-order mark."""
 
 from __future__ import annotations
 
-import codecs
 import io
 from typing import Final
 
@@ -11,13 +10,7 @@ from duolog_protocol.errors import ConfigError
 from .system import open_for_reading
 
 MAX_SMALL_BYTES: Final = 256 * 1024
-
-
-def encoding_of(start: bytes) -> str:
-    """Return the codec for a file with these first bytes: UTF-16 if it has that byte-order mark,
-    otherwise UTF-8. The codec removes the mark."""
-    is_utf_16 = start.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return "utf-16" if is_utf_16 else "utf-8-sig"
+NOT_UTF_8: Final = "is not UTF-8: save it in that encoding"
 
 
 def read_small_text(setting: str, path: str) -> str:
@@ -27,11 +20,11 @@ def read_small_text(setting: str, path: str) -> str:
             data = file.read(MAX_SMALL_BYTES + 1)
         if len(data) > MAX_SMALL_BYTES:
             raise ConfigError(setting, path, f"is larger than {MAX_SMALL_BYTES} bytes")
-        return io.TextIOWrapper(io.BytesIO(data), encoding_of(data)).read()
+        return io.TextIOWrapper(io.BytesIO(data), "utf-8-sig").read()
     except OSError as error:
         raise ConfigError(setting, path, f"cannot be read: {error.strerror or error}") from error
     except UnicodeError:
-        raise ConfigError(setting, path, "is not UTF-8: save it in that encoding") from None
+        raise ConfigError(setting, path, NOT_UTF_8) from None
 
 
 def read_secret(setting: str, path: str) -> str:

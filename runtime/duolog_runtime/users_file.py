@@ -11,7 +11,7 @@ from typing import Final
 from duolog_protocol.errors import ConfigError
 
 from .system import is_readable_by_others
-from .text_files import encoding_of
+from .text_files import NOT_UTF_8
 
 MAX_USERS_FILE_BYTES: Final = 4 * 1024 * 1024
 
@@ -33,12 +33,12 @@ def read_users(path: str) -> dict[str, str]:
                 )
                 raise ConfigError("sasl_users_file", path, rule)
             content = file.read(MAX_USERS_FILE_BYTES + 1)
-        text = content.decode(encoding_of(content))
+        text = content.decode("utf-8-sig")
     except OSError as error:
         rule = f"cannot be read: {error.strerror or error}"
         raise ConfigError("sasl_users_file", path, rule) from error
     except UnicodeDecodeError:
-        raise ConfigError("sasl_users_file", path, "the file is not UTF-8") from None
+        raise ConfigError("sasl_users_file", path, f"the file {NOT_UTF_8}") from None
     if len(content) > MAX_USERS_FILE_BYTES:
         raise ConfigError(
             "sasl_users_file", path, f"the file is larger than {MAX_USERS_FILE_BYTES} bytes"

@@ -134,7 +134,7 @@ def test_a_killed_cluster_opens_its_data_and_admits_no_second_one(tmp_path):
         assert "is locked" in run("duolog", "up", "--port=0", *data, status=1)
         kill(summary["pids"]["kbroker"])
         assert console.wait() == 1
-        assert "kbroker has ended unexpectedly: killed" in console.output
+        assert "kbroker exited unexpectedly: killed" in console.output
     with duolog_up(*data) as summary:
         assert Broker(summary).read("aux.events") == [0, 1, 2]
 

@@ -2,7 +2,7 @@
 
 Clients whose addresses lead to separate servers see different trees, and can hold the same lock at
 the same time. The evidence comes from four-letter words and `/zookeeper/config`, so it also works
-for Apache ZooKeeper and for earlier releases.
+for Apache ZooKeeper.
 """
 
 from __future__ import annotations

@@ -44,5 +44,6 @@ def parse_listeners(setting: str, text: str) -> dict[str, NamedListener]:
         if listener is None:
             raise ConfigError(setting, part, "must be NAME://HOST:PORT")
         if listeners.setdefault(listener.name, listener) is not listener:
-            raise ConfigError(setting, text, f"lists {listener.name} twice: use different names")
+            rule = f"the listener {listener.name} is listed twice: use different names"
+            raise ConfigError(setting, text, rule)
     return listeners

@@ -74,7 +74,7 @@ class GroupSettings:
             if (value := getattr(self, name)) > highest:
                 raise ConfigError(name, value, f"must be between 1 and {highest}")
         if not set(self.consumer_assignors) <= ASSIGNORS.keys():
-            rule = f"must be a list of {' and '.join(ASSIGNORS)}"
+            rule = f"must list one or more of {', '.join(ASSIGNORS)}"
             raise ConfigError("group_consumer_assignors", self.group_consumer_assignors, rule)
         if (policy := self.group_consumer_migration_policy).lower() not in _POLICIES:
             rule = f"must be one of {', '.join(_POLICIES)}"

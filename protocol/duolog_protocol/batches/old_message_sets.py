@@ -12,7 +12,7 @@ magic 1, the timestamp type (create time or log append time). The value of a com
 another set, whose messages are not compressed.
 
 A broker stores only record batches. The function `to_batch` converts the messages of old producers
-to a batch, and `from_batches` converts batches to messages for old consumers. Record headers and
+to a batch, and `convert_some` converts batches to messages for old consumers. Record headers and
 transaction markers are lost in the old formats.
 
 Source: Kafka `LegacyRecord`, `AbstractLegacyRecordBatch`, `LogValidator`, `RecordsUtil`.
@@ -154,19 +154,15 @@ def _mixture(first: _Message, other: _Message) -> str:
     return f"messages with magic {first.magic} and {other.magic} in one set"
 
 
-def from_batches(data: Buffer, magic: int, *, start_offset: int, max_bytes: int) -> bytes:
-    """Convert record batches to uncompressed messages with magic 0 or 1, from `start_offset` on.
-
-    Returns at least one message if there is one, and not more than `max_bytes` otherwise. A
-    consumer continues after the last offset that it gets. Raises CorruptBatchError.
-    """
-    return convert_some(data, magic, start_offset, max_bytes, 1 << 62)[0]
-
-
 def convert_some(
     data: Buffer, magic: int, start_offset: int, max_bytes: int, budget: int
 ) -> tuple[bytes, int]:
-    """As `from_batches`, for the work of about `budget` messages. Also returns the budget left."""
+    """Convert record batches to uncompressed messages with magic 0 or 1, from `start_offset` on.
+
+    Returns at least one message if there is one, and not more than `max_bytes` otherwise. A
+    consumer continues after the last offset that it gets. The work ends after about `budget`
+    messages, and the second result is the budget left. Raises CorruptBatchError.
+    """
     pieces: list[bytes] = []
     size_bytes, max_count = 0, budget
     for position, header in iter_headers(data):

@@ -69,7 +69,7 @@ class ShareGroupDescribeRequest(NamedTuple):
     include_authorized_operations: bool = False
 
 
-class DescribedTopic(NamedTuple):
+class DescribedShareTopic(NamedTuple):
     """Partitions of one topic, with its name."""
 
     topic_id: Uuid
@@ -77,10 +77,10 @@ class DescribedTopic(NamedTuple):
     partitions: tuple[Int32, ...]
 
 
-class DescribedAssignment(NamedTuple):
+class DescribedShareAssignment(NamedTuple):
     """The assignment that a member has got."""
 
-    topics: tuple[DescribedTopic, ...]
+    topics: tuple[DescribedShareTopic, ...]
 
 
 class DescribedShareMember(NamedTuple):
@@ -92,7 +92,7 @@ class DescribedShareMember(NamedTuple):
     client_id: str
     client_host: str
     subscribed_topics: tuple[str, ...]
-    assignment: DescribedAssignment
+    assignment: DescribedShareAssignment
 
 
 class DescribedShareGroup(NamedTuple):
@@ -305,7 +305,7 @@ SHARE_ACKNOWLEDGE: Final = DeclaredApi(
 # ---- offsets -----------------------------------------------------------------------------------
 
 
-class NamedPartitions(NamedTuple):
+class WantedShareTopic(NamedTuple):
     """Partitions of one topic."""
 
     topic: str
@@ -316,7 +316,7 @@ class WantedShareOffsets(NamedTuple):
     """Partitions of one group; None means all of which it has a state."""
 
     group_id: str
-    topics: tuple[NamedPartitions, ...] | None = None
+    topics: tuple[WantedShareTopic, ...] | None = None
 
 
 class DescribeShareGroupOffsetsRequest(NamedTuple):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Awaitable, Callable
 from typing import Final
@@ -25,8 +24,10 @@ async def body_of(request: web.Request) -> Json:
     """Return the JSON object of a request."""
     data = await request.read()
     try:
-        body = load(data.decode(json.detect_encoding(data)))
+        body = load(data.decode("utf-8-sig"))
         msgpack.packb(body)  # refuses lone surrogates and integers above 64 bits
+    except UnicodeDecodeError:
+        raise web.HTTPBadRequest(text="The body is not UTF-8: send it in that encoding") from None
     except (ValueError, OverflowError) as error:
         raise web.HTTPBadRequest(text=f"The body is not valid JSON: {error}") from error
     if not isinstance(body, dict):

@@ -32,7 +32,7 @@ def test_each_setting_of_kafka_is_a_field_or_in_the_documented_table():
     assert [e for e in names if not hasattr(BrokerConfig, field_of(e)) and not row_of(e)] == []
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "latin-1"])
 def test_a_file_is_converted_and_other_sources_override_it(tmp_path, encoding):
     file = tmp_path / "server.properties"
     file.write_text(

@@ -135,7 +135,7 @@ def test_the_list_hides_the_secret_path_of_a_registry(capsys):
 
 
 def test_a_file_from_an_editor_is_read_or_its_mistake_named(file):
-    file.write_bytes(file.read_text().replace("\n", "\r\n").encode("utf-16"))
+    file.write_bytes(file.read_text().replace("\n", "\r\n").encode("utf-8-sig"))
     assert target() == ("prod:1", "ann")
     for text, problem in (
         ("[profiles.a]\nhost = 'x'", "invalid entry 'host' in profile 'a'"),

@@ -53,4 +53,4 @@ def test_missing_arguments_are_named(
     with pytest.raises(SystemExit, match="2"):
         main(["transaction", *words.split()])
     message = capsys.readouterr().err.splitlines()[-1]
-    assert "error: give either" in message and flag in message
+    assert "error: specify either" in message and flag in message

@@ -110,7 +110,7 @@ def test_up_reports_a_killed_server_and_stops_the_other(victim: str, tmp_path: P
         os.kill(told["pids"][victim], signal.SIGKILL)
         _, errors = process.communicate(timeout=SECONDS)
         assert process.returncode == 1
-        assert f"{victim} has ended" in errors and "Traceback" not in errors
+        assert f"{victim} exited" in errors and "Traceback" not in errors
     assert not any(is_alive(pid) for pid in told["pids"].values())
     assert list(tmp_path.iterdir()) == []
 
@@ -126,7 +126,7 @@ def test_an_ensemble_continues_without_one_server_and_keeps_its_data(tmp_path: P
         victim = led_by(servers)
         os.kill(told["pids"][f"zkserver-{victim}"], signal.SIGKILL)
         assert next_report(process) == (
-            f"duolog: zkserver {victim} ({servers[victim - 1]}) has ended: killed by SIGKILL; "
+            f"duolog: zkserver {victim} ({servers[victim - 1]}) exited: killed by SIGKILL; "
             f"2 of 3 are left; kill -USR1 {process.pid} starts it again\n"
         )
         asyncio.run(create(told["zookeeper"], "/without-one"))
@@ -183,7 +183,7 @@ def test_up_with_kept_data_ends_without_a_quorum(tmp_path: Path) -> None:
         for number in (1, 2):
             os.kill(told["pids"][f"zkserver-{number}"], signal.SIGKILL)
         _, errors = process.communicate(timeout=SECONDS)
-    assert process.returncode == 1 and "1 of 3 are left, which is no quorum" in errors
+    assert process.returncode == 1 and "1 of 3 are left, which is not a quorum" in errors
 
 
 @pytest.mark.long
@@ -194,7 +194,7 @@ def test_up_survives_the_loss_of_the_quorum_but_not_of_all_zkservers(tmp_path: P
         for number in (1, 2):
             os.kill(told["pids"][f"zkserver-{number}"], signal.SIGKILL)
             report = next_report(process)
-        assert "1 of 3 are left, which is no quorum" in report
+        assert "1 of 3 are left, which is not a quorum" in report
 
         process.send_signal(signal.SIGUSR1)
         pids = [int(next_report(process).split()[-1]) for _ in range(2)]

@@ -33,4 +33,4 @@ def test_the_password_of_a_znode(tmp_path):
     ):
         machine.set("DUOLOG_ZOOKEEPER", cluster.zookeeper)
         assert machine.run_examples() == 3
-        assert "does not allow it" in machine.run("! duolog zk get /payroll 2>&1")
+        assert "does not allow this operation" in machine.run("! duolog zk get /payroll 2>&1")

@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from duolog import ZkClient
-from duolog_cluster.operations.health.zkservers import check_zkserver
+from duolog_cluster.operations.health.zkservers import check_state
 from duolog_cluster.operations.zk_words import state_of
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import Error
@@ -176,7 +176,8 @@ async def test_the_last_copy_is_set_aside_if_a_quorum_returns_with_old_data(ense
     await ensemble.start(2)
     assert await ensemble.znodes() == NAMES
     assert any("set aside" in each for each in (await ensemble.state(2)).warnings)
-    (problem,) = (await check_zkserver("127.0.0.1", ensemble.servers[2].port, 30)).problems
+    state = await state_of("127.0.0.1", ensemble.servers[2].port, 30)
+    (problem,) = (await check_state(state, 30)).problems
     assert "acknowledged writes may exist only there" in problem
 
     folder = run("set-aside", "list", last)[1].split()[0]

@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 from duolog import ZkClient
-from duolog_cluster.operations.health.zkservers import check_zkserver
+from duolog_cluster.operations.health.zkservers import check_state
+from duolog_cluster.operations.zk_words import state_of
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.errors import (
     ConfigError,
@@ -429,7 +430,7 @@ async def test_health_names_the_defects_of_a_certificate(tmp_path: Path) -> None
     path = tmp_path / "own.pem"
     write_certificate(path, int(time.time() * 1000), hours=(-20, 1), usages=["CLIENT_AUTH"])
     async with server(tls_certificate_file=str(path)) as cluster:
-        health = await check_zkserver("127.0.0.1", cluster.zk.port, 30)
+        health = await check_state(await state_of("127.0.0.1", cluster.zk.port, 30), 30)
     (warning,) = [each for each in health.warnings if "certificate" in each]
     assert "usage serverAuth" in warning and "is valid only until" in warning
     assert not health.problems

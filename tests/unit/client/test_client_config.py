@@ -19,7 +19,7 @@ security.protocol=SASL_PLAINTEXT"""
 
 
 @pytest.mark.parametrize("text", [JAVA, LIBRDKAFKA], ids=["java", "librdkafka"])
-@pytest.mark.parametrize(("encoding", "end"), [("utf-8-sig", "\r"), ("utf-16", " \r\n")])
+@pytest.mark.parametrize(("encoding", "end"), [("utf-8-sig", "\r"), ("utf-8", " \r\n")])
 def test_both_formats_give_the_same_arguments(tmp_path, text, encoding, end):
     (tmp_path / "file").write_bytes(text.replace("\n", end).encode(encoding))
     assert read_client_config(tmp_path / "file") == {
@@ -28,6 +28,17 @@ def test_both_formats_give_the_same_arguments(tmp_path, text, encoding, end):
         "sasl_plain_username": "zoë",
         "sasl_plain_password": 'a "b";\\',
     }
+
+
+@pytest.mark.parametrize(
+    ("encoding", "cause"), [("utf-16", "is not UTF-8"), ("latin-1", "line 3 is not UTF-8")]
+)
+def test_a_value_in_another_encoding_is_refused_without_showing_it(tmp_path, encoding, cause):
+    text = "# Größe\nbootstrap.servers=a:1\nsasl.password=geheimß\n"
+    (tmp_path / "file").write_bytes(text.encode(encoding))
+    with pytest.raises(ConfigError, match=cause) as refusal:
+        read_client_config(tmp_path / "file")
+    assert "geheim" not in str(refusal.value)
 
 
 @pytest.mark.parametrize(

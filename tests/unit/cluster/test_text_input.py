@@ -15,9 +15,9 @@ TEXT = "kéy\tvalue\n\nlast"
 LINES = ["kéy\tvalue".encode(), b"", b"last"]
 
 
-def lines_of(data: bytes, size: int, *, is_whole_file: bool = True) -> list[bytes]:
+def lines_of(data: bytes, size: int) -> list[bytes]:
     """Feed the data in parts of `size` bytes."""
-    reader = LineReader("in.txt", is_whole_file=is_whole_file)
+    reader = LineReader("in.txt")
     found: list[Line] = []
     for start in range(0, len(data), size):
         found += reader.feed(data[start : start + size])
@@ -35,7 +35,6 @@ def lines_of(data: bytes, size: int, *, is_whole_file: bool = True) -> list[byte
         (codecs.BOM_UTF8, "utf-8"),
         (codecs.BOM_UTF16_LE, "utf-16-le"),
         (codecs.BOM_UTF16_BE, "utf-16-be"),
-        (codecs.BOM_UTF32_LE, "utf-32-le"),
     ],
 )
 def test_the_encoding_and_the_line_ends_do_not_matter(
@@ -44,21 +43,21 @@ def test_the_encoding_and_the_line_ends_do_not_matter(
     assert lines_of(mark + TEXT.replace("\n", line_end).encode(encoding), size) == LINES
 
 
-def test_carriage_returns_alone_end_the_lines_of_a_file_but_not_of_a_pipe() -> None:
-    old_mac = TEXT.replace("\n", "\r").encode()
-    assert lines_of(old_mac, 1000) == LINES
-    assert lines_of(b"50 %\r100 %\rdone\n", 5, is_whole_file=False) == [b"50 %\r100 %\rdone"]
+def test_a_carriage_return_alone_does_not_end_a_line() -> None:
+    assert lines_of(b"50 %\r100 %\rdone\n", 5) == [b"50 %\r100 %\rdone"]
 
 
-def test_other_bytes_stay_as_they_are() -> None:
-    assert lines_of(b"\xff\x00\x80\n a \x1a\n", 1000) == [b"\xff\x00\x80", b" a \x1a"]
+@pytest.mark.parametrize("size", [1, 2, 1000])
+def test_other_bytes_stay_as_they_are(size: int) -> None:
+    lines = [b"\xff\x00\x80", b" a \x1a", "Größe".encode("latin-1"), b"\xed\xb2\x80", b"\xe2\x82"]
+    assert lines_of(b"\n".join(lines), size) == lines
 
 
-@pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be"])
-@pytest.mark.parametrize("text", ["a\tb\n", "price\t5 €\r\n", "你好\n"])
-def test_utf_16_without_a_mark_is_refused_by_name(text: str, encoding: str) -> None:
-    with pytest.raises(Error, match=r"in\.txt seems to be UTF-16 without a byte-order mark"):
-        LineReader("in.txt").feed(text.encode(encoding))
+@pytest.mark.parametrize("line", [b"", b"1"])
+def test_a_short_first_line_does_not_wait_for_the_second(line: bytes) -> None:
+    reader = LineReader("stdin")
+    assert [each.data for each in reader.feed(line + b"\n")] == [line]
+    assert [each.data for each in reader.feed(b"next\n")] == [b"next"]
 
 
 def test_invalid_utf_16_is_reported_with_its_line() -> None:

@@ -64,11 +64,3 @@ def test_an_error_about_a_subject_explains_its_code():
     known = broker_error_about(KafkaErrorCode.GROUP_ID_NOT_FOUND, "group 'g'")
     assert (known.code, str(known)) == (69, "group 'g': The group does not exist.")
     assert str(broker_error_about(9999, "t-0")) == "t-0: error 9999"
-
-
-def test_a_subclass_of_a_program_keeps_its_own_flags() -> None:
-    class BusyError(BrokerError):
-        code = 3000
-        retriable = True
-
-    assert BusyError().retriable and BusyError("busy", 3000).retriable

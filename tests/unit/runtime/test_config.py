@@ -265,13 +265,6 @@ def test_a_configuration_error_ends_the_program_with_one_line(
     assert exit_on_config_error("zkserver", lambda: 5) == 5
 
 
-def test_a_file_that_is_not_utf_8(tmp_path: Path) -> None:
-    path = tmp_path / "x.toml"
-    path.write_bytes(b"\xff\xfd")
-    with pytest.raises(ConfigError, match="is not valid TOML"):
-        load_config(CLASSES, ["--config", str(path)], {}, "ZKSERVER_")
-
-
 def test_flags_alone_do_not_import_the_parsers() -> None:
     code = (
         "import sys; from dataclasses import dataclass; from duolog_runtime.config import *\n"
@@ -304,9 +297,16 @@ def test_is_loopback(host: str, expected: bool) -> None:
     assert is_loopback(host) is expected
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_file_with_a_byte_order_mark(encoding: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("encoding", ["utf-16", "latin-1"])
+def test_a_file_in_another_encoding_is_refused(encoding: str, tmp_path: Path) -> None:
     path = tmp_path / "x.toml"
     path.write_bytes('rack = "Zoë"\r\n'.encode(encoding))
+    with pytest.raises(ConfigError, match="is not UTF-8: save it in that encoding"):
+        load_config((ServerSettings,), ["--config", str(path)], {}, "ZKSERVER_")
+
+
+def test_a_file_with_a_byte_order_mark(tmp_path: Path) -> None:
+    path = tmp_path / "x.toml"
+    path.write_bytes('rack = "Zoë"\r\n'.encode("utf-8-sig"))
     (settings,) = load_config((ServerSettings,), ["--config", str(path)], {}, "ZKSERVER_")
     assert settings.rack == "Zoë"

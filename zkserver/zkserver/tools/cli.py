@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final, TextIO
 from duolog_protocol.errors import ConfigError, DataDirectoryError, StorageError
 from duolog_runtime.output import require_complete_writes
 from duolog_runtime.system.signals import end_at_broken_pipe
-from duolog_runtime.text_files import encoding_of
+from duolog_runtime.text_files import NOT_UTF_8
 
 if TYPE_CHECKING:
     import argparse
@@ -475,10 +475,10 @@ def _read_json(path: str) -> Imported:
         if path == "-":
             state = parse_state(_lines(sys.stdin))
         else:
-            with open(path, "rb") as raw, io.TextIOWrapper(raw, encoding_of(raw.peek())) as file:
+            with open(path, encoding="utf-8-sig") as file:
                 state = parse_state(_lines(file))
     except UnicodeDecodeError as error:
-        raise StorageError(f"{path} is not UTF-8: {error}") from error
+        raise StorageError(f"{path} {NOT_UTF_8}") from error
     except StorageError as error:
         raise StorageError(f"{path}: {error}") from error
     return Imported(state, 0, path)

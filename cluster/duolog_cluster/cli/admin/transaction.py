@@ -20,12 +20,12 @@ def run(words: Sequence[str]) -> int:
     """Run one subcommand."""
     options = _parser().parse_args(words)
     if options.action is _describe and (options.id is None) == (options.topic is None):
-        options.usage_error("give either a transactional id or --topic")
+        options.usage_error("specify either a transactional id or --topic")
     if options.action is _abort:
         place = (options.topic, options.partition, options.start_offset)
         if place.count(None) != (0 if options.id is None else len(place)):
             options.usage_error(
-                "give either a transactional id, or --topic, --partition and --start-offset"
+                "specify either a transactional id, or --topic, --partition and --start-offset"
             )
     run_async(options.action(options))
     return 0

@@ -74,7 +74,7 @@ class ClusterFinding(NamedTuple):
 
     @property
     def remedy(self) -> str:
-        """What to do first. Brokers up to 0.13.0 say that as a part of the cause."""
+        """What to do first."""
         advice = self.report.advice
         return f"{advice[0].upper()}{advice[1:]}." if advice else self.kind.value.remedy
 

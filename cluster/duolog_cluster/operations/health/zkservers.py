@@ -61,7 +61,7 @@ def observe_zkserver(state: ServerState, name: str = "") -> list[Observation]:
 async def check_zkservers(addresses: Sequence[Address], timeout: float) -> list[ZkHealth]:
     """Check each server, and that all of them belong to one ensemble."""
     states = await asyncio.gather(*(state_of(*address, timeout) for address in addresses))
-    results = await asyncio.gather(*(_check_state(state, timeout) for state in states))
+    results = await asyncio.gather(*(check_state(state, timeout) for state in states))
     if separation := await find_separation(states, timeout, {}):
         results.append(
             ZkHealth(
@@ -120,12 +120,8 @@ async def _stored_cluster_id(hosts: str, chroot: str, timeout: float) -> str | N
         await client.close()
 
 
-async def check_zkserver(host: str, port: int, timeout: float) -> ZkHealth:
-    """Query a server and open a session. `timeout` limits each step, in seconds."""
-    return await _check_state(await state_of(host, port, timeout), timeout)
-
-
-async def _check_state(state: ServerState, timeout: float) -> ZkHealth:
+async def check_state(state: ServerState, timeout: float) -> ZkHealth:
+    """Judge a server by its state, and by opening a session within `timeout` seconds."""
     name = f"zkserver {state.address}"
     warnings = [f"{name} {text}" for text in state.warnings]
     found = ZkHealth(observe_zkserver(state), warnings, [], state.reach is Reach.SERVING)

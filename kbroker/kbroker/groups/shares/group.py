@@ -20,10 +20,10 @@ from duolog_protocol.broker.share_messages import (
     FINAL_EPOCH,
     FIRST_EPOCH,
     AssignedTopic,
-    DescribedAssignment,
+    DescribedShareAssignment,
     DescribedShareGroup,
     DescribedShareMember,
-    DescribedTopic,
+    DescribedShareTopic,
     ShareAssignment,
     ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse,
@@ -101,7 +101,7 @@ class ShareMember:
         self.subscriber = _UNSUBSCRIBED
         self.epoch = FIRST_EPOCH
         self.previous_epoch = FIRST_EPOCH
-        self.assignment: tuple[DescribedTopic, ...] = ()
+        self.assignment: tuple[DescribedShareTopic, ...] = ()
         self.seen_topics: object = None
         """The topics of the image from which `assignment` was computed; None after a replay."""
 
@@ -237,7 +237,7 @@ class ShareGroup(GroupProtocol):
                 member.epoch,
                 *member.subscriber[:2],
                 member.subscriber.topics,
-                DescribedAssignment(member.assignment),
+                DescribedShareAssignment(member.assignment),
             )
             for member_id, member in self.members.items()
         ]
@@ -302,7 +302,7 @@ class ShareGroup(GroupProtocol):
         member.seen_topics = topics
         return is_changed
 
-    def _assignment_of(self, member_id: str) -> tuple[DescribedTopic, ...]:
+    def _assignment_of(self, member_id: str) -> tuple[DescribedShareTopic, ...]:
         topics = self._context.image().topics
         assignment = []
         for name in self.members[member_id].subscriber.topics:
@@ -311,7 +311,7 @@ class ShareGroup(GroupProtocol):
                 # The hash gives the surplus partitions of different topics to different members.
                 rank = (bisect_left(members, member_id) + crc32(name.encode())) % len(members)
                 partitions = partitions_of(rank, len(members), len(topic.partitions))
-                assignment.append(DescribedTopic(topic.topic_id, name, partitions))
+                assignment.append(DescribedShareTopic(topic.topic_id, name, partitions))
         return tuple(assignment)
 
     def _subscribe(self, member_id: str, subscriber: StoredShareMember) -> ShareMember:

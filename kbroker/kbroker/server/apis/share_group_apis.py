@@ -173,7 +173,7 @@ class ShareGroupApis:
         context.answer(share.DescribeShareGroupOffsetsResponse(tuple(found)))
 
     async def _offsets_of(
-        self, group_id: str, topics: Iterable[share.NamedPartitions] | None
+        self, group_id: str, topics: Iterable[share.WantedShareTopic] | None
     ) -> share.GroupShareOffsets:
         group, known = self._states.find(group_id), self._image.topics
         if isinstance(group, KafkaErrorCode) and group not in _NO_GROUP:
@@ -181,7 +181,7 @@ class ShareGroupApis:
         progress = None if isinstance(group, KafkaErrorCode) else group.progress
         if topics is None:
             topics = [
-                share.NamedPartitions(name, tuple(sorted(known[name].partitions)))
+                share.WantedShareTopic(name, tuple(sorted(known[name].partitions)))
                 for topic_id, name in (progress.names.items() if progress else ())
                 if name in known and known[name].topic_id == topic_id
             ]

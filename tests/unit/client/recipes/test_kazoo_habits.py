@@ -43,7 +43,7 @@ def test_a_recipe_rejects_an_invalid_path_at_once(name, path):
         getattr(duolog, name)(duolog.ZkClient("unused:1"), path, *ARGUMENTS[name])
 
 
-async def test_paths_that_have_worked_still_work():
+async def test_a_recipe_refuses_a_relative_path_and_accepts_a_trailing_slash():
     async with asyncio.timeout(30), Zk() as server:
         zk = await server.client()
         with pytest.raises(duolog.BadArgumentsError, match="must start with /"):
@@ -53,8 +53,8 @@ async def test_paths_that_have_worked_still_work():
 
         async with duolog.Party(zk, "/party/", "me") as party:
             assert await party.members() == ["me"]
-        async with duolog.ZkClient(f"{server.zookeeper}/app") as below, duolog.Lock(below, "-lock"):
-            assert len(await zk.get_children("/app-lock")) == 1
+        with pytest.raises(duolog.BadArgumentsError, match="must start with /"):
+            duolog.Lock(duolog.ZkClient(f"{server.zookeeper}/app"), "-lock")
 
 
 async def test_a_watch_continues_after_an_exception_and_a_change_of_its_list():

@@ -92,7 +92,7 @@ async def test_a_stored_credential_replaces_the_line_in_the_users_file(tmp_path)
                 await world.native("alice", "alice-secret", mechanism)
         assert await alter([(users[1], 1), ("bob", 1)]) == [0, 91]
         await world.native("bob", mechanism="SCRAM-SHA-256")
-        (tmp_path / "users").write_text("bob=other-secret\r\n", "utf-16")
+        (tmp_path / "users").write_text("bob=other-secret\r\n", "utf-8-sig")
         await world.native("bob", "other-secret", "SCRAM-SHA-256")
         for user, password in (("bob", "bob-secret"), (users[1], "new-secret")):
             with pytest.raises(AuthenticationFailedError):

@@ -9,7 +9,7 @@ import pytest
 
 from duolog_protocol.batches.batch_rewriting import read_keys, retain_records
 from duolog_protocol.batches.compression import Codec, compress, repair_lz4_header
-from duolog_protocol.batches.old_message_sets import convert_some, from_batches, to_batch
+from duolog_protocol.batches.old_message_sets import convert_some, to_batch
 from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.batches.records import (
     CONTROL_BIT,
@@ -22,6 +22,10 @@ from duolog_protocol.errors import InvalidRecordError, UnsupportedCompressionTyp
 from tests.unit.protocol.batches.batch_samples import START_MS, Sample, build
 
 from .batch_samples import MAGIC_0, MAGIC_1
+
+
+def from_batches(data, magic, *, start_offset, max_bytes):
+    return convert_some(data, magic, start_offset, max_bytes, budget=1 << 62)[0]
 
 
 @pytest.mark.parametrize(

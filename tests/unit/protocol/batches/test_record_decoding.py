@@ -16,13 +16,13 @@ from duolog_protocol.batches.record_decoding import (
     Record,
     decode_columns,
     decode_records,
-    validate_records,
 )
 from duolog_protocol.batches.record_runs import Run, read_run
 from duolog_protocol.batches.records import (
     HEADER_BYTES,
     MAX_RECORDS_PER_BATCH,
     CorruptBatchError,
+    check_batch,
     read_header,
 )
 from duolog_protocol.batches.varints import encode_varint
@@ -69,10 +69,17 @@ def test_the_golden_file_has_every_writer_and_codec() -> None:
     }
 
 
+def checked_columns(batch):
+    header = check_batch(batch)
+    columns = decode_columns(batch)
+    assert columns.offsets == list(range(header.base_offset, header.next_offset))
+    return columns
+
+
 @pytest.mark.parametrize(("writer", "codec", "batch"), golden())
 def test_batches_of_other_clients_are_decoded(writer: str, codec: str, batch: bytes) -> None:
     assert read_header(batch).codec == Codec[codec.upper()]
-    assert samples_of(validate_records(batch)) == GOLDEN_RECORDS
+    assert samples_of(checked_columns(batch)) == GOLDEN_RECORDS
     if codec == "none":
         assert build(GOLDEN_RECORDS)[16:] == batch[16:], writer  # equal except for the leader epoch
 
@@ -82,7 +89,7 @@ def test_random_records_round_trip_in_every_codec(seed: int) -> None:
     samples = random_samples(random.Random(seed))
     for codec in Codec:
         batch = build(samples, codec, base_offset=seed)
-        columns = validate_records(batch)
+        columns = checked_columns(batch)
         assert samples_of(columns) == samples
         for buffer in (bytearray(batch), memoryview(b"ab" + batch + b"rest")):
             at = 0 if isinstance(buffer, bytearray) else 2
@@ -129,7 +136,7 @@ def test_records_of_equal_layout_are_decoded_as_runs(
     """With 20,000 records, offset deltas take one to three bytes and timestamps one to four."""
     searches = RunSearches(monkeypatch)
     samples = [Sample(START_MS + at // 100 * spread_ms, key, value) for at in range(20_000)]
-    assert samples_of(validate_records(build(samples))) == samples
+    assert samples_of(checked_columns(build(samples))) == samples
     assert sum(searches.found) > 19_000
 
 
@@ -139,7 +146,7 @@ def test_searching_for_runs_is_cheap_if_there_are_none(
     """Records of equal size but different layout must not make each search scan the whole rest."""
     searches = RunSearches(monkeypatch)
     samples = [Sample(0, b"k" * (at % 7), b"v" * (50 - at % 7)) for at in range(20_000)]
-    assert samples_of(validate_records(build(samples))) == samples
+    assert samples_of(checked_columns(build(samples))) == samples
     assert sum(searches.limits) < 2 * len(samples)
 
 
@@ -156,7 +163,7 @@ def test_a_run_ends_where_the_layout_changes(monkeypatch: pytest.MonkeyPatch) ->
         odd[at // 50 % 4] if at % 50 == 49 else Sample(START_MS, b"key", b"val")
         for at in range(2000)
     ]
-    assert samples_of(validate_records(build(samples))) == samples
+    assert samples_of(checked_columns(build(samples))) == samples
     assert sum(searches.found) > 1000
 
 
@@ -220,8 +227,6 @@ def test_offset_gaps_after_compaction() -> None:
     body = b"".join(record(b"\0\0" + encode_varint(delta) + b"\1\2v\0") for delta in deltas)
     batch = around(body, len(deltas), last_offset_delta=9000, base_offset=1000)
     assert decode_columns(batch).offsets == [1000 + delta for delta in deltas]
-    with pytest.raises(CorruptBatchError, match="consecutive"):
-        validate_records(batch)
     with pytest.raises(CorruptBatchError, match="above its last offset"):
         decode_columns(around(body, len(deltas), last_offset_delta=8998))
 

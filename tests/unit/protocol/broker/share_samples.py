@@ -7,7 +7,7 @@ BATCHES = (m.PartitionAcknowledgements(0, (m.AcknowledgementBatch(3, 4, (1, 2)),
 ACKNOWLEDGED = (m.TopicAcknowledgements(ID, BATCHES),)
 FETCHED = m.FetchedPartition(0, records=b"batch", acquired=(m.AcquiredRecords(5, 9, 1),))
 MOVED = m.AcknowledgedPartition(0, 6, "moved", m.CurrentLeader(2, 7))
-ASSIGNED = m.DescribedAssignment((m.DescribedTopic(ID, "jobs", (0, 1)),))
+ASSIGNED = m.DescribedShareAssignment((m.DescribedShareTopic(ID, "jobs", (0, 1)),))
 MEMBER = m.DescribedShareMember("a", None, 2, "worker", "/127.0.0.1", ("jobs",), ASSIGNED)
 OFFSETS = m.TopicShareOffsets("jobs", ID, (m.ShareOffset(0, 5, 1, 20),))
 PROGRESS = m.ShareProgress(3, (m.StoredRange(2, 1, False), m.StoredRange(4, 0, True)))
@@ -29,7 +29,7 @@ FIELDS = {
         [0, None, 1, (m.AcknowledgedTopic(ID, (MOVED,)),), (m.LeaderEndpoint(2, "b", 9092, None),)],
     ),
     m.DESCRIBE_SHARE_GROUP_OFFSETS: (
-        [(m.WantedShareOffsets("workers", (m.NamedPartitions("jobs", (0,)),)),)],
+        [(m.WantedShareOffsets("workers", (m.WantedShareTopic("jobs", (0,)),)),)],
         [(m.GroupShareOffsets("workers", (OFFSETS,)),)],
     ),
     m.ALTER_SHARE_GROUP_OFFSETS: (

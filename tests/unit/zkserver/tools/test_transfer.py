@@ -364,10 +364,13 @@ def test_import_keeps_the_accepted_epoch_of_an_ensemble(tmp_path: Path) -> None:
     assert epoch_of(state.last_applied_zxid) <= accepted == 2
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_import_of_an_export_with_a_byte_order_mark(encoding: str, directory: Path) -> None:
+def test_import_of_an_export_with_a_byte_order_mark(directory: Path) -> None:
     dump, target = directory.parent / "dump.json", directory.parent / "target"
     text = run("export", directory, "--json")[1]
-    dump.write_text(text, encoding=encoding)
+    dump.write_text(text, encoding="utf-16")
+    code, _, problem = run("import", "--from-json", dump, "--data", target)
+    assert code == 1 and "is not UTF-8" in problem
+
+    dump.write_text(text, encoding="utf-8-sig")
     assert run("import", "--from-json", dump, "--data", target)[0] == 0
     assert run("export", target, "--json")[1] == text

@@ -281,13 +281,10 @@ def test_an_import_without_the_separate_logs_is_refused(tmp_path: Path) -> None:
         "dataDir=\\\n  {}\nclientPort=2181\ndataLogDir={}\n",
     ],
 )
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
-def test_zoo_cfg_names_both_directories(saved: str, encoding: str, tmp_path: Path) -> None:
+def test_zoo_cfg_names_both_directories(saved: str, tmp_path: Path) -> None:
     data, logs = separate_logs(tmp_path)
     file = tmp_path / "zoo.cfg"
-    file.write_bytes(
-        saved.format(data, logs).removeprefix("\ufeff" * (encoding != "utf-8")).encode(encoding)
-    )
+    file.write_bytes(saved.format(data, logs).encode())
     code, printed, problem = run_import(tmp_path, "--from", str(file))
     assert (code, problem) == (0, "")
     assert f"zxid {zk.expected_of('plain')['zxid']:#x}" in printed
@@ -319,7 +316,8 @@ def test_unusable_zoo_cfg(tmp_path: Path) -> None:
     file = tmp_path / "zoo.cfg"
     for raw, problem in (
         (b"clientPort=2181\n#dataDir=/a\n", "does not set dataDir"),
-        ("dataDir=/a".encode("utf-16-le"), "save it as UTF-8"),
+        ("dataDir=/a".encode("utf-16-le"), "is not UTF-8"),
+        ("dataDir=/a".encode("utf-16"), "is not UTF-8"),
         (b"dataDir=/no/such/directory", "refers to /no/such/directory, which does not exist here"),
     ):
         file.write_bytes(raw)
