@@ -227,8 +227,8 @@ def test_a_zoo_cfg_with_only_a_secure_port_requires_certificates():
         ZooSettings(pairs("secureclientport=1"))
 
 
-def test_a_file_can_have_lines_in_latin_1(tmp_path):
-    (tmp_path / "file").write_bytes(b"# caf\xe9\nrack=\xe9\nb\\\n c=\xc3\xa9\n<stray>\n")
+def test_a_file_can_have_comments_in_latin_1(tmp_path):
+    (tmp_path / "file").write_bytes(b"# caf\xe9\nrack=\\u00e9\nb\\\n c=\xc3\xa9\n<stray>\n")
     assert separate([str(tmp_path / "file")], {})[0] == {"rack": "é", "bc": "é", "(line 5)": ""}
 
 

@@ -362,6 +362,7 @@ def test_another_separator_admits_a_policy_with_a_comma(tmp_path, capfd):
 
 
 @pytest.mark.linux("files in memory")
+@pytest.mark.linux("files in memory")
 def test_the_scripts_need_no_temporary_directory(monkeypatch):
     monkeypatch.setattr("tempfile.tempdir", "/no/such/directory")
     connection = ConnectionOptions("localhost:9092", "")

@@ -29,7 +29,7 @@ async def test_a_client_gets_the_addresses_of_its_own_listener():
         ({"listeners": "localhost:9092"}, "NAME://HOST:PORT"),
         ({"listeners": "A://:9092"}, "--insecure"),
         ({"listeners": "SSL://localhost:9092"}, "ssl_keystore_location"),
-        ({"listeners": "A://localhost:1,a://localhost:2"}, "A twice"),
+        ({"listeners": "A://localhost:1,a://localhost:2"}, "A is listed twice"),
         ({"listeners": "A://localhost:1,B://[::1]:1"}, "different ports"),
         ({"advertised_listeners": "B://localhost:1"}, "name of a listener: PLAINTEXT"),
         ({"advertised_listeners": "PLAINTEXT://0.0.0.0:1"}, "clients can connect"),

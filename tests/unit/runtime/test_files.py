@@ -181,6 +181,7 @@ def test_preallocate_extends_with_zeros_and_never_truncates(file: RealFile) -> N
     sys.platform != "linux",
     reason="only Linux reports the allocated blocks; see `File.preallocate` for other systems",
 )
+@pytest.mark.linux("posix_fallocate")
 def test_preallocated_space_is_on_the_disk_and_skipped_space_is_not(file: RealFile) -> None:
     assert file.is_allocated()
     file.truncate(3_000_000)

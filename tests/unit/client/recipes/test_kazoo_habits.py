@@ -86,7 +86,7 @@ async def test_a_timeout_of_zero_takes_what_is_free_and_nothing_else():
             holder = kind(other, path)
             assert await holder.acquire(timeout=0)
             assert not await kind(zk, path).acquire(blocking=False, timeout=0)
-            with pytest.raises(duolog.LockTimeoutError, match="within 0 s"):
+            with pytest.raises(duolog.LockTimeoutError, match=f"{path} is (not )?free"):
                 await kind(zk, path).acquire(timeout=0)
 
         async with duolog.Barrier(other, "/barrier"):

@@ -10,6 +10,7 @@ import pytest
 
 from duolog_protocol.errors import CorruptRecordError
 from duolog_protocol.types import Stat
+from duolog_runtime.version import VERSION
 from kbroker.controller import znodes
 from kbroker.controller.metadata_image import BrokerInfo, PartitionImage
 
@@ -31,7 +32,14 @@ def test_a_registration_is_version_5_and_comes_back_with_its_epoch() -> None:
     assert json.loads(data)["endpoints"] == ["PLAINTEXT://h:9092"]
     assert json.loads(data)["version"] == 5
     assert znodes.decode_broker(7, data, STAT) == BrokerInfo(
-        7, "h", 9092, "r", 77, listeners=(("PLAINTEXT", "h", 9092),), clock_offset_ms=1_700
+        7,
+        "h",
+        9092,
+        "r",
+        77,
+        listeners=(("PLAINTEXT", "h", 9092),),
+        clock_offset_ms=1_700,
+        release=VERSION,
     )
     bare = znodes.encode_broker("h", 1, None, 0)
     assert "rack" not in json.loads(bare)

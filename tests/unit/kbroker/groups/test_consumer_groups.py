@@ -263,7 +263,7 @@ def test_simple_patterns_work_without_re2(monkeypatch):
 def test_assignors_may_have_the_names_of_kafkas_classes():
     names = "org.apache.kafka.coordinator.group.assignor.RangeAssignor, uniform"
     assert GroupSettings(group_consumer_assignors=names).consumer_assignors == ["range", "uniform"]
-    with pytest.raises(ConfigError, match="uniform and range"):
+    with pytest.raises(ConfigError, match="one or more of uniform, range"):
         GroupSettings(group_consumer_assignors="com.example.Own")
 
 
