@@ -26,13 +26,9 @@ from typing import Final, NamedTuple
 from tests.harness.originals import ApacheKafka, measured_kafka
 from tests.harness.processes import Daemon, NoFigureError, zkserver
 
+from duolog_protocol.batches.batch_headers import HEADER_BYTES, iter_headers
 from duolog_protocol.batches.compression import Codec, compress
-from duolog_protocol.batches.records import (
-    HEADER_BYTES,
-    BatchBuilder,
-    encode_batch_header,
-    iter_headers,
-)
+from duolog_protocol.batches.records import BatchBuilder, encode_batch_header
 from duolog_protocol.batches.walk_form import FORM
 
 from ..common.session import Figures, Row, Session, Wanted, claim, parser

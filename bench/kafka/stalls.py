@@ -32,8 +32,9 @@ from tests.harness.processes import NoFigureError
 from tests.harness.waits import poll
 
 from duolog import Admin, NewTopic, TopicPartition
+from duolog_protocol.batches.batch_headers import HEADER_BYTES
 from duolog_protocol.batches.compression import Codec
-from duolog_protocol.batches.records import HEADER_BYTES, BatchBuilder, encode_batch_header
+from duolog_protocol.batches.records import BatchBuilder, encode_batch_header
 from duolog_protocol.broker import broker_messages as kb
 from kbroker.groups.offsets_topic_records import OffsetKey, OffsetValue, encode_record
 

@@ -23,10 +23,10 @@ from duolog_protocol.apis import (
     encode_error,
     encode_event,
     read_message,
-    read_request,
 )
 from duolog_protocol.connection import ServerConnection
 from duolog_protocol.error_codes import ZkErrorCode
+from duolog_protocol.native.envelope import read_request
 from duolog_protocol.types import Stat
 from duolog_protocol.zk import zk_messages as zk
 

@@ -13,9 +13,9 @@ from duolog_protocol import errors, types
 from duolog_protocol.batches.compression import Codec
 from duolog_protocol.broker import acl_types, admin_messages
 from duolog_protocol.broker.catalog import ALL_APIS
-from duolog_protocol.codec import Schema
 from duolog_protocol.error_codes import KafkaErrorCode, ZkErrorCode
 from duolog_protocol.native import decoding
+from duolog_protocol.native.schema import Schema
 from duolog_protocol.quorum.quorum_messages import PEER_MESSAGES
 from duolog_protocol.zk.zk_messages import WATCH_EVENT, WATCH_EVENT_KEY, ZK_APIS, MultiKind
 

@@ -18,29 +18,15 @@ from __future__ import annotations
 
 from typing import Any, Final, Generic, TypeVar
 
-from .codec import (
-    INT16,
-    INT32,
-    Cursor,
-    Piece,
-    Schema,
-    array,
-    array_header,
-    assemble,
-    cursor_of,
-    encode_frame,
-    pack,
-    string,
-    structure,
-)
+from .codec import INT16, INT32, Piece, array, array_header, string, structure
 from .frames import Frame
+from .native.decoding import Cursor, cursor_of
+from .native.encoding import assemble, pack
 from .native.envelope import (
-    CORRELATION_ID_LAST,
     RequestHeader,
     ResponseHeader,
-    read_request,
-    read_response,
 )
+from .native.schema import Schema, encode_frame
 from .tuples import NamedTuple
 
 Q = TypeVar("Q", bound=NamedTuple)
@@ -199,28 +185,3 @@ def api_ranges(apis: dict[int, AnyApi]) -> tuple[ApiVersionRange, ...]:
 def read_message(api: Api[Q, R], header: RequestHeader, frame: Frame) -> Q:
     """Decode the message of a request frame whose envelope is in `header`. Raises DecodeError."""
     return api.decode_request(header.values, header.api_version, cursor_of(frame))
-
-
-__all__ = [
-    "API_VERSIONS",
-    "CORRELATION_ID_LAST",
-    "EVENT_CORRELATION_ID",
-    "MAX_MESSAGE_CHARS",
-    "AnyApi",
-    "Api",
-    "ApiVersionRange",
-    "ApiVersionsRequest",
-    "ApiVersionsResponse",
-    "Feature",
-    "Q",
-    "R",
-    "RequestHeader",
-    "ResponseHeader",
-    "api_ranges",
-    "encode_error",
-    "encode_event",
-    "error_message",
-    "read_message",
-    "read_request",
-    "read_response",
-]

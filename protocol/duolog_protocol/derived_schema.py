@@ -11,19 +11,8 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Final, TypeVar, Union, cast, get_args, get_origin, get_type_hints
 
 from .apis import Api, Q, R
-from .codec import (
-    BOOL,
-    FLOAT,
-    INT64,
-    FieldType,
-    Schema,
-    array,
-    data,
-    long_list,
-    since,
-    string,
-    structure,
-)
+from .codec import BOOL, FLOAT, INT64, FieldType, array, data, long_list, since, string, structure
+from .native.schema import Schema
 from .tuples import NamedTuple
 
 M = TypeVar("M", bound=tuple[Any, ...])

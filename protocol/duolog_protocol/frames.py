@@ -17,7 +17,7 @@ refused before the rest of the frame arrives.
 
 from __future__ import annotations
 
-from .native.framing import MAX_HEADER_BYTES, PREFIX, PREFIX_BYTES, frame_at, split_frames
+from .native.framing import PREFIX, frame_at, split_frames
 from .stream_decoder import LENGTH_BYTES, StreamDecoder
 
 Frame = tuple[bytes | bytearray, int, int, int]
@@ -51,14 +51,3 @@ def encode_frame(
     size = len(header)
     total = LENGTH_BYTES + size + sum(map(len, attachments))
     return [PREFIX.pack(total, size) + header, *attachments]
-
-
-__all__ = [
-    "MAX_HEADER_BYTES",
-    "PREFIX",
-    "PREFIX_BYTES",
-    "Frame",
-    "FrameDecoder",
-    "encode_frame",
-    "frame_at",
-]

@@ -21,8 +21,9 @@ from duolog import NewTopic, TopicPartition
 from duolog.admin.batches import MAX_BATCH_BYTES, TIMEOUT_MS, Brokers
 from duolog.values import OffsetSpec
 from duolog_protocol import errors
+from duolog_protocol.batches.batch_headers import iter_headers, read_header
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import BatchBuilder, iter_headers, read_header
+from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.broker.broker_messages import METADATA, MetadataRequest
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import RealClock

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.record_decoding import Record, control_type, decode_records
-from duolog_protocol.batches.records import iter_headers
 
 COMMIT = 1
 

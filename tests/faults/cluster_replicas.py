@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from itertools import zip_longest
 from pathlib import Path
 
-from duolog_protocol.batches.records import HEADER_BYTES, read_header
+from duolog_protocol.batches.batch_headers import HEADER_BYTES, read_header
 from tests.checkers.replica_state import difference, state_of
 
 Batches = list[tuple[int, bytes]]

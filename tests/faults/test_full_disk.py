@@ -18,8 +18,9 @@ import pytest
 from duolog import ZkClient
 from duolog_cluster.sim.disk import DiskFaults, SimDisk
 from duolog_cluster.testing.cluster import Cluster
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import BatchBuilder, iter_headers
+from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.broker.broker_messages import (
     FetchPartition,
     NewTopicRequest,

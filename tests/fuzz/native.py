@@ -20,9 +20,9 @@ import msgpack
 
 from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest
 from duolog_protocol.broker.catalog import ALL_APIS
-from duolog_protocol.frames import PREFIX
 from duolog_protocol.native import decoding
 from duolog_protocol.native.decoding import LongListReader, Reader
+from duolog_protocol.native.framing import PREFIX
 from duolog_protocol.zk import zk_messages as zk
 from tests.harness.native import NativeClient
 from tests.harness.processes import Daemon, kbroker, zkserver

@@ -14,14 +14,16 @@ from collections.abc import Callable, Mapping
 from types import TracebackType
 from typing import Any, Final, Self
 
-from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest, read_response
+from duolog_protocol.apis import API_VERSIONS, AnyApi, ApiVersionsRequest
 from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker import sasl_messages as sasl
-from duolog_protocol.codec import Piece, cursor_of
+from duolog_protocol.codec import Piece
 from duolog_protocol.connection import ClientConnection, Push
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.frames import Frame, FrameDecoder
+from duolog_protocol.native.decoding import cursor_of
+from duolog_protocol.native.envelope import read_response
 
 from .processes import NoFigureError
 from .waits import poll

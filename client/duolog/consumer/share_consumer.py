@@ -15,8 +15,8 @@ from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple, Self
 
+from duolog_protocol.batches.batch_headers import CorruptBatchError, iter_headers
 from duolog_protocol.batches.record_decoding import Headers, decode_records
-from duolog_protocol.batches.records import CorruptBatchError, iter_headers
 from duolog_protocol.broker import share_messages as share
 from duolog_protocol.broker.catalog import ALL_APIS
 from duolog_protocol.error_codes import KafkaErrorCode

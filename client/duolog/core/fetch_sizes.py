@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from duolog_protocol.batches.batch_headers import BatchHeader
 from duolog_protocol.batches.record_decoding import Record
-from duolog_protocol.batches.records import BatchHeader
 
 DECODED_RECORD_BYTES: Final = 250
 DECODED_HEADER_BYTES: Final = 150

@@ -12,14 +12,14 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from duolog_protocol.apis import AnyApi
-from duolog_protocol.codec import Cursor, unpack_header
 from duolog_protocol.errors import (
     BadArgumentsError,
     DecodeError,
     LocalProtocolError,
     RequestTooLargeError,
 )
-from duolog_protocol.frames import PREFIX_BYTES
+from duolog_protocol.native.decoding import Cursor, unpack_header
+from duolog_protocol.native.framing import PREFIX_BYTES
 from duolog_protocol.stream_decoder import LENGTH_BYTES
 from duolog_protocol.types import OPEN_ACL_UNSAFE
 

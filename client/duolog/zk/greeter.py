@@ -11,7 +11,7 @@ from typing import Final
 from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest, ApiVersionsResponse, R
 from duolog_protocol.connection import Offer
 from duolog_protocol.errors import ConfigError, Error, zk_error
-from duolog_protocol.frames import MAX_HEADER_BYTES
+from duolog_protocol.native.framing import MAX_HEADER_BYTES
 from duolog_protocol.zk import zk_messages as zk
 from duolog_protocol.zk.jute import jute_hello
 from duolog_runtime.connection import ClientLink, Reply

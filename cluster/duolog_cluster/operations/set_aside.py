@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Container
 
 from duolog.admin.calls import AdminCalls
-from duolog_protocol.batches.batch_headers import TRANSACTIONAL_BIT, BatchHeader
+from duolog_protocol.batches.batch_headers import TRANSACTIONAL_BIT, BatchHeader, iter_headers
 from duolog_protocol.batches.markers import decode_marker
 from duolog_protocol.batches.record_decoding import Record, decode_records
-from duolog_protocol.batches.records import iter_headers
 from duolog_protocol.broker import set_aside_messages as m
 
 

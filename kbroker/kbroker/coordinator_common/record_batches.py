@@ -10,12 +10,8 @@ from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Final
 
-from duolog_protocol.batches.records import (
-    NO_PRODUCER_ID,
-    NO_SEQUENCE,
-    TRANSACTIONAL_BIT,
-    encode_batch_header,
-)
+from duolog_protocol.batches.batch_headers import TRANSACTIONAL_BIT
+from duolog_protocol.batches.records import NO_PRODUCER_ID, NO_SEQUENCE, encode_batch_header
 from duolog_protocol.batches.varints import encode_varint
 
 MAX_START_BYTES: Final = 12

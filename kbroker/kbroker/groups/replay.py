@@ -18,9 +18,10 @@ from math import isqrt
 from typing import Any, Final
 from zlib import crc32
 
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.markers import decode_marker
 from duolog_protocol.batches.record_decoding import decode_columns
-from duolog_protocol.batches.records import NO_PRODUCER_ID, iter_headers
+from duolog_protocol.batches.records import NO_PRODUCER_ID
 
 from ..coordinator_common.record_fields import UnreadableRecordError
 from ..coordinator_common.record_writer import InTransaction

@@ -10,8 +10,9 @@ from __future__ import annotations
 from itertools import islice
 from typing import Final
 
+from duolog_protocol.batches.batch_headers import CorruptBatchError, read_header
 from duolog_protocol.batches.batch_walks import chunks_of, new_walk, walk_in_steps
-from duolog_protocol.batches.records import NO_TIMESTAMP, CorruptBatchError, read_header
+from duolog_protocol.batches.records import NO_TIMESTAMP
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.kafka.conversions import RecordError
 from duolog_protocol.types import TopicPartition

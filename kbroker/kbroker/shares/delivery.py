@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from duolog_protocol.batches.records import CONTROL_BIT, TRANSACTIONAL_BIT, iter_headers
+from duolog_protocol.batches.batch_headers import CONTROL_BIT, TRANSACTIONAL_BIT, iter_headers
 from duolog_protocol.broker.broker_messages import AbortedTransaction
 from duolog_protocol.broker.share_messages import AcquiredRecords
 from duolog_protocol.checksums import Buffer

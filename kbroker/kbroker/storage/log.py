@@ -71,8 +71,6 @@ from kbroker.storage.timestamps import (
     search,
 )
 
-__all__ = ["AppendInfo", "DeletedSegment", "Log", "LogConfig", "LogSlice", "OutOfOrderAppendError"]
-
 _REMOVED_FILES_ADVICE = (
     "files of this log were removed: put them back if you have them, and start the broker again, "
     "which otherwise copies the log from another replica or reports its records as lost"

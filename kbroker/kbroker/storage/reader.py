@@ -10,7 +10,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from operator import attrgetter
 
-from duolog_protocol.batches.records import BatchHeader
+from duolog_protocol.batches.batch_headers import BatchHeader
 from duolog_protocol.errors import CorruptRecordError
 from kbroker.storage.log_types import MAX_REGIONS, LogSlice, Region
 from kbroker.storage.scan import scan_headers

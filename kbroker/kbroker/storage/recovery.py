@@ -30,7 +30,7 @@ from functools import partial
 from itertools import islice
 from struct import Struct
 
-from duolog_protocol.batches.records import HEADER_BYTES, LOG_OVERHEAD_BYTES, BatchHeader
+from duolog_protocol.batches.batch_headers import HEADER_BYTES, LOG_OVERHEAD_BYTES, BatchHeader
 from duolog_protocol.errors import CorruptRecordError
 from duolog_runtime.files import Files
 from duolog_runtime.steps import run_now

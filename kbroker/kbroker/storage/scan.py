@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from duolog_protocol.batches.records import (
+from duolog_protocol.batches.batch_headers import (
     CRC_START,
     HEADER_BYTES,
     BatchHeader,

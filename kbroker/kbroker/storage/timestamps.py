@@ -11,8 +11,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from duolog_protocol.batches.batch_headers import (
+    CRC_START,
+    BatchHeader,
+    CorruptBatchError,
+    read_header,
+)
 from duolog_protocol.batches.batch_walks import find_time
-from duolog_protocol.batches.records import CRC_START, BatchHeader, CorruptBatchError, read_header
 from duolog_protocol.broker.broker_messages import MAX_TIMESTAMP
 from duolog_protocol.checksums import Buffer, crc32c
 from duolog_protocol.errors import CorruptRecordError

@@ -20,11 +20,7 @@ from typing import Final
 
 from ..checksums import Buffer
 from ..tuples import NamedTuple
-from .batch_walks import Chunks, WalkSteps, finish
-from .compression import Codec, Compressor, decompress
-from .record_decoding import decode_columns
-from .record_walk import Selection
-from .records import (
+from .batch_headers import (
     CODEC_AT,
     CONTROL_BIT,
     DELETE_HORIZON_BIT,
@@ -32,14 +28,17 @@ from .records import (
     LOG_APPEND_TIME,
     LOG_OVERHEAD_BYTES,
     MIN_BATCH_LENGTH,
-    NO_TIMESTAMP,
     TIMESTAMP_TYPE_BIT,
     TRANSACTIONAL_BIT,
     BatchHeader,
     CorruptBatchError,
     check_batch,
-    encode_batch_header,
 )
+from .batch_walks import Chunks, WalkSteps, finish
+from .compression import Codec, Compressor, decompress
+from .record_decoding import decode_columns
+from .record_walk import Selection
+from .records import NO_TIMESTAMP, encode_batch_header
 from .varints import decode_varint
 
 _LENGTH: Final = Struct(">8xI")

@@ -14,9 +14,7 @@ from typing import Final, TypeVar
 
 from ..checksums import Buffer
 from ..errors import InvalidRecordError
-from .compression import CHUNK_BYTES, Codec, decompress_in_chunks
-from .record_walk import Walk
-from .records import (
+from .batch_headers import (
     CODEC_MASK,
     HEADER_BYTES,
     LOG_APPEND_TIME,
@@ -24,6 +22,8 @@ from .records import (
     BatchHeader,
     CorruptBatchError,
 )
+from .compression import CHUNK_BYTES, Codec, decompress_in_chunks
+from .record_walk import Walk
 
 T = TypeVar("T")
 WalkSteps = Generator[int, None, T]

@@ -16,8 +16,9 @@ from typing import Final
 
 from ..checksums import Buffer
 from ..tuples import NamedTuple
+from .batch_headers import CONTROL_BIT, TRANSACTIONAL_BIT, BatchHeader
 from .record_decoding import decode_columns
-from .records import CONTROL_BIT, TRANSACTIONAL_BIT, BatchBuilder, BatchHeader
+from .records import BatchBuilder
 
 MAX_PRODUCER_EPOCH: Final = 0x7FFF
 _KEY: Final = Struct(">hh")

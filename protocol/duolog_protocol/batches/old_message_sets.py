@@ -29,6 +29,16 @@ from zlib import crc32
 from ..checksums import Buffer
 from ..errors import InvalidRecordError, UnsupportedCompressionTypeError
 from ..tuples import NamedTuple
+from .batch_headers import (
+    CODEC_MASK,
+    HEADER_BYTES,
+    LOG_APPEND_TIME,
+    MIN_BATCH_LENGTH,
+    TIMESTAMP_TYPE_BIT,
+    BatchHeader,
+    CorruptBatchError,
+    iter_headers,
+)
 from .batch_walks import WalkSteps, chunks_of, finish, new_walk
 from .compression import (
     CHUNK_BYTES,
@@ -40,19 +50,7 @@ from .compression import (
 )
 from .record_decoding import Columns, decode_columns
 from .record_walk import Selection
-from .records import (
-    CODEC_MASK,
-    HEADER_BYTES,
-    LOG_APPEND_TIME,
-    MIN_BATCH_LENGTH,
-    NO_TIMESTAMP,
-    TIMESTAMP_TYPE_BIT,
-    BatchBuilder,
-    BatchHeader,
-    CorruptBatchError,
-    encode_batch_header,
-    iter_headers,
-)
+from .records import NO_TIMESTAMP, BatchBuilder, encode_batch_header
 
 MAGIC_AT: Final = 16
 """Position of the magic byte, the same in all formats."""

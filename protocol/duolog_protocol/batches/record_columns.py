@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from .batch_headers import LOG_APPEND_TIME
 from .record_runs import MIN_RUN
-from .records import LOG_APPEND_TIME
 from .varints import decode_varint
 
 MIN_RECORD_BYTES: Final = 7

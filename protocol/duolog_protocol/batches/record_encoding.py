@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from .batch_headers import TRANSACTIONAL_BIT
 from .compression import Codec, compress
-from .records import TRANSACTIONAL_BIT, encode_batch_header
+from .records import encode_batch_header
 from .varints import VARINT, encode_varint
 
 _TABLE: Final[list[bytes]] = list(VARINT)

@@ -35,8 +35,6 @@ from .record_walk import Walk
 from .records import stamp_max_timestamp
 
 NO_LIMIT: Final = (1 << 63) - 1
-PLAUSIBLE_AHEAD_MS: Final = 3_600_000
-"""Kafka 4's default of `message.timestamp.after.max.ms`."""
 
 
 def walk_ahead(batch: Buffer) -> WalkSteps[WalkedBatch]:

@@ -31,14 +31,12 @@ from ..error_codes import KafkaErrorCode
 from ..errors import DecodeError, LocalProtocolError
 from ..tuples import NamedTuple
 from . import api_versions
+from .api_versions import KafkaApiVersionsResponse
 from .conversions import (
     CONVERSIONS,
     FIRST_FETCH_WITH_ZSTD,
     FIRST_INIT_WITH_PRODUCER_FENCED,
     Conversion,
-    KafkaApiVersionsResponse,
-    RefusedError,
-    old_fencing_code,
     refuse_fetch,
     with_batch,
 )
@@ -50,6 +48,7 @@ from .request_compiler import ReadRequest, RequestCompiler
 from .response_compiler import ResponseCompiler, WriteResponse
 from .stream import KafkaFrame
 from .switched_off import SWITCHED_OFF, Unread, refusal_frame
+from .versions import RefusedError, old_fencing_code
 from .wire import MAX_LIST_ELEMENTS, RequestTopics, read_tags
 
 _HEADER: Final = struct.Struct(">iih")

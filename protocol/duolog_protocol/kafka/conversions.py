@@ -11,9 +11,9 @@ from collections.abc import Callable, Mapping
 from itertools import islice
 from typing import Any, Final, Self
 
+from ..batches.batch_headers import CODEC_AT, CODEC_MASK, MAGIC, CorruptBatchError, iter_headers
 from ..batches.compression import Codec
 from ..batches.old_message_sets import MAGIC_AT, OldMessages, convert_some, to_batch
-from ..batches.records import CODEC_AT, CODEC_MASK, MAGIC, CorruptBatchError, iter_headers
 from ..broker import admin_messages as admin
 from ..broker import broker_messages as broker
 from ..broker import group_messages as group
@@ -22,11 +22,9 @@ from ..error_codes import KafkaErrorCode
 from ..errors import BrokerError, DecodeError
 from ..tuples import NamedTuple
 from . import api_versions, versions
-from .api_versions import KafkaApiVersionsResponse as KafkaApiVersionsResponse  # noqa: PLC0414
+from .api_versions import KafkaApiVersionsResponse
 from .error_responses import retriable_code
 from .notation import LAST_VERSION
-from .versions import RefusedError as RefusedError  # noqa: PLC0414
-from .versions import old_fencing_code as old_fencing_code  # noqa: PLC0414
 from .wire import UNKNOWN_ID_MARK, RequestTopics, topic_id_bytes
 
 NO_OPERATIONS: Final = -(1 << 31)

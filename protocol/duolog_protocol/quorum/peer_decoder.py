@@ -24,7 +24,8 @@ from types import UnionType
 from typing import Final, get_args
 
 from ..errors import RemoteProtocolError
-from ..frames import Frame, frame_at
+from ..frames import Frame
+from ..native.framing import frame_at
 from ..stream_decoder import StreamDecoder
 from .quorum_codec import MAX_PEER_FRAME_BYTES, MAX_SMALL_FRAME_BYTES, decode_message
 from .quorum_messages import (

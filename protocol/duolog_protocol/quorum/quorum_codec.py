@@ -25,10 +25,17 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from ..apis import EVENT_CORRELATION_ID, encode_event
-from ..codec import MAX_ARRAY_COUNT, MAX_ARRAY_COUNT_UNKNOWN_PEER, Piece, cursor_of, unpack_header
+from ..codec import Piece
 from ..errors import DecodeError, LocalProtocolError
-from ..frames import MAX_HEADER_BYTES, Frame
-from ..native.decoding import shown
+from ..frames import Frame
+from ..native.decoding import (
+    MAX_ARRAY_COUNT,
+    MAX_ARRAY_COUNT_UNKNOWN_PEER,
+    cursor_of,
+    shown,
+    unpack_header,
+)
+from ..native.framing import MAX_HEADER_BYTES
 from ..stream_decoder import LENGTH_BYTES
 from ..types import epoch_of
 from ..zk.txns import MAX_LEVEL_1_TXN_BYTES, MAX_TXN_BYTES, zxid_of

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from itertools import repeat
 from typing import Any, Final
 
-from ..apis import EVENT_CORRELATION_ID, AnyApi, Api, Q, R, ResponseHeader
+from ..apis import EVENT_CORRELATION_ID, AnyApi, Api, Q, R
 from ..codec import Piece
 from ..connection import ForeignConnection, Push, Response
 from ..error_codes import ZkErrorCode
@@ -26,6 +26,7 @@ from ..errors import (
     UnsupportedFeatureError,
     zk_error,
 )
+from ..native.envelope import ResponseHeader
 from ..stream_decoder import PlainFrame
 from ..types import Acl, AddWatchMode, CreateMode, Stat, WatcherType
 from . import zk_messages as zk

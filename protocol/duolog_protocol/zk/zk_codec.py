@@ -16,8 +16,8 @@ from functools import cache
 from typing import Any, Final, Protocol
 
 from ..apis import AnyApi, encode_event
-from ..codec import pack
-from ..frames import PREFIX
+from ..native.encoding import pack
+from ..native.framing import PREFIX
 from ..stream_decoder import LENGTH_BYTES
 from ..tuples import NamedTuple
 from ..types import KeeperState, Stat

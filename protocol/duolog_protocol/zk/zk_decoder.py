@@ -19,11 +19,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from ..apis import read_message, read_request
+from ..apis import read_message
 from ..connection import request_problem
 from ..error_codes import ZkErrorCode
 from ..errors import DecodeError
-from ..frames import Frame, frame_at
+from ..frames import Frame
+from ..native.envelope import read_request
+from ..native.framing import frame_at
 from ..stream_decoder import LENGTH_BYTES, StreamDecoder
 from .recent_reads import RecentReads
 from .zk_codec import REFUSED, Refusal

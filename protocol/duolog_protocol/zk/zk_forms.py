@@ -11,7 +11,8 @@ from __future__ import annotations
 import struct
 from typing import Any, Final
 
-from ..codec import array_header, pack
+from ..codec import array_header
+from ..native.encoding import pack
 from ..stream_decoder import LENGTH_BYTES
 from .zk_messages import EXISTS, GET_CHILDREN, GET_DATA, SET_DATA
 

@@ -18,7 +18,6 @@ from ..codec import (
     INT32,
     INT64,
     FieldType,
-    Schema,
     array,
     binary,
     data,
@@ -28,6 +27,7 @@ from ..codec import (
     structure,
     text,
 )
+from ..native.schema import Schema
 from ..tuples import NamedTuple
 from ..types import Acl, Stat
 

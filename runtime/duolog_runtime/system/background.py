@@ -67,15 +67,6 @@ def is_own(path: str) -> bool:
     return False
 
 
-def is_own_process(pid: int) -> bool:
-    """Return whether a process exists that this user may signal. Not for Windows."""
-    try:
-        os.kill(pid, 0)
-    except OSError:
-        return False
-    return True
-
-
 def working_directory_of(pid: int) -> str:
     """Return the working directory of a process. Raises OSError, always so outside Linux."""
     return os.readlink(f"/proc/{pid}/cwd")

@@ -16,8 +16,8 @@ from duolog import Admin, AuthorizationError, Consumer, Error, Producer, TopicPa
 from duolog.admin.batches import Brokers
 from duolog_cluster.operations.records.copy_routes import PARTITIONERS
 from duolog_cluster.operations.records.copying import Copier
+from duolog_protocol.batches.batch_headers import CorruptBatchError, iter_headers
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import CorruptBatchError, iter_headers
 
 pytestmark = [pytest.mark.slow, pytest.mark.one_loop]
 READERS = Path(__file__).parent / "plain_readers"

@@ -14,8 +14,8 @@ from aiokafka import AIOKafkaConsumer
 
 from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition
 from duolog_cluster.testing.cluster import Cluster
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.compression import Codec, Compressor
-from duolog_protocol.batches.records import iter_headers
 from duolog_protocol.batches.varints import encode_varint
 from tests.harness.waits import until
 from tests.unit.kbroker.storage.compaction_support import keyed

@@ -16,8 +16,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import BatchBuilder, iter_headers
+from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.types import TopicPartition
 from kbroker.server.replication.replica import Appended
 from kbroker.storage.log import Log

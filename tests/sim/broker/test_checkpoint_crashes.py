@@ -13,12 +13,8 @@ from contextlib import suppress
 import pytest
 
 from duolog_cluster.sim.disk import PowerLoss, SimDisk
-from duolog_protocol.batches.records import (
-    CONTROL_BIT,
-    TRANSACTIONAL_BIT,
-    BatchBuilder,
-    iter_headers,
-)
+from duolog_protocol.batches.batch_headers import CONTROL_BIT, TRANSACTIONAL_BIT, iter_headers
+from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.clocks import ManualClock

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from duolog_cluster.sim.call_faults import CallFault, draw_call_fault
 from duolog_cluster.sim.cluster import SimMember
-from duolog_protocol.batches.records import iter_headers
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.errors import DataDirectoryError, DiskFullError, StorageError
 from kbroker.storage.directory.text_files import CLEAN_SHUTDOWN_FILE
 from tests.sim.failed_syncs import remove_failed_sync_file

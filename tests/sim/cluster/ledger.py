@@ -27,8 +27,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from duolog_protocol.batches.batch_headers import CRC_START, BatchHeader, iter_headers
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import CRC_START, BatchHeader, iter_headers
 from duolog_protocol.broker.broker_messages import LATEST_TIMESTAMP, ListOffsetsPartition
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.types import TopicPartition

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from duolog import ConsumerRecord
-from duolog_protocol.batches.records import read_header
+from duolog_protocol.batches.batch_headers import read_header
 from tests.sim.violation import Violation
 
 from .transaction_wire import Answered, Request

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.record_decoding import decode_columns
-from duolog_protocol.batches.records import iter_headers
 from kbroker.groups.group import Group
 from kbroker.groups.offsets_topic_records import (
     GroupKey,

@@ -14,7 +14,7 @@ from duolog_cluster.sim.disk import SimDisk
 from duolog_cluster.sim.network import Link
 from duolog_cluster.sim.process_parts import SimClock, SimExecutor
 from duolog_protocol.codec import Piece
-from duolog_protocol.frames import frame_at
+from duolog_protocol.native.framing import frame_at
 from duolog_protocol.quorum.quorum_codec import (
     MAX_PEER_FRAME_BYTES,
     MAX_SMALL_FRAME_BYTES,

@@ -22,11 +22,12 @@ from typing import Any, Final
 
 from duolog_cluster.sim.call_faults import draw_call_fault
 from duolog_cluster.sim.disk import DiskFaults, PowerLoss, SimDisk
-from duolog_protocol.apis import read_response
-from duolog_protocol.codec import Piece, cursor_of
+from duolog_protocol.codec import Piece
 from duolog_protocol.error_codes import ZkErrorCode
 from duolog_protocol.errors import StorageError
 from duolog_protocol.frames import FrameDecoder
+from duolog_protocol.native.decoding import cursor_of
+from duolog_protocol.native.envelope import read_response
 from duolog_protocol.types import OPEN_ACL_UNSAFE
 from duolog_protocol.zk import zk_messages as zk
 from duolog_protocol.zk.zk_codec import NativeCodec

@@ -19,13 +19,14 @@ from duolog_protocol.apis import (
     api_ranges,
     encode_error,
     read_message,
-    read_request,
 )
+from duolog_protocol.batches.batch_headers import BatchHeader, check_batch
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import BatchHeader, check_batch, stamp
+from duolog_protocol.batches.records import stamp
 from duolog_protocol.broker import broker_messages as m
 from duolog_protocol.error_codes import KafkaErrorCode as Code
 from duolog_protocol.frames import Frame
+from duolog_protocol.native.envelope import read_request
 from duolog_runtime.connection import ServerLink
 
 

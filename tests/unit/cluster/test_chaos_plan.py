@@ -9,8 +9,9 @@ from duolog_cluster.testing.chaos.kinds import KINDS, chosen_kinds
 from duolog_cluster.testing.chaos.plan import OUTCOMES, Plan
 from duolog_cluster.testing.chaos.report import describe_faults
 from duolog_cluster.testing.plugin.shrinking import shrink
+from duolog_protocol.batches.batch_headers import read_header
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import BatchBuilder, read_header
+from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.broker.broker_messages import FetchPartitionResponse, FetchResponse
 from duolog_protocol.errors import ConfigError
 from tests.harness import ROOT

@@ -10,7 +10,8 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from duolog_protocol.apis import AnyApi
-from duolog_protocol.batches.records import read_header, stamp
+from duolog_protocol.batches.batch_headers import read_header
+from duolog_protocol.batches.records import stamp
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_runtime.clocks import Clock, RealClock
 from duolog_runtime.logs import RecordingLogger

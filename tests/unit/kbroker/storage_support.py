@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Sequence
 
-from duolog_protocol.batches.records import BatchHeader, read_header
+from duolog_protocol.batches.batch_headers import BatchHeader, read_header
 from duolog_protocol.checksums import Buffer, crc32c
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.steps import run_now

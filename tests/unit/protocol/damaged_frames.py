@@ -2,9 +2,9 @@
 
 import random
 
-from duolog_protocol.codec import cursor_of, unpack_header
 from duolog_protocol.errors import Error
 from duolog_protocol.frames import FrameDecoder
+from duolog_protocol.native.decoding import cursor_of, unpack_header
 from tests.unit.protocol.samples import ALL_APIS, REQUESTS, RESPONSES
 
 TAGS = [0, 1, 0x7F, 0x90, 0x91, 0xA0, 0xC0, 0xC2, 0xC3, 0xCB, 0xCF, 0xD3, 0xFF]

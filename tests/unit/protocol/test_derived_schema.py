@@ -4,13 +4,14 @@ from typing import Annotated, NamedTuple, get_args, get_type_hints
 
 import pytest
 
-from duolog_protocol.apis import read_message, read_request, read_response
+from duolog_protocol.apis import read_message
 from duolog_protocol.broker.admin_messages import ADMIN_APIS
 from duolog_protocol.broker.catalog import ALL_APIS
 from duolog_protocol.broker.group_messages import GROUP_APIS
-from duolog_protocol.codec import cursor_of
 from duolog_protocol.derived_schema import Since, schema_of
 from duolog_protocol.frames import FrameDecoder
+from duolog_protocol.native.decoding import cursor_of
+from duolog_protocol.native.envelope import read_request, read_response
 
 from .samples import example
 

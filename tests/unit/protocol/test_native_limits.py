@@ -6,10 +6,11 @@ from typing import NamedTuple
 import pytest
 
 from duolog_protocol import codec
-from duolog_protocol.apis import Api, read_message, read_request
+from duolog_protocol.apis import Api, read_message
 from duolog_protocol.errors import DecodeError
-from duolog_protocol.frames import PREFIX
-from duolog_protocol.native.framing import frame_at
+from duolog_protocol.native.envelope import read_request
+from duolog_protocol.native.framing import PREFIX, frame_at
+from duolog_protocol.native.schema import Schema
 
 
 class Item(NamedTuple):
@@ -25,7 +26,7 @@ class Items(NamedTuple):
 
 ROWS = codec.long_list(codec.array(codec.INT64), 2000, 1 << 26, inline_count=1024)
 ITEM = codec.structure(Item, codec.string(100_000), codec.records(9), ROWS, codec.FLOAT)
-SCHEMA = codec.Schema(Items, codec.long_list(ITEM, 1 << 20, 1 << 26))
+SCHEMA = Schema(Items, codec.long_list(ITEM, 1 << 20, 1 << 26))
 API = Api(1, "Items", SCHEMA, SCHEMA)
 NUMBERS = tuple(sign << bits for sign in (1, -1) for bits in range(63))
 

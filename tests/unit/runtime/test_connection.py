@@ -14,7 +14,7 @@ from typing import Any, cast
 
 import pytest
 
-from duolog_protocol.apis import encode_error, read_message, read_request
+from duolog_protocol.apis import encode_error, read_message
 from duolog_protocol.connection import ServerState
 from duolog_protocol.errors import (
     ConnectionLostError,
@@ -23,6 +23,7 @@ from duolog_protocol.errors import (
     zk_error,
 )
 from duolog_protocol.frames import Frame
+from duolog_protocol.native.envelope import read_request
 from duolog_protocol.zk import zk_messages as zk
 from duolog_runtime import connection
 from duolog_runtime.connection import ClientLink, ServerLink, connect, describe_os_error

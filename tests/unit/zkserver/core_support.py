@@ -10,9 +10,10 @@ from __future__ import annotations
 import random
 from typing import Any, NamedTuple
 
-from duolog_protocol.apis import AnyApi, read_response
-from duolog_protocol.codec import cursor_of
+from duolog_protocol.apis import AnyApi
 from duolog_protocol.frames import FrameDecoder
+from duolog_protocol.native.decoding import cursor_of
+from duolog_protocol.native.envelope import read_response
 from duolog_protocol.types import OPEN_ACL_UNSAFE, EventType
 from duolog_protocol.zk import zk_messages as zk
 from duolog_protocol.zk.zk_codec import NativeCodec

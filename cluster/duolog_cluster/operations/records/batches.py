@@ -11,9 +11,9 @@ from typing import NamedTuple
 from duolog import Error, TopicPartition
 from duolog.admin.batches import MAX_BATCH_BYTES
 from duolog.brokers.cluster_client import ClusterClient
+from duolog_protocol.batches.batch_headers import BatchHeader, CorruptBatchError, iter_headers
 from duolog_protocol.batches.markers import decode_marker
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import BatchHeader, CorruptBatchError, iter_headers
 from duolog_protocol.broker import broker_messages as kb
 
 from ..samples import ANSWER_SECONDS

@@ -22,9 +22,9 @@ from typing import Final, NamedTuple
 from duolog import Error, OffsetOutOfRangeError, TopicPartition
 from duolog.admin.batches import MAX_BATCH_BYTES, Brokers
 from duolog.values import OffsetSpec
+from duolog_protocol.batches.batch_headers import CorruptBatchError
 from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.record_decoding import Record, decode_records
-from duolog_protocol.batches.records import CorruptBatchError
 from duolog_protocol.broker.broker_messages import FetchPartitionResponse
 
 from .batches import batches_of

@@ -12,7 +12,7 @@ from math import inf
 from threading import Lock
 from typing import Final
 
-from duolog_protocol.batches.records import CorruptBatchError, read_header
+from duolog_protocol.batches.batch_headers import CorruptBatchError, read_header
 from duolog_protocol.broker.broker_messages import DELETE_TOPICS, FETCH, PRODUCE
 from duolog_protocol.broker.group_messages import OFFSET_COMMIT
 from duolog_protocol.broker.transaction_messages import TXN_OFFSET_COMMIT

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 
+from duolog_protocol.batches.batch_headers import CorruptBatchError, iter_headers
 from duolog_protocol.batches.batch_rewriting import read_keys, retain_records
-from duolog_protocol.batches.records import CorruptBatchError, iter_headers
 from duolog_protocol.broker.broker_messages import FetchPartitionResponse, FetchResponse
 
 from ..faults.exchange import Partition, with_partitions

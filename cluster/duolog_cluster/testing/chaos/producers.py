@@ -13,9 +13,9 @@ from functools import partial
 from typing import Any, Final
 
 from duolog import Producer
+from duolog_protocol.batches.batch_headers import CorruptBatchError, read_header
 from duolog_protocol.batches.markers import Marker
 from duolog_protocol.batches.record_decoding import Record, decode_records
-from duolog_protocol.batches.records import CorruptBatchError, read_header
 from duolog_protocol.broker import transaction_messages as txn
 from duolog_protocol.broker.broker_messages import ProducePartitionResponse, ProduceResponse
 from duolog_protocol.broker.group_messages import TopicPartitionName

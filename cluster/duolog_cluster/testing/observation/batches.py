@@ -12,8 +12,8 @@ from contextlib import AbstractContextManager, suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from duolog_protocol.batches.batch_headers import CorruptBatchError, read_header
 from duolog_protocol.batches.record_decoding import decode_columns
-from duolog_protocol.batches.records import CorruptBatchError, read_header
 from duolog_protocol.error_codes import KafkaErrorCode
 
 from ..faults.exchange import Connection, Exchange, Partition

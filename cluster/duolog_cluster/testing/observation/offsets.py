@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from typing import Any, Final
 
-from duolog_protocol.batches.records import CorruptBatchError, iter_headers
+from duolog_protocol.batches.batch_headers import CorruptBatchError, iter_headers
 from duolog_protocol.broker.group_messages import OFFSET_FETCH
 
 from ..faults.exchange import Exchange, Partition

@@ -20,12 +20,12 @@ from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
 
+from duolog_protocol.batches.batch_headers import CODEC_AT, CODEC_MASK
 from duolog_protocol.batches.batch_walks import WalkSteps
 from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.old_message_sets import OldMessages
 from duolog_protocol.batches.recompression import walk_and_recompress
 from duolog_protocol.batches.record_validation import walk_ahead
-from duolog_protocol.batches.records import CODEC_AT, CODEC_MASK
 from duolog_protocol.batches.walk_form import IS_COMPILED
 from duolog_protocol.broker.broker_messages import ProducePartition, ProduceRequest, ProduceResponse
 from duolog_runtime.disk import run_on_disk

@@ -17,7 +17,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from duolog_protocol.batches.records import CorruptBatchError
+from duolog_protocol.batches.batch_headers import CorruptBatchError
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import Error
 from duolog_runtime.clocks import Clock

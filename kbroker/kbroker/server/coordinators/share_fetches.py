@@ -15,7 +15,7 @@ from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from typing import Final
 
-from duolog_protocol.batches.records import CorruptBatchError
+from duolog_protocol.batches.batch_headers import CorruptBatchError
 from duolog_protocol.broker.broker_messages import AbortedTransaction
 from duolog_protocol.broker.share_messages import RECORD_LIMIT, ShareFetchRequest
 from duolog_protocol.codec import Piece
@@ -26,7 +26,7 @@ from duolog_protocol.tuples import NamedTuple
 from ...shares.delivery import Delivery
 from ...shares.sessions import PartitionId, Session
 from ...shares.window import WHOLE_BATCHES, Window
-from ...storage.log import LogSlice
+from ...storage.log_types import LogSlice
 from ..replication.delayed import ColdReads
 from ..replication.replica import Replica
 from .share_partitions import MOVED, SharePartition, SharePartitions

@@ -6,7 +6,7 @@ from typing import Final
 
 from ...partitions.topic_config import Durability, TopicConfig
 from ...storage.compaction.compaction_plan import CompactionConfig
-from ...storage.log import LogConfig
+from ...storage.log_types import LogConfig
 from ...storage.retention import UNLIMITED
 
 MIN_INDEX_BYTES: Final = 64

@@ -23,6 +23,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
+from duolog_protocol.batches.batch_headers import BatchHeader, CorruptBatchError
 from duolog_protocol.batches.batch_rewriting import (
     delete_horizon_ms,
     empty_batch,
@@ -30,7 +31,7 @@ from duolog_protocol.batches.batch_rewriting import (
 )
 from duolog_protocol.batches.batch_walks import WalkSteps, chunks_of, new_walk, walk_in_steps
 from duolog_protocol.batches.record_decoding import control_type
-from duolog_protocol.batches.records import NO_SEQUENCE, BatchHeader, CorruptBatchError
+from duolog_protocol.batches.records import NO_SEQUENCE
 from kbroker.storage.compaction.offset_map import RECORD_COST_BYTES, OffsetMap
 from kbroker.storage.compaction.transactions import COMMIT, TransactionTracker
 

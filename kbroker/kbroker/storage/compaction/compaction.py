@@ -20,9 +20,9 @@ from collections.abc import Generator, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Final, TypeVar
 
+from duolog_protocol.batches.batch_headers import BatchHeader, CorruptBatchError, read_header
 from duolog_protocol.batches.batch_walks import WalkSteps
 from duolog_protocol.batches.record_decoding import control_type
-from duolog_protocol.batches.records import BatchHeader, CorruptBatchError, read_header
 from duolog_protocol.errors import CorruptRecordError
 from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import Files

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from duolog_protocol.batches.batch_headers import HEADER_BYTES, BatchHeader, CorruptBatchError
 from duolog_protocol.batches.batch_walks import WalkSteps, chunks_of, new_walk, walk_in_steps
 from duolog_protocol.batches.record_walk import SLOT_BYTES, KeyTable, Walk
-from duolog_protocol.batches.records import HEADER_BYTES, BatchHeader, CorruptBatchError
 
 BYTES_PER_KEY: Final = SLOT_BYTES * 3 // 2
 """Memory for each key of a full map, in which a third of the slots is free."""

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from duolog_protocol.batches.records import BatchHeader
+from duolog_protocol.batches.batch_headers import BatchHeader
 from duolog_protocol.tuples import NamedTuple
 
 ABORT: Final = 0

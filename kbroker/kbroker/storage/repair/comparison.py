@@ -16,9 +16,9 @@ from enum import Enum, auto
 from hashlib import blake2b
 from typing import Final
 
+from duolog_protocol.batches.batch_headers import BatchHeader, CorruptBatchError
 from duolog_protocol.batches.batch_walks import WalkSteps, chunks_of, new_walk, walk_in_steps
 from duolog_protocol.batches.record_decoding import control_type
-from duolog_protocol.batches.records import BatchHeader, CorruptBatchError
 from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import Files
 from duolog_runtime.steps import Steps, blocking

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from struct import Struct
 from typing import Final
 
-from duolog_protocol.batches.records import CRC_START, HEADER_BYTES, LOG_OVERHEAD_BYTES
+from duolog_protocol.batches.batch_headers import CRC_START, HEADER_BYTES, LOG_OVERHEAD_BYTES
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import CorruptRecordError
 from duolog_protocol.tuples import NamedTuple

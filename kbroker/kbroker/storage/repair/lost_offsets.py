@@ -12,7 +12,8 @@ from collections.abc import Iterable
 from contextlib import closing
 from typing import Final
 
-from duolog_protocol.batches.records import encode_batch_header, read_header
+from duolog_protocol.batches.batch_headers import read_header
+from duolog_protocol.batches.records import encode_batch_header
 from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.files import Files

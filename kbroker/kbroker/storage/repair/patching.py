@@ -13,7 +13,7 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Final
 
-from duolog_protocol.batches.records import (
+from duolog_protocol.batches.batch_headers import (
     HEADER_BYTES,
     BatchHeader,
     CorruptBatchError,

@@ -13,7 +13,7 @@ from collections.abc import Generator, Iterator
 from contextlib import closing
 from typing import Final
 
-from duolog_protocol.batches.records import HEADER_BYTES, BatchHeader
+from duolog_protocol.batches.batch_headers import HEADER_BYTES, BatchHeader
 from duolog_protocol.tuples import NamedTuple
 from duolog_runtime.files import File, Files
 

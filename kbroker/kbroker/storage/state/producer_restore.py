@@ -7,8 +7,13 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
+from duolog_protocol.batches.batch_headers import (
+    CONTROL_BIT,
+    BatchHeader,
+    CorruptBatchError,
+    check_batch,
+)
 from duolog_protocol.batches.markers import decode_marker
-from duolog_protocol.batches.records import CONTROL_BIT, BatchHeader, CorruptBatchError, check_batch
 from duolog_protocol.errors import CorruptRecordError
 from duolog_runtime.files import Buffer, Files
 from duolog_runtime.steps import Steps, blocking

@@ -1,6 +1,7 @@
 """The batches of coordinators."""
 
-from duolog_protocol.batches.records import TRANSACTIONAL_BIT, BatchBuilder
+from duolog_protocol.batches.batch_headers import TRANSACTIONAL_BIT
+from duolog_protocol.batches.records import BatchBuilder
 from kbroker.coordinator_common.record_batches import encode_batch, record_ends
 
 

@@ -4,8 +4,8 @@ from itertools import groupby
 
 import pytest
 
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.record_decoding import decode_columns
-from duolog_protocol.batches.records import iter_headers
 from duolog_protocol.broker.classic_subscriptions import Subscription, encode_subscription
 from duolog_protocol.broker.consumer_group_messages import ConsumerGroupHeartbeatRequest
 from duolog_protocol.error_codes import KafkaErrorCode as Code

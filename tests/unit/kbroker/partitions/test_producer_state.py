@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from duolog_protocol.batches.records import BatchHeader
+from duolog_protocol.batches.batch_headers import BatchHeader
 from duolog_protocol.error_codes import KafkaErrorCode
 from kbroker.config import BrokerConfig
 from kbroker.partitions.producer_state import SLICE_COUNT, Duplicate, ProducerStates, next_sequence

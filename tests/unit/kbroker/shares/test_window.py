@@ -5,8 +5,9 @@ from collections import Counter
 
 import pytest
 
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.markers import Marker, encode_marker
-from duolog_protocol.batches.records import iter_headers, stamp
+from duolog_protocol.batches.records import stamp
 from duolog_protocol.broker.broker_messages import AbortedTransaction
 from duolog_protocol.broker.share_messages import (
     ACCEPT,

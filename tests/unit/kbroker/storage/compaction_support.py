@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.record_decoding import Record, decode_records
-from duolog_protocol.batches.records import BatchBuilder, iter_headers
+from duolog_protocol.batches.records import BatchBuilder
 from kbroker.storage.compaction.compaction import Slice
 from kbroker.storage.compaction.compaction_plan import CompactionConfig
 from kbroker.storage.log import Log

@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.compression import Codec
-from duolog_protocol.batches.records import iter_headers
 from duolog_protocol.checksums import crc32c
 from kbroker.storage.compaction.compaction import Slice
 from kbroker.storage.compaction.offset_map import BYTES_PER_KEY

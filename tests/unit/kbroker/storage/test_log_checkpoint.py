@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from duolog_protocol.batches.records import CONTROL_BIT, TRANSACTIONAL_BIT, BatchBuilder
+from duolog_protocol.batches.batch_headers import CONTROL_BIT, TRANSACTIONAL_BIT
+from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.errors import CorruptRecordError, LogOfflineError
 from kbroker.partitions.producer_state import Duplicate
 from kbroker.storage.log import Log

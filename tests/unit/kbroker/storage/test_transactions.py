@@ -6,13 +6,9 @@ import random
 
 import pytest
 
+from duolog_protocol.batches.batch_headers import CONTROL_BIT, TRANSACTIONAL_BIT, iter_headers
 from duolog_protocol.batches.record_decoding import control_type
-from duolog_protocol.batches.records import (
-    CONTROL_BIT,
-    TRANSACTIONAL_BIT,
-    BatchBuilder,
-    iter_headers,
-)
+from duolog_protocol.batches.records import BatchBuilder
 from kbroker.storage.directory.text_files import write_atomically
 from kbroker.storage.file_names import ABORTED_TRANSACTIONS_FILE
 from kbroker.storage.log import Log

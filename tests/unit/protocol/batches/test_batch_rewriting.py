@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from duolog_protocol.batches.batch_headers import LOG_APPEND_TIME, CorruptBatchError, check_batch
 from duolog_protocol.batches.batch_rewriting import (
     delete_horizon_ms,
     empty_batch,
@@ -14,12 +15,7 @@ from duolog_protocol.batches.batch_rewriting import (
 )
 from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.record_decoding import decode_columns, decode_records
-from duolog_protocol.batches.records import (
-    LOG_APPEND_TIME,
-    CorruptBatchError,
-    check_batch,
-    stamp_log_append_time,
-)
+from duolog_protocol.batches.records import stamp_log_append_time
 from tests.unit.protocol.batches.batch_samples import START_MS, Sample, build, random_samples
 
 FIELDS = {

@@ -7,17 +7,12 @@ from typing import Any
 
 import pytest
 
+from duolog_protocol.batches.batch_headers import CONTROL_BIT, CorruptBatchError, check_batch
 from duolog_protocol.batches.batch_rewriting import read_keys, retain_records
 from duolog_protocol.batches.compression import Codec, compress, repair_lz4_header
 from duolog_protocol.batches.old_message_sets import convert_some, to_batch
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import (
-    CONTROL_BIT,
-    BatchBuilder,
-    CorruptBatchError,
-    check_batch,
-    stamp_log_append_time,
-)
+from duolog_protocol.batches.records import BatchBuilder, stamp_log_append_time
 from duolog_protocol.errors import InvalidRecordError, UnsupportedCompressionTypeError
 from tests.unit.protocol.batches.batch_samples import START_MS, Sample, build
 

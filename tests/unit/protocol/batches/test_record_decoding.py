@@ -9,22 +9,20 @@ from typing import Any
 import pytest
 
 from duolog_protocol.batches import record_decoding
+from duolog_protocol.batches.batch_headers import (
+    HEADER_BYTES,
+    CorruptBatchError,
+    check_batch,
+    read_header,
+)
 from duolog_protocol.batches.compression import Codec, compress
 from duolog_protocol.batches.record_decoding import (
-    MAX_HEADERS_PER_BATCH,
     Columns,
     Record,
     decode_columns,
     decode_records,
 )
 from duolog_protocol.batches.record_runs import Run, read_run
-from duolog_protocol.batches.records import (
-    HEADER_BYTES,
-    MAX_RECORDS_PER_BATCH,
-    CorruptBatchError,
-    check_batch,
-    read_header,
-)
 from duolog_protocol.batches.varints import encode_varint
 from duolog_protocol.checksums import crc32c
 from tests.unit.protocol.batches.batch_samples import (
@@ -38,6 +36,9 @@ from tests.unit.protocol.batches.batch_samples import (
 from .batch_samples import around
 
 GOLDEN = Path(__file__).resolve().parents[4] / "tests/golden/batches.txt"
+
+MAX_HEADERS_PER_BATCH = 1 << 30
+MAX_RECORDS_PER_BATCH = (1 << 31) - 1
 
 
 def samples_of(columns: Columns) -> list[Sample]:

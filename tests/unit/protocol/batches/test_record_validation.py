@@ -4,24 +4,21 @@ from __future__ import annotations
 
 import pytest
 
+from duolog_protocol.batches.batch_headers import CorruptBatchError, check_batch
 from duolog_protocol.batches.batch_walks import finish
 from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.batches.record_validation import (
-    PLAUSIBLE_AHEAD_MS,
     check_client_records,
     walk_ahead,
 )
-from duolog_protocol.batches.records import (
-    BatchBuilder,
-    CorruptBatchError,
-    check_batch,
-    encode_batch_header,
-)
+from duolog_protocol.batches.records import BatchBuilder, encode_batch_header
 from duolog_protocol.errors import InvalidRecordError, InvalidTimestampError
 from tests.unit.protocol.batches.batch_samples import GOLDEN_RECORDS, START_MS, build
 
 from .batch_samples import MAGIC_1, around
+
+PLAUSIBLE_AHEAD_MS = 3_600_000
 
 
 def batch_of(*records: tuple[int, bytes | None], codec: Codec = Codec.NONE) -> bytearray:

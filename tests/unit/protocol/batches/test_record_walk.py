@@ -10,10 +10,11 @@ from types import SimpleNamespace
 import pytest
 
 from duolog_protocol.batches import record_walk, walk_form
+from duolog_protocol.batches.batch_headers import CorruptBatchError, read_header
 from duolog_protocol.batches.batch_walks import find_time
 from duolog_protocol.batches.compression import Codec
 from duolog_protocol.batches.record_decoding import decode_columns
-from duolog_protocol.batches.records import CorruptBatchError, read_header, stamp_log_append_time
+from duolog_protocol.batches.records import stamp_log_append_time
 from duolog_protocol.batches.varints import encode_varint
 from tests.harness import ROOT
 from tests.unit.protocol.batches.batch_samples import GOLDEN_RECORDS, Sample, build, random_samples

@@ -6,25 +6,27 @@ import random
 
 import pytest
 
-from duolog_protocol.batches.compression import Codec
-from duolog_protocol.batches.record_decoding import control_type, decode_columns, decode_records
-from duolog_protocol.batches.records import (
+from duolog_protocol.batches.batch_headers import (
     BATCH_HEADER,
     CONTROL_BIT,
     CRC_START,
     HEADER_BYTES,
     LOG_APPEND_TIME,
     TRANSACTIONAL_BIT,
-    BatchBuilder,
     BatchHeader,
     CorruptBatchError,
     check_batch,
     iter_headers,
     read_header,
+    validate_client_batch,
+)
+from duolog_protocol.batches.compression import Codec
+from duolog_protocol.batches.record_decoding import control_type, decode_columns, decode_records
+from duolog_protocol.batches.records import (
+    BatchBuilder,
     record_size_bytes,
     stamp,
     stamp_log_append_time,
-    validate_client_batch,
 )
 from duolog_protocol.checksums import crc32c
 from duolog_protocol.errors import InvalidRecordError, UnsupportedCompressionTypeError

@@ -7,10 +7,11 @@ from typing import Any
 
 import pytest
 
+from duolog_protocol.batches.batch_headers import CorruptBatchError
 from duolog_protocol.batches.compression import Codec as Compression
 from duolog_protocol.batches.record_decoding import decode_records
 from duolog_protocol.batches.record_validation import check_client_records
-from duolog_protocol.batches.records import BatchBuilder, CorruptBatchError, stamp
+from duolog_protocol.batches.records import BatchBuilder, stamp
 from duolog_protocol.broker import admin_messages as admin
 from duolog_protocol.broker import broker_messages as broker
 from duolog_protocol.broker import group_messages as group

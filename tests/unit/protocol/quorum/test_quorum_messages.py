@@ -8,7 +8,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from duolog_protocol.codec import Cursor, Piece
+from duolog_protocol.codec import Piece
 from duolog_protocol.errors import (
     ConfigError,
     DecodeError,
@@ -16,6 +16,7 @@ from duolog_protocol.errors import (
     RemoteProtocolError,
 )
 from duolog_protocol.frames import Frame, FrameDecoder
+from duolog_protocol.native.decoding import Cursor
 from duolog_protocol.quorum import quorum_codec
 from duolog_protocol.quorum.quorum_codec import (
     MAX_PEER_FRAME_BYTES,

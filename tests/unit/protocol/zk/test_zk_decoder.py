@@ -13,10 +13,11 @@ from typing import Any
 import msgpack
 import pytest
 
-from duolog_protocol.apis import read_message, read_request
+from duolog_protocol.apis import read_message
 from duolog_protocol.connection import request_problem
 from duolog_protocol.errors import DecodeError, FrameTooLargeError, RemoteProtocolError
 from duolog_protocol.frames import FrameDecoder, encode_frame
+from duolog_protocol.native.envelope import read_request
 from duolog_protocol.zk import zk_decoder
 from duolog_protocol.zk import zk_messages as zk
 from duolog_protocol.zk.recent_reads import MAX_RECENT_READS, RecentReads

@@ -12,7 +12,8 @@ import pytest
 
 from duolog_cluster.testing.cluster import Cluster
 from duolog_protocol.apis import AnyApi
-from duolog_protocol.batches.records import TRANSACTIONAL_BIT, BatchBuilder, iter_headers
+from duolog_protocol.batches.batch_headers import TRANSACTIONAL_BIT, iter_headers
+from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker import group_messages as gm
 from duolog_protocol.broker import transaction_messages as txn

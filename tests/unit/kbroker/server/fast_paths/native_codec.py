@@ -1,9 +1,10 @@
 """Gives the native protocol the interface of the oracle's codec for Kafka's protocol."""
 
-from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest, read_response
+from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.broker import group_messages as groups
-from duolog_protocol.frames import frame_at
+from duolog_protocol.native.envelope import read_response
+from duolog_protocol.native.framing import frame_at
 from duolog_protocol.preamble import PREAMBLE
 
 HELLO = PREAMBLE + b"".join(API_VERSIONS.encode_request(1, ApiVersionsRequest("test", "1"), 0))

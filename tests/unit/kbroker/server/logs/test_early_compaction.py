@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from duolog import TopicPartition
+from duolog_protocol.batches.batch_headers import TRANSACTIONAL_BIT, iter_headers
 from duolog_protocol.batches.markers import Marker, encode_marker
-from duolog_protocol.batches.records import TRANSACTIONAL_BIT, iter_headers
 from kbroker.groups.replay import Replay
 from kbroker.server.replication.replica import ACKS_ALL, Origin
 from tests.unit.kbroker.server.logs.cleaner_support import CleanedHost

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import iter_headers
 from tests.unit.kbroker.server.replication.replica_support import encode
 from tests.unit.protocol.kafka.oracle import Codec
 

@@ -13,8 +13,8 @@ import msgpack
 import pytest
 
 from duolog_protocol.apis import API_VERSIONS, ApiVersionsRequest
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import iter_headers
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import (

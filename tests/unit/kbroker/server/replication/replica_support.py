@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from duolog_protocol.batches.batch_headers import iter_headers
 from duolog_protocol.batches.record_decoding import decode_records
-from duolog_protocol.batches.records import BatchBuilder, iter_headers
+from duolog_protocol.batches.records import BatchBuilder
 from duolog_protocol.broker.broker_messages import FetchPartition, FetchRequest, ProducePartition
 from duolog_protocol.errors import StorageError
 from duolog_runtime.clocks import ManualClock
