@@ -15,6 +15,7 @@ from aiohttp import web
 
 from duolog.admin.batches import Brokers
 from duolog.core.cluster_metadata import TopicInfo
+from duolog_cluster.operations.plans import ChangePlan
 from duolog_registry.schemas import Json
 
 from .child import Child
@@ -52,6 +53,14 @@ class Arguments:
         if re.fullmatch("-?[0-9]{1,19}", text) and abs(int(text)) <= highest:
             return int(text)
         raise web.HTTPBadRequest(text=f"{name} must be an integer up to {highest}")
+
+    def shown(self, name: str, kind: type[T]) -> T | None:
+        """Return a value that identifies what the page has shown; None if it sent none."""
+        return None if self.values.get(name) is None else self.get(name, kind)
+
+    async def apply(self, plan: ChangePlan) -> None:
+        """Apply a plan. If it has losses, the user must have typed the name of its subject."""
+        await plan.apply(has_consent=self.get("confirm", str) == plan.subject)
 
     def rows(self, name: str, *kinds: type, is_last_optional: bool = False) -> list[Any]:
         """Return a list of lists whose elements have these types."""

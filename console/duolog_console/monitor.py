@@ -195,6 +195,8 @@ class Monitor:
             return
 
         self._ensemble_history.note(servers, Reading(start_ms, _now_ms()))
+        if servers:
+            self._broker_history.note_quorum(any(each["serves"] for each in servers), _now_ms())
         self.zkservers = servers
 
     async def _offsets(self) -> None:

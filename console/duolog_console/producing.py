@@ -15,6 +15,8 @@ from aiohttp import web
 
 from duolog import AuthorizationError, Producer
 from duolog.admin.batches import MAX_BATCH_BYTES
+from duolog_cluster.operations.own_state import losses_of_writing
+from duolog_cluster.operations.plans import ChangePlan, require_unchanged
 from duolog_cluster.operations.records.copy_plan import CopyPlan
 from duolog_cluster.operations.records.copy_planner import CopyPlanner, read_facts
 from duolog_cluster.operations.records.copy_routes import CopyOptions
@@ -29,7 +31,7 @@ from duolog_registry.serde import Framed, framed
 
 from .calls import Call, Handler, pairs_of
 from .records import FULL_LENGTH, record_of, rows_of, start_ms_of, unread_of, view_of
-from .rendering import WRITABLE, bytes_of
+from .rendering import WRITABLE, bytes_of, is_editable
 from .templates import Template
 
 _SAME: Final = "same"
@@ -63,9 +65,11 @@ async def _new_part(call: Call, subject: str) -> Json:
     return {"format": first["format"], "text": first["template"], "schemas": choices}
 
 
-async def _copied_part(call: Call, subject: str, used: Framed | None, shown: Shown | None) -> Json:
+async def _copied_part(
+    call: Call, subject: str, data: bytes | None, used: Framed | None, shown: Shown | None
+) -> Json:
     choices = (await _new_part(call, subject))["schemas"]
-    if shown is None:
+    if data is None or shown is None:
         return {"format": "null", "text": "", "schemas": choices}
     style = format_of(shown)
     if shown.schema_id is not None and shown.problem is None:
@@ -76,6 +80,8 @@ async def _copied_part(call: Call, subject: str, used: Framed | None, shown: Sho
         style = _SAME
     if style == _SAME or len(shown.text) > FULL_LENGTH:
         return {"format": _SAME, "text": "", "schemas": choices}
+    if not is_editable(data, shown.text, style):
+        return {"format": "hex", "text": data.hex(" "), "schemas": choices}
     return {"format": style, "text": shown.text, "schemas": choices}
 
 
@@ -94,10 +100,11 @@ async def _draft(call: Call) -> Any:
     key = framed(found.record.key, found.record.headers, is_key=True)
     value = framed(found.record.value, found.record.headers)
     return {
-        "key": await _copied_part(call, f"{topic}-key", key, found.key),
-        "value": await _copied_part(call, f"{topic}-value", value, found.value),
+        "key": await _copied_part(call, f"{topic}-key", found.record.key, key, found.key),
+        "value": await _copied_part(call, f"{topic}-value", found.record.value, value, found.value),
         "headers": "\n".join(_header_lines(found)),
         "origin": origin_of(found.record),
+        "time": found.record.timestamp,
     }
 
 
@@ -141,6 +148,9 @@ async def _produce(call: Call) -> Any:
         return bytes_of(text, style)
 
     key, value = await encoded("key"), await encoded("value")
+    if original:
+        require_unchanged("the record", call.shown("time", int), original.record.timestamp)
+    await call.apply(ChangePlan(losses=losses_of_writing(topic.name)))
     async with _producer(call) as producer:
         stored = await producer.send_and_wait(
             topic.name, value, key, None if partition == -1 else partition, headers=headers
@@ -190,6 +200,8 @@ async def _resend(call: Call) -> Any:
     if _needs_consent(call, plan):
         unchanged = rows_of(unread_of(call))
         return {"count": 0, "unread": unchanged, "notes": [], "warnings": warnings, "isHeld": True}
+    losses = [loss for name in planner.targets for loss in losses_of_writing(name)]
+    await call.apply(ChangePlan(losses=losses))
     async with _producer(call, plan.codec) as producer:
         copier = Copier(producer, planner.source, planner.targets, options)
         await copier.send(records)

@@ -38,6 +38,20 @@ def printable_parts(data: bytes) -> str | None:
     return " · ".join(run for run in runs if _WORD.search(run)) or None
 
 
+def is_editable(data: bytes, text: str, style: str) -> bool:
+    """Return whether a form can change one part of a text without changing the others."""
+    if style == "msgpack":  # JSON has no bytes, and only strings as keys
+        try:
+            original = msgpack.unpackb(data, strict_map_key=False)
+            return bool(json.loads(text) == original)
+        except (ValueError, TypeError, RecursionError):
+            return False
+
+    # A text area has only line feeds. The form restores CRLF if all lines end that way.
+    line_ends = set(re.findall(r"\r\n|\r|\n", text))
+    return style not in ("text", "JSON") or line_ends <= {"\n"} or line_ends == {"\r\n"}
+
+
 def bytes_of(text: str, style: str) -> bytes | None:
     """Return the bytes of a text from a form. Raises an HTTP error."""
     try:

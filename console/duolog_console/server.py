@@ -10,11 +10,13 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from duolog import AuthenticationFailedError
+from duolog import AuthenticationFailedError, Error
 from duolog_cluster.operations.cluster_state import reason_of
+from duolog_cluster.operations.plans import ConsentError, StateChangedError
 from duolog_cluster.operations.records.scan import Scan
 from duolog_cluster.operations.records.selection import Selection
 from duolog_cluster.operations.server_controls import ServerControls
+from duolog_protocol.errors import BadVersionError
 from duolog_protocol.remedies import Context
 from duolog_registry.rest import Api
 from duolog_registry.schemas import Json
@@ -91,7 +93,17 @@ class _Console:
             return web.FileResponse(_STATIC / "index.html")
 
         async def call(request: web.Request) -> web.StreamResponse:
-            result = await self._call(request)
+            try:
+                result = await self._call(request)
+            except ConsentError as error:  # the dialog shows the loss, and asks for the word
+                fields = {"error_code": 428, "message": str(error), "confirm": error.subject}
+                return web.json_response(fields, status=428)
+            except (StateChangedError, BadVersionError) as error:
+                raise web.HTTPConflict(text=str(error)) from error
+            except Error as error:  # a note says which steps of a plan were done
+                if notes := getattr(error, "__notes__", None):
+                    raise web.HTTPBadRequest(text=f"{error} ({'; '.join(notes)})") from error
+                raise
             return result if isinstance(result, web.Response) else web.json_response(result)
 
         return [
@@ -175,9 +187,15 @@ class _Console:
         async with visitor.connect() as brokers:
             schemas = Schemas(self._registry, brokers, self._worker)
             client = self._logins.arguments(visitor.credentials)
-            result = await handler(
-                Call(given.values, brokers, monitor, schemas, self._child, client)
-            )
+            call = Call(given.values, brokers, monitor, schemas, self._child, client)
+            try:
+                result = await handler(call)
+            except Error:
+                if name in WRITES:  # the first steps of a plan may have been done
+                    await monitor.refresh()
+                raise
+        if name in ("user/set", "user/delete"):
+            self._visitors.log_out_user(given.text("name"))
         if name in WRITES and not (name == "topic/resend" and result["unread"]):
             await monitor.refresh()
         return result

@@ -19,6 +19,10 @@ from duolog_registry.schemas import Json
 _ENTRIES: Final = 200
 _STEP_DOWN_MS: Final = 30_000
 """Time after which the failover of a broker that has stayed in the cluster is over."""
+_ZK_OUTAGE_MS: Final = 2000
+"""Time without a quorum that is longer than an election."""
+_RECONNECT_MS: Final = 20_000
+"""Time after such an outage in which the sessions of running brokers can expire."""
 _MERGE_MS: Final = 5000
 """Time in which the same change of further partitions extends the newest entry."""
 
@@ -64,8 +68,9 @@ class Timeline:
 class _Failover:
     """The roles that one broker has lost, and the brokers that have taken them over."""
 
-    def __init__(self, broker_id: int, entry: Json, start_ms: int) -> None:
+    def __init__(self, broker_id: int, entry: Json, start_ms: int, departure: str) -> None:
         self._broker_id = broker_id
+        self._departure = departure
         self._entry = entry
         self._start_ms = self._end_ms = start_ms
         self._is_down = False
@@ -96,7 +101,9 @@ class _Failover:
     def rewrite(self, live_ids: set[int]) -> None:
         """Bring the entry up to date."""
         self._is_down |= self._broker_id not in live_ids
-        sentences = [f"Broker {self._broker_id} {'went down' if self._is_down else 'stepped down'}"]
+        sentences = [
+            f"Broker {self._broker_id} {self._departure if self._is_down else 'stepped down'}"
+        ]
 
         moved = {name: to for name, to in self._successors.items() if to != NO_LEADER}
         if moved:
@@ -127,6 +134,17 @@ class BrokerHistory:
         """By the id of each broker that has not returned yet."""
         self._silences: dict[int, Json] = {}
         """The entries of the brokers that don't answer, although the metadata lists them."""
+        self._zk_lost_ms: int | None = None
+        self._sessions_expire_until_ms = 0
+
+    def note_quorum(self, has_quorum: bool, now_ms: int) -> None:
+        """Remember an outage of the zkservers, after which a running broker can leave the list."""
+        if has_quorum:
+            self._zk_lost_ms = None
+        elif self._zk_lost_ms is None:
+            self._zk_lost_ms = now_ms
+        elif now_ms > self._zk_lost_ms + _ZK_OUTAGE_MS:
+            self._sessions_expire_until_ms = now_ms + _RECONNECT_MS
 
     def note_silence(self, silent_ids: set[int], now_ms: int) -> None:
         """Describe the deaths that the metadata can't show while zkserver is down."""
@@ -173,8 +191,10 @@ class BrokerHistory:
             if broker_id in returned_ids or failover.has_expired(now_ms):
                 del self._failovers[broker_id]
         for broker_id in sorted(failed_ids - self._failovers.keys()):
+            may_run = broker_id not in self._silences and now_ms < self._sessions_expire_until_ms
+            departure = "lost its ZooKeeper session" if may_run else "went down"
             entry = self._silences.pop(broker_id, None) or self._timeline.add("bad", "", now_ms)
-            self._failovers[broker_id] = _Failover(broker_id, entry, self._read_ms)
+            self._failovers[broker_id] = _Failover(broker_id, entry, self._read_ms, departure)
         for broker_id in sorted(new_ids - old_ids):
             self._timeline.add("good", f"Broker {broker_id} joined", now_ms)
 
@@ -269,7 +289,12 @@ class EnsembleHistory:
             text = f"{old['name']} did not answer for up to {duration}, but still leads"
         self._election.update(tone="warn", text=text)
         self._election = None
-        self._told_roles[new["address"]] = "leader"
+
+        # A later entry than the election's may have called the new leader unreachable.
+        if self._told_roles.get(new["address"]) != Reach.UNREACHABLE.value or _term(new) == _term(
+            old
+        ):
+            self._told_roles[new["address"]] = "leader"
 
 
 def _term(leader: Json | None) -> tuple[str, int] | None:

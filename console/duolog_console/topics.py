@@ -3,25 +3,31 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Container
 from typing import Any, Final
 
 from aiohttp import web
 
 from duolog import Error, NewTopic, TopicPartition
 from duolog.core.cluster_metadata import TopicInfo
+from duolog.values import OffsetSpec
 from duolog_cluster.operations.cluster_state import GROUP_OFFSETS, GROUPS, counted
 from duolog_cluster.operations.health.availability import Availability
+from duolog_cluster.operations.plans import require_unchanged
+from duolog_cluster.operations.topic_plans import (
+    ShownIds,
+    plan_alteration,
+    plan_creation,
+    plan_deletion,
+    plan_purge,
+)
 from duolog_cluster.operations.topics import (
-    PURGING_COMPACTED,
     count_bound,
-    loss_of,
     matching,
     replica_sizes,
     summaries,
 )
 from duolog_cluster.units import without_unit
-from duolog_protocol.error_codes import KafkaErrorCode
-from duolog_protocol.errors import BrokerError
 from duolog_registry.schemas import Json
 from duolog_registry.store import TOPIC as SCHEMAS_TOPIC
 
@@ -70,9 +76,10 @@ async def _refusals(call: Call) -> Any:
     return call.monitor.refusals[:20]
 
 
-async def _matching(call: Call) -> list[str]:
-    names = [each for each in call.monitor.reader.layout.topics if not loss_of(each)]
-    return matching(names, call.text("pattern"))
+async def _matching(call: Call) -> list[Json]:
+    topics = call.monitor.reader.layout.topics
+    names = matching([name for name in topics if name[0] != "_"], call.text("pattern"))
+    return [{"name": name, "id": topics[name].topic_id} for name in names]
 
 
 async def _topic(call: Call) -> Any:
@@ -81,6 +88,10 @@ async def _topic(call: Call) -> Any:
     verdicts = monitor.verdicts()
     (summary,) = _summaries(monitor, verdicts, topic.name)
     summary["refusals"] = [each for each in monitor.refusals if each["topic"] == topic.name][:3]
+    summary["topic_id"] = topic.topic_id
+    summary["ends"] = [
+        (tp.partition, end) for tp, end in monitor.ends.items() if tp[0] == topic.name
+    ]
     match call.get("tab", str):
         case "partitions":
             summary["traffic"] = monitor.traffic.points(topic.name)
@@ -133,55 +144,62 @@ async def _broker(call: Call) -> Any:
 async def _create(call: Call) -> None:
     counts = call.number("partitions", -1, INT32_MAX), call.number("replicas", -1, 2**15 - 1)
     settings = {name: without_unit(name, value) for name, value in call.pairs("settings")}
-    await call.brokers.create_topics(NewTopic(call.text("name"), *counts, topic_configs=settings))
+    topic = NewTopic(call.text("name"), *counts, topic_configs=settings)
+    await call.apply(await plan_creation(call.brokers, [topic]))
+
+
+def _shown_topic(call: Call) -> ShownIds:
+    return {call.text("name"): call.shown("topic_id", str)}
 
 
 async def _alter(call: Call) -> None:
-    setting = call.text("setting")
+    name, setting = call.text("name"), call.text("setting")
     change = {setting: without_unit(setting, call.get("value", str).strip()) or None}
-    await call.brokers.alter_configs({call.text("name"): change})
+    plan = await plan_alteration(call.brokers, _shown_topic(call), change)
+    if (old := call.shown("old_value", str)) is not None:
+        current = (await call.brokers.describe_configs(name))[name].get(setting)
+        require_unchanged(setting, old, current and current.value)
+    await call.apply(plan)
 
 
 async def _grow(call: Call) -> None:
     count = call.number("partitions", None, INT32_MAX)
-    await call.brokers.create_partitions({call.text("name"): count})
+    await call.apply(await plan_alteration(call.brokers, _shown_topic(call), {}, count))
 
 
-async def _loss(call: Call) -> str | None:
-    """Return what is lost with the records of an internal topic; None for other topics."""
-    name, what = call.text("name"), ""
-    if name == SCHEMAS_TOPIC:
+async def _stored_schemas(call: Call, names: Container[str]) -> str:
+    """Say what the registry's topic contains, if it is among the names."""
+    if SCHEMAS_TOPIC in names:
         with contextlib.suppress(Error):
             entries = list((await call.schemas.state()).entries(deleted=True))
             subjects = counted(len({each["subject"] for each in entries}), "subject")
-            what = f"{subjects} with {counted(len(entries), 'version')}"
-    return loss_of(name, what)
-
-
-async def _confirmed(call: Call) -> str:
-    """Return the name of a topic whose records may be deleted."""
-    name = call.text("name")
-    if call.get("confirm", str) != name and (loss := await _loss(call)):
-        raise web.HTTPBadRequest(text=f"{loss} To confirm, type the name {name}.")
-    return name
+            return f"{subjects} with {counted(len(entries), 'version')}"
+    return ""
 
 
 async def _delete(call: Call) -> None:
-    await call.brokers.delete_topics(await _confirmed(call))
+    """Delete the topic `name`, or all of `shown`, which has names and ids."""
+    shown = dict(call.rows("shown", str, str)) or _shown_topic(call)
+    schemas = await _stored_schemas(call, shown)
+    await call.apply(await plan_deletion(call.brokers, shown, schemas=schemas))
 
 
 async def _empty(call: Call) -> None:
+    """Delete the records that the page has counted: those before its `ends`."""
     topic, chosen = await call.topic(), call.number("partition", -1)
     if chosen != -1 and chosen not in topic.partitions:
         raise web.HTTPNotFound(text=f"topic {topic.name!r} has no partition {chosen}")
-    await _confirmed(call)
     partitions = [TopicPartition(topic.name, n) for n in topic.partitions if chosen in (-1, n)]
-    try:
-        await call.brokers.delete_records(dict.fromkeys(partitions, -1))
-    except BrokerError as error:
-        if error.code != KafkaErrorCode.POLICY_VIOLATION:
-            raise
-        raise web.HTTPBadRequest(text=f"{PURGING_COMPACTED}.") from error
+    before = dict.fromkeys(partitions, OffsetSpec.LATEST)
+    if "ends" in call.values:
+        ends = dict(call.rows("ends", int, int))
+        require_unchanged("the list of partitions", True, all(x[1] in ends for x in partitions))
+        before = {tp: ends[tp.partition] for tp in partitions}
+    schemas = await _stored_schemas(call, [topic.name])
+    plan = await plan_purge(
+        call.brokers, before, shown_id=call.shown("topic_id", str), schemas=schemas
+    )
+    await call.apply(plan)
 
 
 async def _differences(call: Call) -> Any:
@@ -195,7 +213,6 @@ READS: Final[dict[str, Handler]] = {
     "topic": _topic,
     "refusals": _refusals,
     "topic/matching": _matching,
-    "topic/loss": _loss,
     "broker": _broker,
     "schema/differences": _differences,
 }

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final
 
 from duolog import AclBinding, AclFilter, SecurityDisabledError
+from duolog_cluster.operations.access_plans import plan_acls, plan_password
 
 from .calls import Call, Handler
 
@@ -22,8 +24,9 @@ async def _acls(call: Call) -> Any:
     return {"isEnabled": True, "acls": [each._asdict() for each in found]}
 
 
-async def _set_password(call: Call) -> None:
-    await call.brokers.set_password(call.text("name"), call.text("password"))
+async def _set_password(call: Call, *, is_new: bool) -> None:
+    name, password = call.text("name"), call.text("password")
+    await call.apply(await plan_password(call.brokers, name, password, is_new=is_new))
 
 
 async def _delete_user(call: Call) -> None:
@@ -31,7 +34,7 @@ async def _delete_user(call: Call) -> None:
 
 
 async def _create_acl(call: Call) -> None:
-    await call.brokers.create_acls([AclBinding(*map(call.text, AclBinding._fields))])
+    await call.apply(plan_acls(call.brokers, [AclBinding(*map(call.text, AclBinding._fields))]))
 
 
 async def _delete_acl(call: Call) -> None:
@@ -40,7 +43,8 @@ async def _delete_acl(call: Call) -> None:
 
 READS: Final[dict[str, Handler]] = {"users": _users, "acls": _acls}
 WRITES: Final[dict[str, Handler]] = {
-    "user/set": _set_password,
+    "user/create": partial(_set_password, is_new=True),
+    "user/set": partial(_set_password, is_new=False),
     "user/delete": _delete_user,
     "acl/create": _create_acl,
     "acl/delete": _delete_acl,

@@ -143,6 +143,10 @@ class Visitors:
         """End a session. Idempotent."""
         self._sessions.pop(token, None)
 
+    def log_out_user(self, user: str) -> None:
+        """End all sessions of a user, whose password is no longer valid."""
+        self._sessions = {token: s for token, s in self._sessions.items() if s[0].user != user}
+
     def find(self, token: str) -> Visitor | None:
         """Return the user of a session, or None if a login is needed."""
         if self._logins.is_required and token not in self._sessions:
@@ -165,9 +169,9 @@ class Visitors:
         closing = []
         for credentials, visitor in list(self._visitors.items()):
             is_idle = now > visitor.seen_at + _IDLE_SECONDS
-            if self._logins.is_required and (is_idle or credentials not in active):
+            if self._logins.is_required and credentials not in active:
                 closing.append(self._visitors.pop(credentials).aclose())
-            elif is_idle:  # without logins, the timeline continues while nobody looks
+            elif is_idle:  # the timeline continues while nobody looks
                 closing.append(visitor.close_trees())
         await asyncio.gather(*closing)
 

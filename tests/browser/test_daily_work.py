@@ -177,9 +177,10 @@ def test_the_life_of_a_subject(page, cluster):
 
     page.goto("/topic?name=_schemas&tab=settings")
     press(page, "Delete topic")
+    press(page, "Delete")
     shows(page, "loses 1 subject with 2 versions", DIALOG)
     page.keyboard.type("schemas\n")
-    shows(page, "type the name _schemas", DIALOG)
+    shows(page, "To confirm, type _schemas", DIALOG)
     page.goto("/schema?subject=typed-value")
     press(page, "Delete subject")
     page.get_by_label("Delete permanently").check()
@@ -188,7 +189,10 @@ def test_the_life_of_a_subject(page, cluster):
     shows(page, "No schemas")
     assert registry.get("/subjects?deleted=true") == []
     page.goto("/topic?name=_schemas&tab=settings")
-    submit(page, "Delete topic", "Delete", confirm="_schemas")
+    press(page, "Delete topic")
+    press(page, "Delete")
+    page.get_by_label("to confirm").fill("_schemas")
+    press(page, "Delete")
     shows(page, "Show internal topics")
 
 

@@ -325,15 +325,8 @@ def test_a_visitor_breaks_the_cluster_and_watches_it_heal(page):
 def test_a_znode_of_the_brokers_needs_its_typed_path(page):
     page.goto("/znodes?path=/brokers/topics")
     press(page, "Delete znode")
+    press(page, "Delete")
+    shows(page, "The brokers keep their metadata", DIALOG)
     page.get_by_label("Type /brokers/topics to confirm").fill("yes")
     press(page, "Delete")
-    shows(page, "type the path /brokers/topics", DIALOG)
-
-
-@needs("znodes")
-def test_a_znode_of_the_brokers_stays_if_the_page_could_not_ask_for_its_path(page):
-    page.route("**/api/znode/loss*", lambda route: route.fulfill(body="null"))
-    page.goto("/znodes?path=/brokers/topics")
-    press(page, "Delete znode")
-    press(page, "Delete")
-    shows(page, "type the path /brokers/topics", DIALOG)
+    shows(page, "To confirm, type /brokers/topics.", DIALOG)

@@ -32,7 +32,6 @@ PAGES = {
         {"name": "orders", "tab": x} for x in ("partitions", "settings", "producers", "groups")
     ],
     "topic/ranges": [{"name": "orders", "from": "newest"}],
-    "topic/loss": [{"name": "_schemas"}],
     "export": [{"name": "orders", "as": "jsonl"}],
     "group": [{"name": "billing"}],
     "group/preview": [{"name": "billing", "to": "earliest"}],

@@ -189,13 +189,13 @@ def _shows(change: am.ConfigChange, own: dict[str, str | None]) -> bool:
         return (change.value is None) == (change.name not in own)
     if (value := own[change.name]) is None:  # a password
         return True
-    wanted, shown = _elements(change.value), _elements(value)
+    wanted, shown = elements_of(change.value), elements_of(value)
     if change.operation == am.ConfigOperation.SUBTRACT:
         return wanted.isdisjoint(shown)
     return wanted <= shown if change.operation == am.ConfigOperation.APPEND else wanted == shown
 
 
-def _elements(value: str) -> set[object]:
+def elements_of(value: str) -> set[object]:
     """A broker shows a value in its own spelling, such as 1.0 for 1."""
     with suppress(ValueError):
         return {float(value)}

@@ -139,10 +139,10 @@ class Following(Generic[State]):
 def watch_data(zk: ZkClient, path: str) -> Following[DataState]:
     """Follow the data of a znode: yields (data, Stat), or (None, None) while it does not exist.
 
-        async for data, stat in watch_data(zk, "/config"):
+        async for data, stat in watch_data(zk, "/shop"):
             ...
 
-        @watch_data(zk, "/config")
+        @watch_data(zk, "/shop")
         async def changed(data, stat): ...
 
     See `Following`.

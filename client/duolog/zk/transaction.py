@@ -58,7 +58,7 @@ class Transaction:
     """Operations that the server applies together or not at all. Created by `ZkClient.transaction`.
 
         async with zk.transaction() as transaction:
-            transaction.check("/config", 3)
+            transaction.check("/shop", 3)
             transaction.set_data("/state", b"new")
 
     At the end of the block the operations are committed; if one fails, its error is raised. Without

@@ -16,7 +16,7 @@ async def offsets_at(admin: Admin, partitions: Sequence[TopicPartition], which: 
     return {tp: each.offset for tp, each in listed.items() if each.offset >= 0}
 
 
-async def plan_reset(
+async def nearest_offsets(
     admin: Admin, partitions: Sequence[TopicPartition], to: Offsets | int
 ) -> Offsets:
     """Return the offsets within the logs that are nearest to offsets, a time or an `OffsetSpec`."""
@@ -24,3 +24,11 @@ async def plan_reset(
     ends = await offsets_at(admin, partitions, OffsetSpec.LATEST)
     wanted = ends | await offsets_at(admin, partitions, to) if isinstance(to, int) else to
     return {tp: min(max(wanted[tp], starts[tp]), ends[tp]) for tp in partitions if tp in wanted}
+
+
+def by_topic(offsets: Offsets) -> dict[str, Offsets]:
+    """Divide offsets by their topics."""
+    parts: dict[str, Offsets] = {}
+    for partition, offset in offsets.items():
+        parts.setdefault(partition.topic, {})[partition] = offset
+    return parts

@@ -1,12 +1,12 @@
-"""Summarizes, selects and clones topics, and explains what their deletion destroys."""
+"""Summarizes, selects and clones topics."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
-from duolog import Admin, NewTopic, TopicPartition
+from duolog import Admin, NewTopic, TopicPartition, UnknownTopicOrPartitionError
 from duolog.values import LogDirDescription, TopicDescription
 
 from .health.availability import Availability
@@ -14,18 +14,6 @@ from .samples import Offsets
 from .throttles import THROTTLED_REPLICAS
 
 LogDirs = Mapping[int, Sequence[LogDirDescription]]
-LOSSES: Final = {
-    "_schemas": "The schema registry loses {schemas}. Records that were written with these schemas "
-    "can no longer be decoded, in any topic.",
-    "__consumer_offsets": (
-        "All groups lose their committed offsets. Their consumers then skip records or read them "
-        "again, depending on auto.offset.reset."
-    ),
-    "__transaction_state": (
-        "The brokers lose all transactional ids. Open transactions can neither commit nor abort, "
-        "and block read_committed consumers."
-    ),
-}
 PURGING_COMPACTED: Final = (
     "Records cannot be deleted from a topic with cleanup.policy=compact. Set "
     "cleanup.policy=compact,delete, delete the records, and then set it back to compact, because "
@@ -112,19 +100,30 @@ def matching(names: Iterable[str], pattern: str) -> list[str]:
     return sorted(each for each in names if fnmatchcase(each, pattern))
 
 
-def loss_of(name: str, schemas: str = "") -> str | None:
-    """Return what is lost with the records of an internal topic; None for other topics."""
-    other = (
-        "The name suggests that this is an internal topic. The application that owns it loses its "
-        "state."
-    )
-    text = LOSSES.get(name, other).format(schemas=schemas or "all subjects and schemas")
-    return text if name.startswith("_") else None
+def partitions_in(topic: TopicDescription) -> list[TopicPartition]:
+    """Return the partitions of a topic."""
+    return [TopicPartition(topic.name, each.partition) for each in topic.partitions]
+
+
+async def require_partitions(
+    admin: Admin, partitions: Collection[TopicPartition]
+) -> list[TopicPartition]:
+    """Return the partitions if all exist. A request for their offsets would wait for them."""
+    topics = await admin.describe_topics(list({key.topic: None for key in partitions}))
+    if unknown := {*partitions}.difference(*map(partitions_in, topics)):
+        name, number = min(unknown)
+        raise UnknownTopicOrPartitionError(f"topic {name!r} has no partition {number}")
+    return list(partitions)
+
+
+def replica_count(topic: TopicDescription) -> int:
+    """Return the replication factor. A move adds replicas, so the lowest count is the true one."""
+    return min((len(each.replicas) for each in topic.partitions), default=0)
 
 
 async def clone(admin: Admin, source: TopicDescription, name: str) -> None:
     """Create a topic with the partitions, replication factor and settings of another."""
     settings = (await admin.describe_configs(source.name))[source.name].items()
     own = {key: x.value for key, x in settings if not (x.is_default or key in THROTTLED_REPLICAS)}
-    replicas = min(len(each.replicas) for each in source.partitions)  # a move adds replicas
+    replicas = replica_count(source)
     await admin.create_topics(NewTopic(name, len(source.partitions), replicas, topic_configs=own))

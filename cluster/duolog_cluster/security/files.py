@@ -7,7 +7,7 @@ The table lists its subdirectories and what each contains:
     zkserver/      for each zkserver: settings.toml, its certificates
     credentials/   for the administrator: client.properties (Java, duolog), librdkafka.properties
 
-Only the owner of the files can read them.
+Only the owner of the files can read them, and git ignores them.
 
 The certificates with which the zkservers connect to each other come from a second certificate
 authority, which is used for nothing else. The reason is that the ensemble admits any server that
@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Final
 from duolog.client_config import arguments_of, read_properties
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.files import replace_durably
+from duolog_runtime.problems import UsageError
 from duolog_runtime.users_file import read_users
 
 if TYPE_CHECKING:
@@ -35,6 +36,12 @@ ADMIN: Final = "admin"
 BROKER: Final = "kbroker"
 MECHANISM: Final = "SCRAM-SHA-512"
 _LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
+_FILES: Final = {
+    "authority": ("*.key.pem", "hosts"),
+    "kbroker": ("settings.toml", "keystore.pem", "ca.pem", "users"),
+    "zkserver": ("settings.toml", "keystore.pem", "ca.pem", "peer-keystore.pem", "peer-ca.pem"),
+    "credentials": ("ca.pem", "*.keystore.pem", "*.properties"),
+}
 _SCRAM_MODULE: Final = "org.apache.kafka.common.security.scram.ScramLoginModule"
 
 
@@ -60,6 +67,8 @@ class SecurityFiles:
 
         The authorities and hosts of earlier calls stay, and without `admin_password` the users.
         """
+        self._require_own_files()
+        self._hide_from_git()
         hosts_file = self.directory / "authority/hosts"
         earlier = hosts_file.read_text().split() if hosts_file.exists() else []
         names = dict.fromkeys([*_LOCAL_HOSTS, *earlier, *hosts])
@@ -85,6 +94,23 @@ class SecurityFiles:
         for each in self.directory.glob("credentials/*.keystore.pem"):
             self.certificate(each.name.removesuffix(".keystore.pem"))
         self._write_client_files(bootstrap_servers or "127.0.0.1:9092")
+
+    def _require_own_files(self) -> None:
+        """Refuse a first run that would replace files. Only a renewal finds its own."""
+        if os.path.exists(self._path("authority")) or os.path.exists(self.ca_file):
+            return
+        for name in [f"{folder}/{name}" for folder, names in _FILES.items() for name in names]:
+            for path in () if name == "kbroker/users" else self.directory.glob(name):  # it is kept
+                rule = f"{path} exists, and would be replaced: move it, or choose another directory"
+                raise UsageError("DIR", str(self.directory), rule)
+
+    def _hide_from_git(self) -> None:
+        """Name only the generated files, because a folder may also contain the user's own."""
+        for folder, names in _FILES.items():
+            path = self.directory / folder / ".gitignore"
+            lines = path.read_text().splitlines() if path.exists() else ["/.gitignore"]
+            if missing := [f"/{name}" for name in names if f"/{name}" not in lines]:
+                _write(str(path), "".join(f"{line}\n" for line in (*lines, *missing)))
 
     def adopt_authority(self, pem: str) -> bool:
         """Let `create` use this authority. Returns False if the directory already has its own."""

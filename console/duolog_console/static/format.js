@@ -45,7 +45,15 @@ export function preciseTime(ms) {
 export const zone = (ms = Date.now()) => isUtc() ? "UTC" :
   new Intl.DateTimeFormat("en", { timeZoneName: "shortOffset" }).formatToParts(isNaN(new Date(ms)) ? 0 : ms).at(-1).value;
 export const time = (ms) => preciseTime(ms).replace(/\.\d+$/, "");
-export const clock = (ms) => time(ms).slice(11);
+/** Returns the time of day, with the date unless that is today. */
+export const clock = (ms) => time(ms).replace(time(Date.now()).slice(0, 11), "");
+
+/** Returns the heading and the formatter of a column of times. Across a change of the clocks, each names its zone. */
+export function zoned(title, times, format) {
+  const zones = new Set(times.filter((ms) => ms > 0).map(zone));
+  if (zones.size > 1) return [title, (ms) => `${format(ms)} ${zone(ms)}`];
+  return [`${title} (${[...zones][0] ?? zone()})`, format];
+}
 
 // A short list of numbers, such as the replicas of a partition, is one token and stays on its line.
 const TOKENS = /"(?:[^"\\]|\\.)*"?(?:\s*:)?|\{\s*\}|\[[\d\s,.-]{0,60}\]|[{}[\],]|[^\s"{}[\],]+/g;

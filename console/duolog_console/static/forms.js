@@ -42,20 +42,30 @@ export function modal(title, ...body) {
   return element;
 }
 
-/** A form that shows the error of `submit` and keeps the input. `fields` may depend on the values. */
+/**
+ * A form that shows the error of `submit` and keeps the input. `fields` may depend on the values.
+ * If the server finds a loss, the form shows it, and adds the field "confirm" for the user's consent.
+ */
 export function form(fields, buttons, submit) {
   const current = (values) => (fields instanceof Function ? fields(values) : fields);
-  const [body, problem] = [h(".fields", current({})), h(".notice.bad", { role: "alert" })];
+  const [body, consent, problem] = [h(".fields", current({})), h(".fields.optional"), h(".notice.bad", { role: "alert" })];
   const onchange = () => fields instanceof Function && patch(body, current(valuesOf(element)));
+  const onerror = ({ message, confirm: word }) => {
+    if (!word) return (problem.textContent = sentence(message));
+    if (consent.firstChild) problem.textContent = `To confirm, type ${word}.`;
+    patch(consent, [h(".notice.bad", { role: "alert" }, message), input(`Type ${word} to confirm`, "confirm", { required: true })]);
+    consent.querySelector("input").focus();
+  };
   const onsubmit = async (event) => {
     event.preventDefault();
     if (element.ariaBusy) return;
     element.ariaBusy = "true";
     problem.textContent = "";
-    await submit(valuesOf(element)).catch((error) => (problem.textContent = sentence(error.message)));
+    await submit(valuesOf(element)).catch(onerror);
     element.ariaBusy = null;
   };
-  const element = h("form", { onsubmit, onchange }, body, problem, h("footer", buttons));
+  const element = h("form", { onsubmit, onchange }, body, consent, problem, h("footer", buttons));
+  body.addEventListener("input", () => consent.replaceChildren()); // other values have other losses
   return element;
 }
 
@@ -72,10 +82,3 @@ export function dialog(title, verb, fields, submit, style = "primary") {
 }
 
 export const confirm = (title, verb, text, submit) => dialog(title, verb, h("p", text), submit, "destroy");
-
-/** Confirms a deletion. If the promise `asking` gives a loss, the user reads it and types the name. */
-export async function confirmLoss(asking, name, title, verb, fields, submit) {
-  const loss = await asking.catch(() => null); // the server also checks the name
-  const more = loss && [h(".notice.bad", loss), input(`Type ${name} to confirm`, "confirm", { required: true })];
-  dialog(title, verb, [fields, more], submit, "destroy");
-}

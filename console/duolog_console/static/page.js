@@ -7,6 +7,12 @@ export const redraw = () => signal("redraw");
 export const reload = () => signal("reload");
 export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
+/** The storage of this tab, which belongs to one login. Another tab can replace that login. */
+export function tabStorage() {
+  if (sessionStorage.length && sessionStorage.session !== (localStorage.session ?? "")) sessionStorage.clear();
+  return sessionStorage;
+}
+
 export const parameters = () => Object.fromEntries(new URLSearchParams(location.search));
 
 /** The path of the view, without the prefix that a proxy has added. */
@@ -44,9 +50,10 @@ export async function request(method, path, body, as = "json") {
   if (response.ok) return result;
   if (response.status === 401 && !session.needsLogin) {
     Object.assign(session, { user: null, needsLogin: true });
+    sessionStorage.clear();
     signal("navigate");
   }
-  throw Object.assign(new Error(result.message), { status: response.status });
+  throw Object.assign(new Error(result.message), { status: response.status, confirm: result.confirm });
 }
 
 export const api = (name, values = {}) => request("POST", name, values);

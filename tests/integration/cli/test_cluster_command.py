@@ -206,7 +206,7 @@ async def test_health_reports_a_zkserver_with_a_full_disk(duolog: Shell, monkeyp
 async def test_a_producer_writes_beyond_a_gap_in_the_partition_numbers(duolog: Shell) -> None:
     replicas = [broker.broker_id for broker in duolog.cluster.brokers]
     node = {"version": 1, "partitions": {0: replicas, 2: replicas}}
-    await duolog("zk", "create", "/brokers/topics/gap", json.dumps(node))
+    await duolog("zk", "create", "/brokers/topics/gap", json.dumps(node), "--yes")
     await until(lambda: all("gap" in image.topics for image in duolog.cluster.images()))
 
     async with Producer(**duolog.cluster.client_settings()) as producer:

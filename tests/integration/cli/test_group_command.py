@@ -119,7 +119,8 @@ async def test_offsets_are_shown_first_and_set_with_execute(duolog: Shell) -> No
         "topic  partition  committed  new\n"
         "t              0          4    0\n"
         "t              1          4    0\n"
-        "Nothing was changed. Repeat the command with --execute to set these offsets.\n"
+        "Nothing was changed. To set these offsets, run "
+        "`duolog group reset-offsets --execute g t:0=0,1=0`\n"
     )
     assert await offsets(duolog, "--to-offset", "1") == [[4, 1], [4, 1]]
     assert await offsets(duolog, "--to-offset", "99") == [[4, 4], [4, 4]]

@@ -23,15 +23,22 @@ sys.exit(main())
 """
 
 
-async def test_each_name_gets_its_result(duolog):
+async def test_a_wrong_name_stops_a_change_before_it_begins(duolog):
     await duolog("topic", "create", "b")
-    done = await duolog.try_("topic", "create", "a", "b", "c")
-    assert (done.code, done.out) == (1, "created a\ncreated c\n") and "'b'" in done.errors
+    assert "'b'" in await duolog.fails("topic", "create", "a", "b", "c")
     await duolog("group", "reset-offsets", "g", "b", "--to-earliest", "--execute")
-    done = await duolog.try_("group", "delete", "typo", "g")
-    assert (done.code, done.out) == (1, "deleted g\n") and "typo" in done.errors
-    done = await duolog.try_("topic", "delete", "a", "typo", "c")
-    assert (done.code, done.out) == (1, "deleted a\ndeleted c\n") and "typo" in done.errors
+    assert "typo" in await duolog.fails("group", "delete", "g", "typo")
+    assert "typo" in await duolog.fails("topic", "delete", "b", "typo")
+    assert await duolog("group", "delete", "g") == "deleted g\n"
+    assert await duolog("topic", "list") == "__consumer_offsets\nb\n"
+
+
+async def test_a_step_that_fails_anyway_lists_the_others(duolog):
+    await duolog("topic", "create", "a", "b", "c")
+    with duolog.cluster.fail_requests("DeleteTopics", "TOPIC_AUTHORIZATION_FAILED", topic="b"):
+        done = await duolog.try_("topic", "delete", "a", "b", "c")
+    assert (done.code, done.out) == (1, "deleted a\n")
+    assert done.errors.endswith("(done: a; failed: b; not attempted: c)\n")
 
 
 @pytest.mark.slow

@@ -331,12 +331,12 @@ async def test_a_gap_in_the_partition_numbers(user):
     cluster = await user.start()
     replicas = [cluster.brokers[0].broker_id]
     node = {"version": 1, "partitions": {0: replicas, 2: replicas}}
-    await user.types(f"zk create /brokers/topics/u '{json.dumps(node)}'")
+    await user.types(f"zk create --yes /brokers/topics/u '{json.dumps(node)}'")
     await user.sees("lacks partition 1")
     assert "lacks partition 1" in await user.types("topic alter u --partitions 4", 1)
 
     node["partitions"][1] = replicas
-    await user.types(f"zk set /brokers/topics/u '{json.dumps(node)}'")
+    await user.types(f"zk set --yes /brokers/topics/u '{json.dumps(node)}'")
     await user.types("cluster health --wait 30")
     await user.types("topic alter u --partitions 4")
     await user.send(b"x", "u", partition=1)

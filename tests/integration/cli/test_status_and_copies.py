@@ -196,7 +196,7 @@ async def test_records_are_selected_across_partitions(duolog):
 
 
 async def test_dead_letters_return_to_their_origins(duolog):
-    await duolog("topic", "create", "dead", "a", "b", "_schemas", "-p", "3")
+    await duolog("topic", "create", "dead", "a", "b", "_schemas", "-p", "3", "--yes")
     for origin in ("a", "b", "_schemas"):
         headers = f"-Hdead_letter.topic={origin}", "-Hdead_letter.partition=2", "-Hown=1"
         await duolog("produce", "dead", *headers, given=origin.encode())
@@ -207,19 +207,20 @@ async def test_dead_letters_return_to_their_origins(duolog):
     assert "value_decoded were ignored" in edited.errors
 
 
-async def test_deletions_show_ask_or_warn_first(duolog, monkeypatch):
-    await duolog("topic", "create", "a", "_schemas", "-p", "1")
+async def test_deletions_show_or_ask_first(duolog, monkeypatch):
+    await duolog("topic", "create", "a", "_schemas", "-p", "1", "-c", "cleanup.policy=compact")
     await duolog("group", "reset-offsets", "a", "a", "--to-latest", "--execute")
     for noun in ("group", "topic"):
         assert "would delete a\nNothing" in await duolog(noun, "delete", "--match", "*")
         assert await duolog(noun, "delete", "--match", "*", "--execute") == "deleted a\n"
-    for answer, status in ("y\n", 1), ("_schemas\n", 0):
+    for answer, status in ("y\n", 1), ("yes\n", 0):
         terminal = io.StringIO(answer)
         terminal.isatty = lambda: True
         monkeypatch.setattr("sys.stdin", terminal)
         assert await asyncio.to_thread(main, ["topic", "delete", "_schemas"]) == status
-    await duolog("topic", "create", "_schemas")
-    done = await duolog.try_("topic", "delete", "_schemas")
+    await duolog("topic", "create", "_schemas", "--yes")
+    assert "add --yes" in await duolog.fails("topic", "delete", "_schemas")
+    done = await duolog.try_("topic", "delete", "_schemas", "--yes")
     assert done.out == "deleted _schemas\n" and "loses all subjects" in done.errors
 
 

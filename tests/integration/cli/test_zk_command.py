@@ -108,15 +108,16 @@ async def test_identities_and_acls(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.one_loop
-async def test_a_password_in_place_of_a_hash_is_reported(
+async def test_a_password_in_place_of_a_hash_is_refused(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     async def story(zk: Shell, _cluster: Cluster) -> None:
         await zk("create", "/a", "x", f"digest:{make_digest_acl_credential('ann', 'secret')}:cdrwa")
         assert "no password" not in zk.error
-        await zk("create", "/b", "x", "digest:ann:secret:r,world:anyone:a")
+        await zk("create", "/b", "x", "digest:ann:secret:r,world:anyone:a", status=2)
         assert "no password matches the entry of 'ann'" in zk.error and "secret" not in zk.error
-        await zk("setacl", "/b", "digest:bob:secret:r,world:anyone:a")
+        await zk("create", "/b", "x", "world:anyone:a")
+        await zk("setacl", "/b", "digest:bob:secret:r,world:anyone:a", status=2)
         assert "no password matches the entry of 'bob'" in zk.error
         me = ("--auth", "digest:bob:secret")
         await zk("get", "/b", *me, status=1)

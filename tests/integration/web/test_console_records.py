@@ -10,6 +10,7 @@ import sys
 from contextlib import closing
 from http.client import HTTPConnection, IncompleteRead
 
+import msgpack
 import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
@@ -388,11 +389,20 @@ def test_a_template_is_a_valid_record_and_an_edit_keeps_its_schema(http, fill, k
     assert edit["schemas"][-1]["label"] == f"Avro: {kind}-value, version 2"
 
 
+def test_a_value_that_the_form_would_change_is_edited_as_hex(http, fill):
+    plain, typed = {"amount": 77, "note": "x"}, {"amount": 77, "digest": b"\1", 5: 1.5}
+    fill("drafts", [msgpack.packb(plain), msgpack.packb(typed), b"a\r\nb\r\n", b"a\r\nb\n"])
+    drafts = [
+        http.post("/api/record/draft", {"name": "drafts", "record": f"0-{n}"}) for n in range(4)
+    ]
+    assert [each["value"]["format"] for each in drafts] == ["msgpack", "hex", "text", "hex"]
+
+
 def test_emptying_and_the_guard_of_internal_topics(http, fill):
     fill("_state", [b"a", b"b"], partitions=2)
     for call in ("empty", "delete"):
         refused = http.post(f"/api/topic/{call}", {"name": "_state", "confirm": "state"})
-        assert refused["message"].endswith("type the name _state.")
+        assert (refused["error_code"], refused["confirm"]) == (428, "_state")
     values = {"name": "_state", "confirm": "_state"}
     http.post("/api/topic/empty", values | {"partition": 0})
     assert [each["value"]["text"] for each in scanned(http, "_state", "oldest")] == ["b"]
@@ -401,7 +411,6 @@ def test_emptying_and_the_guard_of_internal_topics(http, fill):
     http.post("/api/topic/alter", values | {"setting": "cleanup.policy", "value": "compact,delete"})
     assert http.post("/api/topic/empty", values) is None
     assert scanned(http, "_state", "oldest") == []
-    assert "committed offsets" in http.post("/api/topic/loss", {"name": "__consumer_offsets"})
 
 
 @pytest.mark.slow

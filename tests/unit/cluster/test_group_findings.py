@@ -280,7 +280,7 @@ SNAPPY = NextRecord(10, NOW - 60 * MINUTE, codec=2, batch_bytes=2_000_000)
     [
         ("lost its membership", lambda: first(partition(quiet=6, committed=None), changes=LOST)),
         ("lost its membership", lambda: first(partition(quiet=1.5, waited=9), changes=LOST)),
-        ("Commits are advancing", lambda: first(partition(waited=9), changes=LOST)),
+        ("consumers are 9 min behind", lambda: first(partition(waited=9), changes=LOST)),
         (
             "stopped after 12 s without a commit",
             lambda: first(stuck(), changes=runs(1), members=()),

@@ -17,7 +17,9 @@ from tests.unit.client.zk_support import Zk
 
 
 def options(**values: Any) -> argparse.Namespace:
-    return argparse.Namespace(**{"json": False, "path": "/a", "version": -1, **values})
+    return argparse.Namespace(
+        **{"json": False, "yes": False, "path": "/a", "version": -1, **values}
+    )
 
 
 async def acl_texts(zk: ZkClient, path: str) -> list[str]:

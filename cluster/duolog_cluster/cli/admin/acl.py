@@ -5,12 +5,13 @@ from __future__ import annotations
 import argparse
 import json
 from collections.abc import Sequence
-from ipaddress import ip_network
 from typing import Final
 
 from duolog import AclBinding, AclFilter, Error
 
+from ...operations.access_plans import plan_acls
 from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.consent import carry_out
 from ..common.partial_results import in_parts
 from ..common.waiting import admin_of
 
@@ -106,11 +107,6 @@ def _bindings(options: argparse.Namespace) -> list[AclBinding]:
         options.usage_error(
             "specify a resource with --topic, --group, --transactional-id or --cluster"
         )
-    if options.host != "*" and options.action is _add:
-        try:
-            ip_network(options.host, strict=False)
-        except ValueError:
-            options.usage_error(f"--host {options.host!r} matches no client: use an IP address")
     principal = options.user if ":" in options.user else f"User:{options.user}"
     permission = "DENY" if options.deny else "ALLOW"
     roles = [each for name, each in _ROLES.items() if getattr(options, name)]
@@ -120,11 +116,6 @@ def _bindings(options: argparse.Namespace) -> list[AclBinding]:
         if not operations:
             advice = "specify --operation, --producer or --consumer"
             options.usage_error(f"no operation applies to {kind.lower()} {name!r}: {advice}")
-        if "*" in name and (name != "*" or options.prefixed) and options.action is _add:
-            options.usage_error(
-                f"wildcards are not supported in {name!r}: use '*' on its own, or a plain prefix "
-                "with --prefixed"
-            )
         pattern = "PREFIXED" if options.prefixed and kind != "CLUSTER" else "LITERAL"
         for each in operations:
             found.add(AclBinding(principal, each, kind, name, pattern, permission, options.host))
@@ -143,8 +134,9 @@ async def _list(options: argparse.Namespace) -> list[AclBinding]:
 async def _add(options: argparse.Namespace) -> list[AclBinding]:
     wanted = _bindings(options)
     async with admin_of(options.connection) as admin:
+        plan = plan_acls(admin, wanted)
         with in_parts(len(wanted), "duolog acl list"):
-            await admin.create_acls(wanted)
+            await carry_out(plan)
     return wanted
 
 

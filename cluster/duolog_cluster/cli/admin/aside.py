@@ -21,12 +21,14 @@ from duolog_protocol.remedies import duolog
 from duolog_runtime.clocks import RealClock
 
 from ...operations.cluster_state import counted, read_state
+from ...operations.plans import ChangePlan
 from ...operations.record_lines import line_of
 from ...operations.restore import Restore
 from ...operations.restore_plan import RecordStatus
 from ...operations.samples import calls_of
 from ...operations.set_aside import delete_copy, list_copies, read_copy
 from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.consent import add_consent, carry_out, print_next_step
 from ..common.notices import say
 from ..common.waiting import admin_of
 from ..output import print_line
@@ -81,8 +83,9 @@ def _parser() -> argparse.ArgumentParser:
     delete = subcommand(
         "delete",
         "permanently delete a set-aside copy",
-        "It may be the only remaining copy of these records.",
+        "The command asks first if the copy has records that the partition lacks.",
     )
+    add_consent(delete)
     delete.set_defaults(action=_delete)
     for each in (restore, read, delete):
         each.add_argument("broker", type=int, metavar="BROKER", help="id of the broker")
@@ -155,18 +158,22 @@ async def _read(options: argparse.Namespace) -> None:
     sys.stdout.buffer.flush()
 
 
-async def _restore(options: argparse.Namespace) -> None:
+def _restore_of(admin: Admin, options: argparse.Namespace, copy: SetAsideCopy) -> Restore:
     arguments = options.connection.client_arguments
+    return Restore(
+        admin,
+        options.broker,
+        copy,
+        new_consumer=partial(Consumer, **arguments),
+        new_producer=partial(Producer, **arguments, max_request_size=_MAX_RECORD_BYTES),
+        timeout=_TIMEOUT_SECONDS,
+    )
+
+
+async def _restore(options: argparse.Namespace) -> None:
     async with admin_of(options.connection) as admin:
         copy = await _find(admin, options)
-        restore = Restore(
-            admin,
-            options.broker,
-            copy,
-            new_consumer=partial(Consumer, **arguments),
-            new_producer=partial(Producer, **arguments, max_request_size=_MAX_RECORD_BYTES),
-            timeout=_TIMEOUT_SECONDS,
-        )
+        restore = _restore_of(admin, options, copy)
         await restore.run(RealClock().wall_ms(), executes=options.execute)
     counts = restore.counts
     missing = counted(counts.pop(RecordStatus.MISSING, 0), "record")
@@ -182,11 +189,27 @@ async def _restore(options: argparse.Namespace) -> None:
         deletion = duolog("aside delete", options.broker, copy.name, risk="this cannot be undone")
         print_line(f"the copy is kept until you run {rendered(deletion)}")
     else:
-        print("nothing was changed: repeat the command with --execute")
+        print_next_step("restore them", "aside restore --execute", [str(options.broker), copy.name])
 
 
 async def _delete(options: argparse.Namespace) -> None:
     async with admin_of(options.connection) as admin:
         copy = await _find(admin, options)
-        await delete_copy(calls_of(admin), options.broker, copy.name, _TIMEOUT_SECONDS)
-    print(f"deleted {copy.name}")
+        plan = ChangePlan()
+        delete = partial(delete_copy, calls_of(admin), options.broker, copy.name, _TIMEOUT_SECONDS)
+        plan.add(copy.name, delete, f"deleted {copy.name}")
+        if copy.missing_count and (lost := await _unrestored(_restore_of(admin, options, copy))):
+            preview = duolog("aside restore", options.broker, copy.name)
+            plan.losses.append(f"{copy.name} may be the only copy of {lost}: see {preview}.")
+        await carry_out(plan, is_confirmed=options.yes)
+
+
+async def _unrestored(restore: Restore) -> str:
+    """Name the records that only a copy has. The broker's count includes restored records."""
+    try:
+        await restore.run(RealClock().wall_ms(), executes=False)
+    except Error:  # the topic may be gone or offline
+        return "its records"
+    if count := restore.counts[RecordStatus.MISSING]:
+        return counted(count, "record")
+    return "some records" if restore.notes or restore.uncommitted_count else ""

@@ -7,7 +7,9 @@ import json
 
 from duolog_runtime.problems import UsageError
 
+from ...operations.topic_plans import plan_broker_settings
 from ..common import table
+from ..common.consent import add_consent, carry_out
 from ..common.setting_changes import add_changes, changes_of
 from ..common.waiting import admin_of
 
@@ -27,6 +29,7 @@ def add_settings(to: argparse.ArgumentParser) -> None:
         "--all", action="store_true", help="include settings that have their default value"
     )
     add_changes(to, "broker")
+    add_consent(to)
     to.set_defaults(action=_settings)
 
 
@@ -34,9 +37,9 @@ async def _settings(options: argparse.Namespace) -> int:
     changes = changes_of(options.config, options.default)
     async with admin_of(options.connection) as admin:
         if changes:
-            await admin.alter_broker_configs({options.broker: changes}, timeout=options.timeout)
-            text = "all brokers" if options.broker is None else f"broker {options.broker}"
-            print(json.dumps(changes) if options.json else f"altered {text}")
+            plan = await plan_broker_settings(admin, options.broker, changes, options.timeout)
+            report = (lambda _: print(json.dumps(changes))) if options.json else print
+            await carry_out(plan, is_confirmed=options.yes, on_done=report)
             return 0
         found = await admin.describe_broker_configs(options.broker, timeout=options.timeout)
     for name in options.names:

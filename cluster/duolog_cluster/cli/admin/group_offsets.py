@@ -9,6 +9,7 @@ import argparse
 import json
 import re
 from collections.abc import Sequence
+from functools import partial
 from typing import NamedTuple
 
 from duolog import Admin, TopicPartition
@@ -17,13 +18,18 @@ from duolog.values import OffsetSpec
 from duolog_protocol.errors import Error, UnknownTopicOrPartitionError
 from duolog_runtime.problems import UsageError
 
-from ...operations.resets import plan_reset
+from ...operations.group_plans import plan_reset
+from ...operations.resets import nearest_offsets
+from ...operations.samples import Offsets
+from ...operations.topics import require_partitions
 from ...units import duration_ms
 from ..common import table
+from ..common.consent import add_consent, carry_out, print_next_step
 from ..common.notices import say
 from ..common.partial_results import in_parts
 from ..common.times import DOUBTFUL_MS, TIME_HELP, ago_ms, time_ms, time_text
 from ..common.waiting import admin_of
+from .offset_arguments import FORM, named_offsets, offset_words
 from .offset_files import read_offsets_file
 
 
@@ -57,9 +63,10 @@ def add_reset(to: argparse.ArgumentParser) -> None:
         "topics",
         nargs="*",
         metavar="TOPIC[:PARTITION,...]",
-        help="topics or partitions to reset (default: all that have a committed offset)",
+        help="topics or partitions to reset (default: all that have a committed offset); "
+        f"{FORM} also gives their new offsets",
     )
-    where = to.add_mutually_exclusive_group(required=True)
+    where = to.add_mutually_exclusive_group()
     where.add_argument("--to-earliest", action="store_true", help="reset to the earliest offset")
     where.add_argument("--to-latest", action="store_true", help="reset to the latest offset")
     where.add_argument("--to-offset", type=int, metavar="N", help="reset to offset N")
@@ -88,32 +95,63 @@ def add_reset(to: argparse.ArgumentParser) -> None:
     to.add_argument(
         "--execute", action="store_true", help="apply the new offsets instead of only showing them"
     )
+    add_consent(to)
     to.set_defaults(action=reset_offsets)
 
 
 async def reset_offsets(options: argparse.Namespace) -> None:
     """Show the new offsets of a group, and set them with `--execute`."""
     target = ResetTarget._make(getattr(options, each) for each in ResetTarget._fields)
+    has_choice = options.to_latest or target._replace(topics=(), execute=False) != ResetTarget()
+    choices = "the options --to-..., --from-..., --shift-by and --by-duration"
+    named = named_offsets(options.topics, choices, has_choice=has_choice)
     timestamp_ms = timestamp_of(target)
     if timestamp_ms is not None:
         text = f"the group will resume with the records from {time_text(timestamp_ms)}"
         say(text, as_json=options.json)
+
+    group = options.group
     async with admin_of(options.connection) as admin:
-        changes = await reset(admin, options.group, target, timestamp_ms)
+        if named is not None:
+            target = target._replace(topics=())
+        changes = await _choose(admin, group, target, timestamp_ms, named)
+        offsets = _new_offsets(changes)
+        if options.execute:
+            shown = {key: x.committed for key, x in zip(offsets, changes, strict=True)}
+            plan = await plan_reset(
+                admin,
+                group,
+                offsets,
+                shown={key: offset for key, offset in shown.items() if offset is not None},
+                is_copy=bool(target.from_group or target.from_file),
+            )
+            report = partial(say, as_json=options.json)
+            await carry_out(plan, is_confirmed=options.yes, on_done=report)
+
     if options.json:
         print(json.dumps([each._asdict() for each in changes]))
         return
     print(table(["topic", "partition", "committed", "new"], [_row(each) for each in changes]))
     if not options.execute:
-        print("Nothing was changed. Repeat the command with --execute to set these offsets.")
+        names = [group, *offset_words(offsets)]
+        print_next_step("set these offsets", "group reset-offsets --execute", names)
 
 
 async def reset(
     admin: Admin, group: str, options: ResetTarget, timestamp_ms: int | None
 ) -> list[Change]:
-    """Choose the offsets that the options of `add_reset` name, and set them with `execute`."""
+    """Choose offsets, and set them with `execute`. Like Kafka's script, this has no plan."""
+    changes = await _choose(admin, group, options, timestamp_ms, None)
+    if options.execute:
+        with in_parts(len({each.topic for each in changes}), "duolog group describe GROUP"):
+            await any_group.move(admin, group, _new_offsets(changes))
+    return changes
+
+
+async def _choose(
+    admin: Admin, group: str, options: ResetTarget, timestamp_ms: int | None, given: Offsets | None
+) -> list[Change]:
     committed = await any_group.positions(admin, group)
-    given = None
     if options.from_file is not None:
         given = await read_offsets_file(options.from_file)
     elif options.from_group is not None:
@@ -126,12 +164,12 @@ async def reset(
         raise UsageError(
             "GROUP", group, f"group {group!r} has no committed offsets: specify the topics to reset"
         )
-    changes = await _changes(admin, options, wanted, committed, timestamp_ms, given)
-    if options.execute:
-        offsets = {TopicPartition(each.topic, each.partition): each.new for each in changes}
-        with in_parts(len({each.topic for each in changes}), "duolog group describe GROUP"):
-            await any_group.move(admin, group, offsets)
-    return changes
+    await require_partitions(admin, wanted)
+    return await _changes(admin, options, wanted, committed, timestamp_ms, given)
+
+
+def _new_offsets(changes: Sequence[Change]) -> Offsets:
+    return {TopicPartition(each.topic, each.partition): each.new for each in changes}
 
 
 def _row(change: Change) -> tuple[object, ...]:
@@ -181,7 +219,7 @@ async def _changes(
     elif timestamp_ms is not None:
         at_time = await admin.list_offsets(dict.fromkeys(wanted, to := timestamp_ms))
         _check_digits(options.to_datetime, timestamp_ms, [x.timestamp for x in at_time.values()])
-    new = await plan_reset(admin, wanted, to)
+    new = await nearest_offsets(admin, wanted, to)
     return [Change(*tp, committed.get(tp), new[tp]) for tp in wanted]
 
 

@@ -6,6 +6,7 @@ import argparse
 import asyncio
 import sys
 from collections.abc import Sequence
+from functools import partial
 from pathlib import PurePosixPath
 from typing import Final
 
@@ -14,8 +15,11 @@ from duolog_protocol.errors import Error
 from duolog_protocol.remedies import duolog
 from duolog_runtime.problems import UsageError
 
+from ...operations.plans import ChangePlan
 from ...operations.throttles import remove_throttle, set_throttle
+from ...operations.topic_plans import losses_of_replicas
 from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.consent import add_consent, carry_out
 from ..common.notices import notice
 from ..common.partial_results import in_parts
 from ..common.waiting import admin_of, connected
@@ -70,6 +74,7 @@ def _parser() -> argparse.ArgumentParser:
         metavar="BYTES",
         help="limit each broker's reassignment traffic to this many bytes per second",
     )
+    add_consent(execute)
     verify = subcommand(
         "verify", _verify, "check that a reassignment has finished and, if so, remove its throttle"
     )
@@ -106,10 +111,8 @@ async def _generate(options: argparse.Namespace) -> None:
     print(plan_text(balanced(current, chosen, options.replication_factor)))
 
 
-async def set_replication_factor(
-    admin: Admin, topic: str, factor: int, *, validate_only: bool
-) -> None:
-    """Generate and execute the plan for one topic, and wait for its end. Raises Error."""
+async def add_replication_factor(admin: Admin, plan: ChangePlan, topic: str, factor: int) -> None:
+    """Add the step that moves a topic to this many replicas, and waits for that. Raises Error."""
     current = await _replicas(admin, [topic])
     racks = {each.node_id: each.rack for each in (await admin.describe_cluster()).brokers}
     if await admin.list_partition_reassignments(list(current)):
@@ -128,12 +131,17 @@ async def set_replication_factor(
             f"--replication-factor must be from 1 to {len(racks)} (the number of brokers), not "
             f"{factor}",
         )
-    if validate_only or all(len(each) == factor for each in current.values()):
-        return
-    plan = balanced(current, racks, factor)
-    await admin.alter_partition_reassignments(plan)
-    while await admin.list_partition_reassignments(list(plan)):  # noqa: ASYNC110
-        await asyncio.sleep(_POLL_SECONDS)
+    plan.losses += losses_of_replicas(current, balanced(current, racks, factor))
+
+    async def move() -> None:
+        replicas = await _replicas(admin, [topic])  # an earlier step can add partitions
+        if all(len(each) == factor for each in replicas.values()):
+            return
+        await admin.alter_partition_reassignments(balanced(replicas, racks, factor))
+        while await admin.list_partition_reassignments(list(replicas)):  # noqa: ASYNC110
+            await asyncio.sleep(_POLL_SECONDS)
+
+    plan.add(f"the replicas of {topic}", move)
 
 
 async def _execute(options: argparse.Namespace) -> None:
@@ -142,6 +150,8 @@ async def _execute(options: argparse.Namespace) -> None:
         raise Error(f"--throttle must be at least 1 byte per second, not {options.throttle}")
     async with admin_of(options.connection) as admin:
         before = await _replicas_of(admin, plan)
+        change = ChangePlan()
+        change.expect("a list of replicas", dict(before), partial(_replicas_of, admin, plan))
         running = {each.node_id for each in (await admin.describe_cluster()).brokers}
         for key, replicas in plan.items():
             if unknown := {*replicas} - running - {*before[key]}:
@@ -154,12 +164,19 @@ async def _execute(options: argparse.Namespace) -> None:
                 await _check_log_dir(admin, broker_id, path)
         for key, each in (await admin.list_partition_reassignments(list(plan))).items():
             before[key] = tuple([one for one in each.replicas if one not in each.adding_replicas])
+        change.losses += losses_of_replicas(before, plan)
+
+        async def start() -> None:
+            print("writing the rollback plan to standard output", file=sys.stderr)
+            print(plan_text(before), flush=True)
+            with in_parts(len(plan), "duolog reassign list"):
+                await admin.alter_partition_reassignments(plan)
+
         if options.throttle is not None:
-            await set_throttle(admin, {key.topic for key in plan}, options.throttle)
-        print("writing the rollback plan to standard output", file=sys.stderr)
-        print(plan_text(before), flush=True)
-        with in_parts(len(plan), "duolog reassign list"):
-            await admin.alter_partition_reassignments(plan)
+            topics = {key.topic for key in plan}
+            change.add("the throttle", partial(set_throttle, admin, topics, options.throttle))
+        change.add("the moves", start)
+        await carry_out(change, is_confirmed=options.yes)
     if options.wait:
         await _verify(options, plan)
     else:

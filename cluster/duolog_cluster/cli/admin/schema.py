@@ -13,6 +13,7 @@ from duolog_protocol.errors import Error
 from duolog_runtime.text_files import read_small_text
 
 from ...extras import require
+from ...operations.access_plans import require_plain_name
 from ..common import parser, run_async, sentence, table
 from ..common.profiles import add_profile
 from ..records.schema_options import add_registry
@@ -26,6 +27,8 @@ _TYPES: Final = {".proto": "PROTOBUF", ".json": "JSON"}
 def run(words: Sequence[str]) -> int:
     """Run one subcommand."""
     options = _parser().parse_args(words)
+    if (subject := getattr(options, "subject", None)) == "" or options.action is _register:
+        require_plain_name("subject", subject or "")  # an empty one would mean all subjects
     require("registry")
     from duolog_registry.remote import remote_of
 
@@ -49,7 +52,6 @@ def _parser() -> argparse.ArgumentParser:
             add(
                 "subject",
                 nargs="?",
-                default="",
                 metavar="SUBJECT",
                 help="subject to show or change (default: the global setting)",
             )
@@ -138,7 +140,7 @@ async def _check(registry: Remote, options: argparse.Namespace) -> tuple[Any, st
 
 
 async def _compatibility(registry: Remote, options: argparse.Namespace) -> tuple[Any, str]:
-    path = f"/config/{quote(options.subject, safe='')}".rstrip("/")
+    path = f"/config/{quote(options.subject or '', safe='')}".rstrip("/")
     if options.set:
         await registry.call("PUT", path, dict, {"compatibility": options.set.upper()})
     found = await registry.call("GET", f"{path}?defaultToGlobal=true", dict)

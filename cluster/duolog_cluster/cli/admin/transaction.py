@@ -10,7 +10,9 @@ from datetime import UTC, datetime
 from duolog import TopicPartition
 from duolog.admin.transactions import OPEN_STATES
 
+from ...operations.group_plans import plan_abort
 from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.consent import carry_out
 from ..common.partial_results import explain_empty_list, require_coordinators
 from ..common.waiting import admin_of
 from ..output import print_line
@@ -157,9 +159,4 @@ async def _abort(options: argparse.Namespace) -> None:
             await admin.abort_transaction(TopicPartition(topic, partition), offset)
             print(f"aborted the transaction at offset {offset} of {topic}-{partition}")
             return
-        (found,) = await admin.describe_transactions(options.id)
-        if found.state != "Ongoing":
-            print_line(f"{options.id} has no transaction to abort: its state is {found.state}")
-            return
-        await admin.fence_producers(options.id)
-    print_line(f"ended the transaction of {options.id} and fenced its producer")
+        await carry_out(await plan_abort(admin, options.id))

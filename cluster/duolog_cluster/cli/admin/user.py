@@ -11,7 +11,9 @@ from collections.abc import Sequence
 from duolog import Error
 from duolog_runtime.text_files import read_secret
 
+from ...operations.access_plans import plan_password
 from ..common import add_bootstrap, parser, run_async, sentence, table
+from ..common.consent import carry_out
 from ..common.waiting import admin_of
 from ..output import print_line
 
@@ -71,8 +73,7 @@ async def _list(options: argparse.Namespace) -> None:
 
 async def _set(options: argparse.Namespace) -> None:
     async with admin_of(options.connection) as admin:
-        await admin.set_password(options.name, options.password)
-    print_line(f"set the password of {options.name}")
+        await carry_out(await plan_password(admin, options.name, options.password, is_new=False))
 
 
 async def _delete(options: argparse.Namespace) -> None:

@@ -9,6 +9,7 @@ import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Final, TextIO
 
 from ..output import printable
@@ -16,6 +17,7 @@ from ..remedies import rendered
 
 NOTICE_S: Final = 1.0
 _USUAL_COLUMNS: Final = 80
+_TIMERS: Final[ContextVar[tuple[asyncio.TimerHandle, ...]]] = ContextVar("notices", default=())
 
 
 def say(text: str, *, as_json: bool = False) -> None:
@@ -71,7 +73,16 @@ def wrapped(text: str, columns: int) -> str:
 def notice(text: str, *, as_json: bool = False) -> Iterator[None]:
     """Print `text` if the block takes longer than a second."""
     timer = asyncio.get_running_loop().call_later(NOTICE_S, lambda: say(text, as_json=as_json))
+    outer = _TIMERS.get()
+    _TIMERS.set((*outer, timer))
     try:
         yield
     finally:
+        timer.cancel()
+        _TIMERS.set(outer)
+
+
+def cancel_notices() -> None:
+    """Keep the enclosing `notice` blocks quiet, because the command now waits for its user."""
+    for timer in _TIMERS.get():
         timer.cancel()

@@ -20,7 +20,7 @@ _PROBE_S: Final = 2.0
 
 
 async def for_each(names: Sequence[str], act: Callable[[str], Awaitable[str | None]]) -> None:
-    """Print the result of `act` for each name. Raises Error at the end if a name has failed.
+    """Print what `act` reads for each name. Raises Error at the end if a name has failed.
 
     A refused name does not stop the others. Any other error does, because each would wait for it.
     """

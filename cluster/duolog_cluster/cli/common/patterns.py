@@ -7,6 +7,7 @@ from collections.abc import Iterable
 
 from ...operations.topics import matching
 from ..output import print_line
+from .consent import print_next_step
 from .notices import say
 
 
@@ -26,7 +27,7 @@ def add_match(listing: argparse.ArgumentParser, delete: argparse.ArgumentParser)
     delete.set_defaults(usage_error=delete.error)
 
 
-def to_delete(names: Iterable[str], pattern: str, *, execute: bool) -> list[str]:
+def to_delete(noun: str, names: Iterable[str], pattern: str, *, execute: bool) -> list[str]:
     """Return the matching names with `execute`, and otherwise only print them."""
     matches = matching(names, pattern)
     if not matches:
@@ -34,5 +35,5 @@ def to_delete(names: Iterable[str], pattern: str, *, execute: bool) -> list[str]
     elif not execute:
         for each in matches:
             print_line(f"would delete {each}")
-        print("Nothing was changed. Repeat the command with --execute to delete these.")
+        print_next_step("delete these", f"{noun} delete", matches)
     return matches if execute else []

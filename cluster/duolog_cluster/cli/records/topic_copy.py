@@ -13,13 +13,16 @@ from duolog import Error, Producer
 from duolog.admin.batches import MAX_BATCH_BYTES, Brokers
 from duolog_runtime.problems import UsageError
 
+from ...operations.own_state import losses_of_writing
 from ...operations.phrases import counted
+from ...operations.plans import ChangePlan
 from ...operations.records.copy_plan import CopyPlan, place_of
 from ...operations.records.copy_planner import CopyPlanner, read_facts
 from ...operations.records.copy_routes import PARTITIONERS, CopyOptions
 from ...operations.records.copying import Copier
 from ...operations.topics import clone
 from ..admin.group_offsets import partitions_of
+from ..common.consent import carry_out
 from ..common.notices import say, say_command, warn
 from ..common.times import TIME_HELP, time_ms
 from ..common.waiting import connected
@@ -152,6 +155,8 @@ async def _copy(options: argparse.Namespace) -> None:
         if options.dry_run:
             _print_plan(planner, plan, new_topic)
             return
+        losses = [loss for name in planner.targets for loss in losses_of_writing(name)]
+        await carry_out(ChangePlan(losses=losses), is_confirmed=options.yes)
         if new_topic:
             (source,) = await admin.describe_topics(records.topic)
             await clone(admin, source, new_topic)

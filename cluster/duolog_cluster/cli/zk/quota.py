@@ -19,7 +19,10 @@ from duolog_protocol.errors import Error, NodeExistsError, NoNodeError, NotEmpty
 from duolog_protocol.zk.paths import parent_of
 from duolog_runtime.problems import UsageError
 
+from ...operations.own_state import losses_of_znodes
+from ...operations.plans import ChangePlan
 from ..common import sentence
+from ..common.consent import add_consent, carry_out
 from .verbs import show
 
 ROOT: Final = "/zookeeper/quota"
@@ -65,6 +68,8 @@ async def set_quota(zk: ZkClient, options: argparse.Namespace) -> None:
     if await zk.exists(path) is None:
         raise NoNodeError(f"{path} does not exist")
     await _refuse_nested(zk, path)
+    losses = await losses_of_znodes(zk, [path], with_parents=True)  # a hard limit can stop them
+    await carry_out(ChangePlan(losses=losses), is_confirmed=options.yes)
     try:
         data, _ = await zk.get(f"{quota_path}/{LIMITS}")
         limits = parse(data) | given
@@ -177,6 +182,8 @@ def add_quota(verbs: argparse._SubParsersAction[Any], common: argparse.ArgumentP
         each = kinds.add_parser(name, help=text, description=sentence(text), parents=[common])
         each.add_argument("path", metavar="PATH", help="root of the subtree")
         each.set_defaults(action=action, verb="quota")
+        if name == "set":
+            add_consent(each)
         if name != "list":
             for short, field, help_text in OPTIONS:
                 if name == "set":

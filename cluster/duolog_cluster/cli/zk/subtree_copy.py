@@ -11,9 +11,11 @@ from duolog_runtime.problems import UsageError
 
 from ...operations.phrases import counted
 from ...operations.znode_copy import copy_subtree
+from ...operations.znode_plans import check_acl, list_subtree
+from ..common.consent import add_consent
 from ..common.notices import say
 from ..common.waiting import zk_connected
-from .verbs import ACL_FORM, parse_acl, show
+from .verbs import ACL_FORM, parse_acl, require_consent, show
 
 
 def add_copy(verb: Callable[..., argparse.ArgumentParser]) -> None:
@@ -38,6 +40,7 @@ def add_copy(verb: Callable[..., argparse.ArgumentParser]) -> None:
         help="overwrite existing znodes; a znode keeps its current ACL if the source's ACL is "
         "more permissive",
     )
+    add_consent(to)
 
 
 async def copy(zk: ZkClient, options: argparse.Namespace) -> None:
@@ -50,6 +53,7 @@ async def copy(zk: ZkClient, options: argparse.Namespace) -> None:
     acl = options.acl or None
     if acl not in (None, "source", "keep"):
         acl = parse_acl(options.acl)
+        check_acl(acl)
     kept: list[str] = []
     async with AsyncExitStack() as stack:
         other = zk
@@ -57,6 +61,8 @@ async def copy(zk: ZkClient, options: argparse.Namespace) -> None:
             client = ZkClient(options.to, **options.connection.zk_arguments())
             connecting = zk_connected(client, options.to, as_json=options.json)
             other = await stack.enter_async_context(connecting)
+        targets = [target + path[len(source) :] for path in await list_subtree(zk, options.path)]
+        await require_consent(other, targets, is_confirmed=options.yes)
         count = await copy_subtree(
             zk, source, other, target, acl, overwrite=options.overwrite, on_kept=kept.append
         )

@@ -42,6 +42,8 @@ _RAISE_FETCH_LIMIT: Final = (
     "If the client cannot read that batch, raise its max.partition.fetch.bytes."
 )
 _REPEATS: Final = "the group repeats the records that it has already processed"
+_USUAL_COMMIT_GAP_MS: Final = 15_000
+"""Three times the default of `auto.commit.interval.ms`."""
 
 
 def pending_commit(facts: GroupFacts) -> Findings:
@@ -261,12 +263,16 @@ def behind(facts: GroupFacts) -> Findings:
     oldest = max(flowing, key=facts.record_age_ms)
     evidence, remedy = _two_facts(facts, flowing, worst), ""
     delay_ms = facts.record_age_ms(oldest)
-    is_moving = any(each.commit_age_ms < min(delay_ms, facts.patience_ms) / 2 for each in flowing)
-    if is_moving:
-        evidence += f" Commits are advancing, but the consumers are {period(delay_ms)} behind."
+
+    # One commit does not show that more will follow, so only a recent one counts as progress.
+    commit_age_ms = min(each.commit_age_ms for each in flowing)
+    if commit_age_ms >= min(_USUAL_COMMIT_GAP_MS, facts.patience_ms / 2):
+        remedy = "If no commit follows, check whether that client is stuck."
+    elif commit_age_ms < delay_ms / 2:
+        evidence += f" The consumers are {period(delay_ms)} behind."
         remedy = (
-            "If the delay keeps growing, the consumers are slower than the producers: process "
-            "records faster, or add members (up to one per partition)."
+            "If the delay keeps growing, the consumers are stuck or slower than the producers: "
+            "process records faster, or add members (up to one per partition)."
         )
     yield GroupFinding("behind", evidence, remedy)
 
@@ -276,7 +282,9 @@ def keeps_up(facts: GroupFacts) -> Findings:
     flowing = _flowing(facts)
     if flowing and facts.keeps_up(flowing):
         age = period(max(map(facts.record_age_ms, flowing)))
-        evidence = f"Commits are advancing, and {records_wait(flowing)}. The oldest is {age} old."
+        last = period(min(each.commit_age_ms for each in facts.read))
+        evidence = f"The last commit was {last} ago, and {records_wait(flowing)}."
+        evidence += f" The oldest is {age} old."
         yield GroupFinding("active", evidence + _remarks(facts))
 
 

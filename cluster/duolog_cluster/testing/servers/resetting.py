@@ -3,29 +3,33 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+import secrets
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from duolog import Admin, TopicPartition, ZkClient
+from duolog.acls import make_digest_acl_credential
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, NoNodeError
-from kbroker.controller import znodes
 from kbroker.controller.metadata_image import MetadataImage
 from kbroker.controller.topic_names import INTERNAL_TOPICS
 
+from ...operations.own_state import OWN_PARENTS, OWN_ZNODES
 from ..faults.group_faults import evict_all
 from ..member import OWN_CLIENT_ID, POLL_SECONDS, Member, on_its_loop, serving
 
 _KEPT_TOPICS: Final = {*INTERNAL_TOPICS, "_schemas"}
 """Serializers cache the ids of schemas, so the registry keeps them."""
-_KEPT_ZNODES: Final = {
-    *(each.split("/")[1] for each in znodes.PERSISTENT_PARENTS),
-    *(each[1:] for each in (znodes.CONTROLLER, znodes.CONTROLLER_EPOCH, znodes.FEATURES)),
-    *(znodes.PRODUCER_IDS[1:], "kafka-acl", "kafka-acl-extended", "kafka-acl-changes"),
-    *("kafka-acl-extended-changes", "zookeeper"),
-}
-"""The children of the root that belong to the servers."""
+_KEPT_ZNODES: Final = {*OWN_ZNODES, *OWN_PARENTS, "zookeeper"}
+_SUPER_USER: Final = ("duolog-reset", secrets.token_hex(16))
+"""The login with which a reset deletes the znodes that a test has protected with ACLs."""
+
+
+def with_super_user(zk_settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of a zkserver that `delete_znodes` can empty."""
+    digests = (*zk_settings.get("super_digests", ()), make_digest_acl_credential(*_SUPER_USER))
+    return {**zk_settings, "super_digests": digests}
 
 
 async def clear_topics(
@@ -82,8 +86,14 @@ async def delete_groups(brokers: Sequence[Member], kept: Collection[str]) -> Non
 
 async def delete_znodes(hosts: str) -> None:
     """Delete the znodes of the program."""
-    async with ZkClient(hosts, client_name=OWN_CLIENT_ID) as client:
+    login = [("digest", ":".join(_SUPER_USER))]
+    async with ZkClient(hosts, client_name=OWN_CLIENT_ID, auth_data=login) as client:
         await client.sync()
-        for name in set(await client.get_children("/")) - _KEPT_ZNODES:
+        names = await client.get_children("/")
+        for parent in OWN_PARENTS.intersection(names):
+            names += [f"{parent}/{name}" for name in await client.get_children(f"/{parent}")]
+            if (await client.get(f"/{parent}"))[0]:  # the brokers store nothing in it
+                await client.set(f"/{parent}", b"")
+        for name in set(names) - _KEPT_ZNODES:
             with suppress(NoNodeError):
                 await client.delete(f"/{name}", recursive=True)

@@ -2,7 +2,7 @@
 
 import { chart, sparkline } from "../charts.js";
 import { h } from "../dom.js";
-import { counted, duration, estimate, number, parseTime, prose, sentence, zone } from "../format.js";
+import { counted, duration, estimate, isUtc, number, parseTime, prose, sentence } from "../format.js";
 import { confirm, dialog, input, select } from "../forms.js";
 import { api, go } from "../page.js";
 import {
@@ -106,7 +106,7 @@ function reset(name, { partitions, members }, chosen = {}) {
     h(".row", select("Topic", "topic", topics, chosen.topic),
       input("Partition", "partition", { type: "number", min: 0, value: chosen.partition, placeholder: "All" })),
     select("Reset to", "to", TARGETS),
-    types[to] && input(to === "time" ? `Time (${zone()})` : sentence(to), to, { type: types[to], step: 1, required: true }),
+    types[to] && input(to === "time" ? `Time (${isUtc() ? "UTC" : "local"})` : sentence(to), to, { type: types[to], step: 1, required: true }),
   ];
   dialog("Reset offsets", "Preview", fields, async (values) => {
     const rows = await api("group/preview", { name, ...values, time: parseTime(values.time) });
@@ -114,8 +114,9 @@ function reset(name, { partitions, members }, chosen = {}) {
       column("Topic", "topic"), numeric("Partition", "partition"), numeric("Current", "current"),
       numeric("New", "new", (offset) => h("b", number(offset))), numeric("New lag", "end", (end, row) => number(end - row.new)),
     ];
-    dialog("Preview of the reset", "Apply", card(null, null, grid(columns, rows)), async () => {
-      await api("group/reset", { name, offsets: rows.map((each) => [each.topic, each.partition, each.new]) });
+    const listed = (key) => rows.filter((each) => each[key] != null).map((each) => [each.topic, each.partition, each[key]]);
+    dialog("Preview of the reset", "Apply", card(null, null, grid(columns, rows)), async (consent) => {
+      await api("group/reset", { name, offsets: listed("new"), current: listed("current"), ...consent });
       return "The offsets were reset";
     });
   });
@@ -125,14 +126,14 @@ export const transactions = () => ({
   title: "Transactions",
   load: () => api("transactions"),
   render(data) {
-    const abort = (name) => confirm("Abort transaction", "Abort",
-      ["This discards the records of ", h("b", name), " and fences its producer."], () => api("transaction/abort", { name }));
+    const abort = ({ transactional_id: name, start_time_ms }) => confirm("Abort transaction", "Abort",
+      ["This discards the records of ", h("b", name), " and fences its producer."], () => api("transaction/abort", { name, start_time_ms }));
     const open = [
       column("Transactional id", "transactional_id", (id) => h("b", id)), column("State", "state", stateBadge),
       column("Partitions", "partitions", partitionNames),
       numeric("Open for", "start_time_ms", (ms) => ms && duration(Math.max(Date.now() - ms, 0))),
       numeric("Timeout", "timeout_ms", duration),
-      actions((row) => action("Abort", () => abort(row.transactional_id), "small.danger")),
+      actions((row) => action("Abort", () => abort(row), "small.danger")),
     ];
     const blocked = [
       ...place(), column("Blocked by", "by", (name) => name ?? badge("unknown", "warn")),

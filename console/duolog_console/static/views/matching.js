@@ -8,10 +8,11 @@ import { action, card, column, grid } from "../widgets.js";
 
 export const deleteMatching = (noun) => action("Delete by pattern", () =>
   dialog(`Delete ${noun}s`, "Preview", input("Pattern", "pattern", { required: true, placeholder: "test-*" }), async (values) => {
-    const names = await api(`${noun}/matching`, values);
-    if (!names.length) throw new Error(`No ${noun} matches. * stands for any text; internal names are left out.`);
-    const list = card(null, null, grid([column("Name", "name")], names.map((name) => ({ name }))));
-    const element = dialog(`Delete ${counted(names.length, noun)}`, "Delete", [h("p", "This cannot be undone."), list], async () => {
-      for (; names.length && element.open; names.shift()) await api(`${noun}/delete`, { name: names[0] });
+    const rows = await api(`${noun}/matching`, values);
+    if (!rows.length) throw new Error(`No ${noun} matches. * stands for any text; internal names are left out.`);
+    const list = card(null, null, grid([column("Name", "name")], rows));
+    dialog(`Delete ${counted(rows.length, noun)}`, "Delete", [h("p", "This cannot be undone."), list], async () => {
+      await api(`${noun}/delete`, { shown: rows.map(({ name, id }) => [name, id]) });
+      return `Deleted ${counted(rows.length, noun)}`;
     }, "destroy");
   }), "danger");

@@ -32,10 +32,10 @@ async function send(source, values, list) {
 }
 
 export function sendAgain(source, list) {
-  const { name, record } = source;
+  const { name, record, time } = source;
   followKey(dialog("Send the record again", "Produce",
     [h("p", "The new record has the same bytes in its key, value and headers, and the current time."), destination(source)],
-    (values) => send({ name, record }, values, list)));
+    (values) => send({ name, record, time }, values, list)));
 }
 
 function partFields(title, part, draft, rows) {
@@ -74,9 +74,11 @@ export async function produce(source, list) {
     for (const part of record ? ["key", "value"] : []) {
       if ([part, `${part}Format`].every((each) => values[each] === initial[each])) {
         Object.assign(values, { [part]: "", [`${part}Format`]: "same" });
+      } else if (draft[part].text.includes("\r\n")) { // a text area has only line feeds
+        values[part] = values[part].replace(/\r?\n/g, "\r\n");
       }
     }
-    return send({ name, record }, values, list);
+    return send({ name, record, time: draft.time }, values, list);
   });
   element.classList.add("wide");
   const initial = followKey(element);

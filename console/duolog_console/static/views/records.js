@@ -1,7 +1,7 @@
 // Browses, searches and follows the records of a topic.
 
 import { h, highlight } from "../dom.js";
-import { content, counted, isUtc, number, parseTime, preciseTime, sentence, time, zone } from "../format.js";
+import { content, counted, isUtc, number, parseTime, preciseTime, sentence, time, zoned } from "../format.js";
 import { input, select, valuesOf } from "../forms.js";
 import { api, parameters, pause, redraw, remember } from "../page.js";
 import { action, badge, button, card, column, empty, grid, loading, numeric, toggle } from "../widgets.js";
@@ -88,6 +88,7 @@ export class Records {
         await this.fill(ask);
         if (!this.isLive) return this.stop();
         this.unread = null;
+        await this.settle(ask);
       } catch (error) {
         if (this.run !== run) return;
         this.error = error;
@@ -101,17 +102,31 @@ export class Records {
   async fill(ask) {
     if (!this.unread) {
       const { unread, ends, columns } = await ask("topic/ranges", { after: this.ends });
-      Object.assign(this, { unread, ends, columns, pageStart: unread, total: remaining(unread) });
+      Object.assign(this, { unread, ends, columns, pageStart: unread, total: remaining(unread), newCount: 0 });
     }
-    let limit = this.isLive ? TAIL : PAGE - this.rows.length;
-    while (this.unread.length && limit > 0) {
-      const { rows, unread } = await ask("topic/scan", { unread: this.unread, limit: Math.min(limit, PAGE) });
-      this.rows = this.isLive
-        ? this.rows.toSpliced(TAIL - limit, 0, ...rows).slice(0, TAIL) // each step returns older records
-        : [...this.rows, ...rows];
+
+    // The live view reads backward, and inserts each step behind the previous one, also after a pause.
+    const limit = () => (this.isLive ? TAIL - this.newCount : PAGE - this.rows.length);
+    while (this.unread.length && limit() > 0) {
+      const { rows, unread } = await ask("topic/scan", { unread: this.unread, limit: Math.min(limit(), PAGE) });
+      this.rows = this.isLive ? this.rows.toSpliced(this.newCount, 0, ...rows).slice(0, TAIL) : [...this.rows, ...rows];
       this.unread = unread;
-      limit -= rows.length;
+      this.newCount += rows.length;
       redraw();
+    }
+  }
+
+  /** Reads the shown records of open transactions again, to learn how these have ended. */
+  async settle(ask) {
+    const open = new Map(this.rows.filter((row) => row.transaction === "unstable").map((row) => [placeOf(row), row]));
+    let unread = [...Map.groupBy(open.values(), (row) => row.partition)].map(([partition, rows]) => {
+      const offsets = rows.map((row) => row.offset);
+      return [partition, Math.min(...offsets), Math.max(...offsets) + 1, 0];
+    });
+    while (unread.length) {
+      const step = await ask("topic/scan", { unread });
+      for (const row of step.rows) Object.assign(open.get(placeOf(row)) ?? {}, { transaction: row.transaction });
+      unread = step.unread;
     }
   }
 
@@ -138,8 +153,9 @@ export class Records {
     const opener = (offset, row) => h("button.plain.opener",
       { type: "button", "aria-current": placeOf(row) === this.opened?.place && "true", onclick: () => this.open(placeOf(row)) }, number(offset));
     const preview = (...parts) => highlight(h("code", parts), this.query.search);
+    const [timeTitle, showTime] = zoned("Time", this.rows.map((each) => each.time), preciseTime);
     const columns = [
-      column(`Time (${zone()})`, "time", preciseTime, "when"), numeric("Partition", "partition"), numeric("Offset", "offset", opener),
+      column(timeTitle, "time", showTime, "when"), numeric("Partition", "partition"), numeric("Offset", "offset", opener),
       column("Key", "key", (key) => preview(content(key)), this.name === "__consumer_offsets" ? "long" : "short"),
       ...this.columns.map((title, at) => column(title, "columns", (texts) => preview(texts[at] ?? "–"), "chosen")),
       ...(hasHeaders ? [column("Headers", "headers", (pairs) => preview(headersOf(pairs)), "headers")] : []),
@@ -150,6 +166,7 @@ export class Records {
       if (this.error) body = empty("The records cannot be read", "", "bad");
       else if (this.isLive) body = empty("Waiting for records", "New records appear here.");
       else if (this.run) body = loading();
+      else if (!this.unread || this.unread.length) body = empty("Cancelled", "Continue reads the rest.");
       else if (this.query.where) body = empty("No records", "No examined record passes the filter. Text needs single quotes: value.state == 'PAID'");
       else body = empty("No records", this.query.search ? "No examined record contains this text." : "This range is empty.");
     }
@@ -200,11 +217,16 @@ export class Records {
   progress() {
     const done = this.total - remaining(this.unread ?? []);
     const step = (text, work) => button(text, () => (work(), redraw()), "small");
+    const canContinue = this.isLive || !this.unread || (done < this.total && this.rows.length < PAGE);
     let control = null;
     if (this.run) control = step(this.isLive ? "Pause" : "Cancel", () => this.stop());
-    else if (this.isLive || !this.unread || (done < this.total && this.rows.length < PAGE)) {
-      control = step("Continue", () => this.read());
-    } else if (done < this.total) control = step("Next", () => this.turn(true));
+    else if (canContinue) control = step("Continue", () => this.read());
+
+    // Next keeps its place while a page loads, so that a second click hits no other button.
+    const hasNext = !control && done < this.total;
+    const onclick = () => hasNext && (this.turn(true), redraw());
+    const next = (hasNext || (control && this.earlier.length > 0)) &&
+      h("button.small", { type: "button", "aria-disabled": String(!hasNext), onclick }, "Next");
     return h(".progress",
       h("span.muted",
         this.isLive ? badge(this.run ? "Live" : "Paused", this.run ? "good" : "") : null,
@@ -217,8 +239,9 @@ export class Records {
         h("label.toggle", h("input", { type: "checkbox", checked: isUtc(), onchange: ({ target }) => this.switchZone(target.checked) }), "UTC"),
         button("Export", () => this.withQuery(exportRecords), "small"),
         !this.isInternal && action("Resend", () => this.withQuery(resend), "small")),
+      h("span.optional", control),
       h("span.optional", this.earlier.length > 0 && step("Previous", () => this.turn(false))),
-      control);
+      next);
   }
 
   open(place) {

@@ -16,7 +16,7 @@ export function resend(query) {
     input("To topic", "to"),
     checkbox("Return dead letters to the topics that they came from instead", "toOrigin"),
     status,
-  ], async ({ to, toOrigin }) => {
+  ], async ({ to, toOrigin, confirm }) => {
     if (!unread) {
       const ranges = await api("topic/ranges", query);
       if (ranges.missing.length) throw new Error(ranges.notes[0]);
@@ -24,7 +24,7 @@ export function resend(query) {
     }
     const notes = new Set();
     while (unread.length && element.open) {
-      const step = await api("topic/resend", { ...query, unread, to, toOrigin, accepted, sent: count });
+      const step = await api("topic/resend", { ...query, unread, to, toOrigin, accepted, confirm, sent: count });
       if (step.isHeld) {
         accepted.push(...step.warnings.map((each) => [each.kind, each.topic]));
         const texts = step.warnings.map((each) => `Warning: ${each.evidence} ${each.remedy}`);

@@ -12,20 +12,22 @@ const CONTEXT = 8; // unchanged lines that are shown around a difference
 
 const registry = (path, method = "GET", body = undefined) => request(method, `registry/${path}`, body);
 const versionsOf = (subject) => `subjects/${encodeURIComponent(subject)}/versions`;
+const liveVersions = (subject) => registry(versionsOf(subject)).catch((error) => (error.status === 404 ? [] : Promise.reject(error)));
 const versionLink = (text, { subject, version }) => link(text, "/schema", { subject, version });
 
 export const schemas = ({ id }) => ({
   title: "Schemas",
   interval: 3000,
-  load: () => Promise.all([registry(`schemas?latestOnly=${!id}`), registry("config"), registry("mode")]),
+  load: () => Promise.all([registry(id ? "schemas?deleted=true" : "schemas?latestOnly=true"), registry("config"), registry("mode")]),
   actions: ([, config]) => [
     action("Set compatibility", () => setLevel("config", config)),
     action("Register schema", () => register({}), "primary"),
   ],
   render([all, config, { mode }]) {
-    const rows = all.filter((each) => !id || each.id === Number(id));
+    const rows = all.filter((each) => !id || each.id === Number(id) || each.guid === id);
     const columns = [
-      column("Subject", "subject", versionLink), column("Type", "schemaType", (type = "AVRO") => badge(TYPES[type], "info")),
+      column("Subject", "subject", (name, row) => [versionLink(name, row), row.deleted && badge("deleted", "warn")]),
+      column("Type", "schemaType", (type = "AVRO") => badge(TYPES[type], "info")),
       numeric("Version", "version"), numeric("Id", "id", String),
     ];
     return [
@@ -46,7 +48,8 @@ export function schema({ subject = "", version = "latest", compare = "" }) {
     });
   const load = async () => {
     const found = await Promise.all([
-      registry(`${path}/${parseInt(version) || "latest"}`), registry(path), registry(`${configPath}?defaultToGlobal=true`),
+      registry(parseInt(version) ? `${path}/${parseInt(version)}?deleted=true` : `${path}/latest`),
+      liveVersions(subject), registry(`${configPath}?defaultToGlobal=true`),
     ]);
     const pair = { subject, old: compare, new: found[0].version };
     if (compare && changes?.new !== pair.new) changes = { ...pair, lines: await api("schema/differences", pair) };
@@ -59,7 +62,7 @@ export function schema({ subject = "", version = "latest", compare = "" }) {
     load,
     actions: ([entry, versions, config]) => [
       action("Delete subject", () => removeSubject(subject, versions), "danger"),
-      action("Delete version", () => remove(entry), "danger"),
+      versions.includes(entry.version) && action("Delete version", () => remove(entry), "danger"),
       action("Set compatibility", () => setLevel(configPath, config)),
       action("New version", () => register(entry), "primary"),
     ],
@@ -72,6 +75,7 @@ export function schema({ subject = "", version = "latest", compare = "" }) {
       const chooser = others.length > 0 && select("Compare with", "compare", [["", "No version"], ...others.toReversed()], compare, { onchange });
       return [
         stats({ Type: TYPES[entry.schemaType ?? "AVRO"], Id: entry.id, Versions: versions.length, Compatibility: config.compatibilityLevel }),
+        h(".notice.warn", !versions.includes(entry.version) && `Version ${entry.version} is soft deleted. Its records stay readable.`),
         h("nav.tabs", { "aria-label": "Versions" }, versions.toReversed().map(tab)),
         entry.references && card("References", null, h(".body", facts(entry.references.map(reference)))),
         changes ? differences(changes, chooser)
@@ -106,6 +110,9 @@ function removeSubject(subject, versions) {
   ];
   dialog("Delete subject", "Delete", fields, async ({ permanent, confirm: typed }) => {
     if (permanent && typed !== subject) throw new Error(`To confirm, type the name ${subject}.`);
+    if ((await liveVersions(subject)).some((each) => !versions.includes(each))) {
+      throw new Error(`${subject} has changed since it was shown, so nothing was done: look at it again.`);
+    }
     // A permanent deletion needs a soft one first, which an earlier attempt may have made.
     await registry(path, "DELETE").catch((error) => permanent && error.status === 404 || Promise.reject(error));
     if (permanent) await registry(`${path}?permanent=true`, "DELETE");
@@ -125,6 +132,7 @@ function register({ subject, schemaType, schema: text = "", references }) {
       select("Type", "schemaType", Object.entries(TYPES), schemaType)),
     textarea("Schema", "schema", source, { rows: 16, required: true }),
   ], async (values) => {
+    values.subject = values.subject.trim();
     const { id, version } = await registry(versionsOf(values.subject), "POST", { ...values, references });
     go(url("/schema", { subject: values.subject, version }));
     return `The schema has the id ${id}`;

@@ -54,7 +54,7 @@ function setPassword(name) {
   dialog(name ? "Set password" : "Create user", "Save", [
     input("User", "name", { value: name, readonly: Boolean(name), required: true }),
     input("Password", "password", { type: "password", autocomplete: "new-password", required: true }),
-  ], (values) => api("user/set", values));
+  ], (values) => api(name ? "user/set" : "user/create", values));
 }
 
 function createAcl() {

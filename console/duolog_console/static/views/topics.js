@@ -2,8 +2,8 @@
 
 import { chart } from "../charts.js";
 import { h } from "../dom.js";
-import { bytes, duration, estimate, number, prose, time, zone } from "../format.js";
-import { confirmLoss, dialog, input, textarea } from "../forms.js";
+import { bytes, duration, estimate, number, prose, time, zoned } from "../format.js";
+import { confirm, dialog, input, textarea } from "../forms.js";
 import { api, go, parameters, url } from "../page.js";
 import {
   action, actions, badge, card, column, empty, filterBox, numeric, stats, table, tabs, toggle, topicLink,
@@ -54,7 +54,7 @@ export function topic({ name = "", tab = "records" }, signal) {
   const records = tab === "records" ? new Records(name, signal) : null;
   const body = (data) => {
     if (data.partitions) return partitions(data);
-    if (data.settings) return settings(data.settings, (row) => action("Edit", () => alter(name, row), "small"));
+    if (data.settings) return settings(data.settings, (row) => action("Edit", () => alter(data, row), "small"));
     if (data.producers) return writers(data.producers);
     return data.groups ? readers(data.groups) : records?.render(data);
   };
@@ -104,7 +104,7 @@ function partitions(data) {
   const field = () => input("New total", "partitions", { type: "number", min: data.partitionCount + 1, required: true });
   const grow = () => dialog("Add partitions", "Add",
     [h("p", "Keys will map to other partitions than before. Partitions cannot be removed."), field()],
-    (values) => api("topic/grow", { name: data.name, ...values }));
+    (values) => api("topic/grow", { name: data.name, topic_topic_id: data.topic_id, ...values }));
   return [
     card("Partitions", [legend(), action("Add partitions", grow, "small")], table(columns, data.partitions)),
     chart("Traffic", "records/s", data.traffic),
@@ -112,9 +112,10 @@ function partitions(data) {
 }
 
 function writers(producers) {
+  const [title, show] = zoned("Last record", producers.map((each) => each.time), time);
   const columns = [
     column("Producer id", "id"), column("Transactional id", "name"), column("Partitions", "partitions", (each) => each.join(", ")),
-    numeric(`Last record (${zone()})`, "time", time),
+    numeric(title, "time", show),
   ];
   return card(null, null, table(columns, producers, empty("No known producers", "Brokers remember only idempotent producers.")));
 }
@@ -137,7 +138,7 @@ function settings(rows, edit) {
     actions(edit),
   ];
   const sorted = rows.toSorted((a, b) => a.is_default - b.is_default || a.name.localeCompare(b.name));
-  return card(null, filterBox("Filter settings"), table(columns, sorted, empty("No settings")));
+  return card(null, filterBox("Filter settings"), h(".settings", table(columns, sorted, empty("No settings"))));
 }
 
 function create() {
@@ -152,30 +153,30 @@ function create() {
   });
 }
 
-function alter(name, setting) {
+function alter({ name, topic_id }, setting) {
   dialog(setting.name, "Save",
     [h("p.muted", prose(setting.documentation)), input("Value (empty restores the default)", "value", { value: setting.value })],
-    (values) => api("topic/alter", { name, setting: setting.name, ...values }));
+    (values) => api("topic/alter", { name, topic_id, setting: setting.name, old_value: setting.value, ...values }));
 }
 
 function remove(data) {
-  const { name } = data;
-  const text = h("p", "This deletes ", h("b", name), ` with ${recordsText(data)}. It cannot be undone.`);
-  confirmLoss(api("topic/loss", { name }), name, "Delete topic", "Delete", text, async (values) => {
-    await api("topic/delete", { name, ...values });
+  const { name, topic_id } = data;
+  const text = ["This deletes ", h("b", name), ` with ${recordsText(data)}. It cannot be undone.`];
+  confirm("Delete topic", "Delete", text, async (values) => {
+    await api("topic/delete", { name, topic_id, ...values });
     go("/topics");
   });
 }
 
 function clear(data, list) {
-  const { name, partitionCount } = data;
-  confirmLoss(api("topic/loss", { name }), name, "Empty topic", "Delete records", [
+  const { name, topic_id, ends, partitionCount } = data;
+  dialog("Empty topic", "Delete records", [
     h("p", h("b", name), ` has ${recordsText(data)}. Their deletion cannot be undone. `,
       "The topic keeps its settings, and new records continue its offsets."),
     input("Partition", "partition", { type: "number", min: 0, max: partitionCount - 1, placeholder: "All" }),
   ], async (values) => {
-    await api("topic/empty", { name, ...values });
+    await api("topic/empty", { name, topic_id, ends, ...values });
     list?.start();
     return "The records were deleted";
-  });
+  }, "destroy");
 }

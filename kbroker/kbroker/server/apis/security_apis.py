@@ -256,6 +256,8 @@ class SecurityApis:
         known = {*users.stored, *(user for user, _ in users.initial if users.iterations_of(user))}
         for user, count in Counter([x.name for x in request.users or ()] or sorted(known)).items():
             iterations = users.iterations_of(user)
+            if not iterations and user in users.passwords:  # a tool must not take the name as free
+                iterations = dict.fromkeys(m.SCRAM_MECHANISMS.values(), MIN_ITERATIONS)
             result: Result = 0, ""
             if count > 1:
                 result = int(Code.DUPLICATE_RESOURCE), f"user {user[:100]!r} is listed twice"
@@ -321,6 +323,12 @@ class SecurityApis:
             if mechanism not in users.iterations_of(change.name):
                 text = f"user {change.name[:100]!r} has no stored credential for {mechanism}"
                 return int(Code.RESOURCE_NOT_FOUND), text
+            if change.name in users.passwords:
+                text = "its older password would work again: remove the user from sasl_users_file"
+                return (
+                    unacceptable,
+                    f"user {change.name[:100]!r} was not deleted, because {text} first",
+                )
         elif not MIN_ITERATIONS <= change.iterations <= MAX_ITERATIONS:
             limits = f"{MIN_ITERATIONS} to {MAX_ITERATIONS}"
             return unacceptable, f"iterations must be {limits}, not {change.iterations}"

@@ -201,7 +201,11 @@ class ZnodeReader:
         A request has the id of its topic, unless a tool or an earlier release has written it.
         """
         found: dict[str, str | None] = {}
-        names: list[str] = await self._zk.get_children(znodes.DELETE_TOPICS, watch=watch)
+        try:
+            names: list[str] = await self._zk.get_children(znodes.DELETE_TOPICS, watch=watch)
+        except NoNodeError:  # the next deletion creates the parent again
+            is_back = await self._zk.exists(znodes.DELETE_TOPICS, watch=watch) is not None
+            return await self.deletions(watch) if is_back else {}
         for name in names:
             if name_problem(name) is not None:
                 self._pass_over(znodes.delete_topic_path(name), "is not a valid topic name")

@@ -38,7 +38,7 @@ from ....controller.metadata_image import Assignment, MetadataImage
 from ....controller.planned_moves import PlannedMoves
 from ....controller.planning import StateChange, TopicPlan
 from ....controller.reassignment import changed_topics, completions
-from ..zk_calls import first_error_raised
+from ..zk_calls import first_error_raised, restore_parents
 from ..znode_reader import ZnodeReader, in_parallel
 from .order_writer import Addressed, OrderWriter
 
@@ -242,7 +242,11 @@ class ZnodeWriter:
         transaction.create(znodes.topic_path(plan.name), plan.topic_data)
         transaction.create(znodes.partitions_path(plan.name), b"")
         transaction.set_data(znodes.TOPICS, b"")  # see `isr_writer`
-        return int((await self._commit_fenced(transaction))[-1].mzxid)
+        try:
+            return int((await self._commit_fenced(transaction))[-1].mzxid)
+        except NoNodeError:
+            await restore_parents(self._zk)
+            return int((await self._commit_fenced(transaction))[-1].mzxid)
 
     async def write_partitions(
         self, topic: str, topic_id: str, assignments: Mapping[int, Assignment], version: int
@@ -274,7 +278,12 @@ class ZnodeWriter:
 
         Raises ControllerLost.
         """
-        await self._create_fenced(znodes.delete_topic_path(name), znodes.encode_deletion(topic_id))
+        path, data = znodes.delete_topic_path(name), znodes.encode_deletion(topic_id)
+        try:
+            await self._create_fenced(path, data)
+        except NoNodeError:
+            await restore_parents(self._zk)
+            await self._create_fenced(path, data)
 
     async def discard_deletion(self, name: str, reason: str) -> None:
         """Remove a request to delete a topic, and keep the topic. Raises ControllerLost."""

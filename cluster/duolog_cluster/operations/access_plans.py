@@ -1,0 +1,75 @@
+"""Plans changes to users and ACLs. It refuses those that would succeed without an effect."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from ipaddress import ip_network
+
+from duolog import AclBinding, Admin, Error
+from duolog_protocol.broker import security_messages as sm
+from duolog_runtime.problems import UsageError
+
+from .plans import ChangePlan
+from .samples import calls_of
+
+
+def require_plain_name(noun: str, name: str) -> None:
+    """Raise UsageError for a new name that is empty, or that would look like another one."""
+    if not name or name != name.strip():
+        rule = f"the {noun} {name!r} must not be empty, or begin or end with a space"
+        raise UsageError(noun, name, rule)
+
+
+async def plan_password(admin: Admin, user: str, password: str, *, is_new: bool) -> ChangePlan:
+    """Plan a user's password. With `is_new`, the user must not exist."""
+    if is_new:
+        require_plain_name("user name", user)
+        # Only a request for this name also finds a user of the brokers' users file.
+        request = sm.DescribeUserScramCredentialsRequest((sm.UserName(user),))
+        response = await calls_of(admin).query(sm.DESCRIBE_USER_SCRAM_CREDENTIALS, request, None)
+        if any(each.credentials for each in response.results):
+            raise Error(f"user {user!r} already exists: choose another name")
+    elif user != user.strip() and user not in await admin.describe_users():
+        require_plain_name("user name", user)
+
+    plan = ChangePlan()
+    plan.add(user, partial(admin.set_password, user, password), f"set the password of {user}")
+    return plan
+
+
+def plan_acls(admin: Admin, bindings: Sequence[AclBinding]) -> ChangePlan:
+    """Plan new ACLs. Raises UsageError if one can match no request."""
+    for binding in bindings:
+        _check_acl(binding, is_apache=calls_of(admin).cluster().connections.is_apache)
+
+    # In one request, the brokers add the denials first.
+    plan = ChangePlan()
+    plan.add("the ACLs", partial(admin.create_acls, bindings))
+    return plan
+
+
+def _check_acl(binding: AclBinding, *, is_apache: bool) -> None:
+    principal = binding.principal
+    kind, _, user = principal.partition(":")
+    is_custom = is_apache and kind.lower() != "user"  # plug-ins of Kafka add types such as Group
+    if kind != "User" and not is_custom:
+        name = user if kind.lower() == "user" else principal
+        rule = f"the principal {principal!r} matches nobody: write 'User:{name}'"
+        raise UsageError("principal", principal, rule)
+    if not user or user != user.strip():
+        rule = f"the principal {principal!r} matches nobody: write User:NAME, or User:* for all"
+        raise UsageError("principal", principal, rule)
+
+    if binding.host != "*":
+        try:
+            ip_network(binding.host, strict=False)
+        except ValueError:
+            rule = f"the host {binding.host!r} matches no client: use an IP address"
+            raise UsageError("host", binding.host, rule) from None
+
+    name = binding.resource_name
+    if "*" in name and (name != "*" or binding.pattern_type == "PREFIXED"):
+        rule = f"wildcards are not supported in {name!r}: use '*' on its own, or a plain prefix"
+        raise UsageError("name", name, rule)
+    require_plain_name("resource name", name)

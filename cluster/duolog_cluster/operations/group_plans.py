@@ -1,0 +1,169 @@
+"""Plans changes to groups, their offsets, and transactions.
+
+Each function raises Error if any part of its change would be refused, as far as the brokers let a
+client find that out.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from duolog import Admin, AuthorizationError, Error, OffsetAndMetadata, TopicPartition
+from duolog.admin.any_group import SHARE, find_share_group, positions
+from duolog.core.finished_offsets import decoded
+from duolog.values import GroupDescription
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import GroupIdNotFoundError, broker_error
+
+from .plans import ChangePlan, no_change, require_unchanged
+from .resets import by_topic
+from .samples import ANSWER_SECONDS, Offsets
+from .topics import require_partitions
+
+_SIMILARITY: Final = 0.85
+"""A name of seven letters with one mistake is above this; `billing-v2` and `billing` are below."""
+
+
+async def find_group(admin: Admin, name: str) -> GroupDescription | None:
+    """Describe a group of any kind; None if it does not exist."""
+    with suppress(GroupIdNotFoundError):
+        return (await admin.describe_consumer_groups(name))[0]
+    return await find_share_group(admin, name)
+
+
+async def _existing_group(admin: Admin, name: str) -> GroupDescription:
+    if (group := await find_group(admin, name)) is None:
+        raise GroupIdNotFoundError(f"group {name!r} does not exist")
+    return group
+
+
+def _require_no_members(group: GroupDescription) -> None:
+    if group.members:
+        text = f"group {group.group_id!r} has members: stop its consumers first"
+        raise broker_error(KafkaErrorCode.NON_EMPTY_GROUP, text)
+
+
+async def _require_readable(admin: Admin, topics: Sequence[str]) -> None:
+    """A coordinator would change the offsets of the readable topics, and refuse the rest."""
+    for topic in topics if len(topics) > 1 else ():
+        try:  # this request needs the same permission
+            await admin.describe_producers([TopicPartition(topic, 0)], timeout=ANSWER_SECONDS)
+        except AuthorizationError as error:
+            raise type(error)(f"no ACL allows READ on topic {topic!r}") from error
+        except Error:
+            continue  # offsets can also be set while a partition is offline
+
+
+async def plan_reset(
+    admin: Admin,
+    name: str,
+    offsets: Offsets,
+    *,
+    shown: Offsets | None = None,
+    is_copy: bool = False,
+) -> ChangePlan:
+    """Plan new offsets for a group. `shown` has the old ones that the user has seen.
+
+    `is_copy` says that the offsets come from elsewhere, so that a new group is no surprise.
+    """
+    group = await find_group(admin, name)
+    if group is not None:
+        _require_no_members(group)
+    await require_partitions(admin, offsets)
+    await _require_readable(admin, list(by_topic(offsets)))
+
+    async def read_current() -> Offsets:
+        return {tp: at for tp, at in (await positions(admin, name)).items() if tp in offsets}
+
+    plan, current = ChangePlan(), await read_current()
+    require_unchanged(f"an offset of group {name!r}", shown, current)
+    plan.expect(f"an offset of group {name!r}", current, read_current)
+    if group is None and not is_copy:
+        plan.losses += await _similar_group(admin, name)
+
+    if group is not None and group.group_type == SHARE:
+        plan.add(name, partial(admin.alter_share_group_offsets, name, offsets))
+        return plan
+    old = await admin.list_consumer_group_offsets(name)
+    commits = {tp: _commit(old.get(tp), offset) for tp, offset in offsets.items()}
+    report = "" if group else f"created the group {name}, which did not exist"
+    plan.add(name, partial(admin.alter_consumer_group_offsets, name, commits), report)
+    return plan
+
+
+def _commit(old: OffsetAndMetadata | None, offset: int) -> OffsetAndMetadata:
+    """Keep the records that `Consumer.run` has finished, unless the reset goes back."""
+    if old is None or offset < old.offset:
+        return OffsetAndMetadata(offset)
+    return OffsetAndMetadata(offset, decoded(old.metadata, old.offset).encoded(offset))
+
+
+async def _similar_group(admin: Admin, name: str) -> list[str]:
+    from difflib import get_close_matches
+
+    def letters(text: str) -> str:
+        return re.sub(r"[_.-]?\d+", "", text)
+
+    # Names that differ only in their numbers are a series.
+    listed = [each.group_id for each in await admin.list_consumer_groups()]
+    others = {each.lower(): each for each in listed if letters(each) != letters(name)}
+    return [
+        f"Group {name!r} does not exist, but {others[match]!r} does. This creates a new group, "
+        "and the other one stays where it is."
+        for match in get_close_matches(name.lower(), others, n=1, cutoff=_SIMILARITY)
+    ]
+
+
+async def plan_group_deletion(admin: Admin, names: Sequence[str]) -> ChangePlan:
+    """Plan the deletion of groups without members."""
+    plan = ChangePlan()
+    for name in dict.fromkeys(names):
+        _require_no_members(await _existing_group(admin, name))
+        plan.add(name, partial(admin.delete_consumer_groups, name), f"deleted {name}")
+    return plan
+
+
+async def plan_offset_deletion(
+    admin: Admin, name: str, partitions: Sequence[TopicPartition]
+) -> ChangePlan:
+    """Plan the deletion of offsets. A share group loses those of whole topics."""
+    group, current = await _existing_group(admin, name), await positions(admin, name)
+    consumed = {tp.topic for member in group.members for tp in member.assignment}
+    parts = by_topic(dict.fromkeys(partitions, 0))
+    await _require_readable(admin, list(parts))
+
+    plan = ChangePlan()
+    for topic, part in parts.items():
+        if group.group_type == SHARE:
+            plan.add(topic, partial(admin.delete_share_group_offsets, name, [topic]))
+        elif topic in consumed:
+            text = f"group {name!r} is subscribed to topic {topic!r}: stop its consumers first"
+            raise broker_error(KafkaErrorCode.GROUP_SUBSCRIBED_TO_TOPIC, text)
+        else:
+            plan.add(topic, partial(admin.delete_consumer_group_offsets, name, list(part)))
+        if not part.keys() & current.keys():
+            raise Error(f"group {name!r} has no such offsets in {topic!r}, so nothing was deleted")
+    return plan
+
+
+async def plan_abort(
+    admin: Admin, transactional_id: str, shown_start_ms: int | None = None
+) -> ChangePlan:
+    """Plan to abort the open transaction of an id. A later one has another start time."""
+    (found,) = await admin.describe_transactions(transactional_id)
+    is_open = found.state == "Ongoing"
+    start_ms = found.start_time_ms if is_open else None
+    require_unchanged(f"the transaction of {transactional_id!r}", shown_start_ms, start_ms)
+
+    plan = ChangePlan()
+    if is_open:
+        report = f"ended the transaction of {transactional_id} and fenced its producer"
+        plan.add(transactional_id, partial(admin.fence_producers, transactional_id), report)
+    else:
+        report = f"{transactional_id} has no transaction to abort: its state is {found.state}"
+        plan.add(transactional_id, no_change, report)
+    return plan

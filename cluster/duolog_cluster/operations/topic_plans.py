@@ -1,0 +1,227 @@
+"""Plans the creation, change and deletion of topics, and changes of the brokers' settings.
+
+Each function raises Error if any part of its change would be refused, as far as the brokers let a
+client find that out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+
+from duolog import Admin, AuthorizationError, NewTopic, TopicPartition
+from duolog.admin.configs import elements_of, setting_text
+from duolog.values import TopicDescription
+from duolog_protocol.broker.admin_messages import ConfigSource
+from duolog_protocol.error_codes import KafkaErrorCode
+from duolog_protocol.errors import (
+    TopicAlreadyExistsError,
+    UnknownTopicOrPartitionError,
+    broker_error,
+)
+
+from .own_state import OWN_TOPICS, losses_of_deleting, losses_of_writing
+from .phrases import counted
+from .plans import ChangePlan, no_change, require_unchanged
+from .resets import by_topic
+from .retention import Changes, affects_records, losses_of_settings, stored_ranges
+from .samples import Offsets
+from .topics import PURGING_COMPACTED, replica_count
+
+ShownIds = Mapping[str, str | None]
+"""The names of topics, each with the id that the user has seen, or with None."""
+
+
+async def plan_creation(
+    admin: Admin, topics: Sequence[NewTopic], *, if_not_exists: bool = False
+) -> ChangePlan:
+    """Plan new topics. With `if_not_exists`, an existing one must have the requested settings."""
+    plan = ChangePlan()
+
+    async def create(topic: NewTopic, *, validate_only: bool = False) -> bool:
+        try:
+            await admin.create_topics(topic, validate_only=validate_only)
+        except TopicAlreadyExistsError:
+            if not if_not_exists:
+                raise
+            await _require_as_requested(admin, topic)
+            return False
+        return True
+
+    for topic in topics:
+        is_new = await create(topic, validate_only=True)
+        report = f"created {topic.name}" if is_new else f"{topic.name} exists"
+        plan.add(topic.name, partial(create, topic, validate_only=not is_new), report)
+        if is_new and (topic.topic_configs or {}).get("cleanup.policy") != "compact":
+            plan.losses += losses_of_writing(topic.name)
+    return plan
+
+
+async def _require_as_requested(admin: Admin, wanted: NewTopic) -> None:
+    requested = {name: setting_text(x) for name, x in (wanted.topic_configs or {}).items()}
+    counts = {"partitions": wanted.num_partitions, "replicas": wanted.replication_factor}
+    requested |= {name: str(count) for name, count in counts.items() if count != -1}
+    if not requested:
+        return
+
+    (topic,) = await admin.describe_topics(wanted.name, from_controller=True)
+    actual = {"partitions": str(len(topic.partitions)), "replicas": str(replica_count(topic))}
+    if wanted.topic_configs:
+        settings = (await admin.describe_configs(topic.name))[topic.name]
+        actual |= {name: setting.value for name, setting in settings.items()}
+    differences = [
+        f"{name} is {actual.get(name, 'unknown')}, not {value}"
+        for name, value in requested.items()
+        if elements_of(actual.get(name, "")) != elements_of(value)
+    ]
+    if differences:
+        error = TopicAlreadyExistsError(
+            f"topic {topic.name!r} exists, but {'; '.join(differences)}"
+        )
+        error.add_note("to change it, see `duolog help topic alter`")
+        raise error
+
+
+async def _resolve(admin: Admin, plan: ChangePlan, shown: ShownIds) -> list[TopicDescription]:
+    """Describe topics, and make the plan depend on their ids."""
+
+    async def read_ids() -> list[str]:
+        return [topic.topic_id for topic in await admin.describe_topics(list(shown))]
+
+    topics = await admin.describe_topics(list(shown)) if shown else []
+    for topic in topics:
+        require_unchanged(f"topic {topic.name!r}", shown[topic.name], topic.topic_id)
+    plan.expect("a topic", [topic.topic_id for topic in topics], read_ids)
+    return topics
+
+
+async def plan_deletion(
+    admin: Admin, shown: ShownIds, *, if_exists: bool = False, schemas: str = ""
+) -> ChangePlan:
+    """Plan the deletion of topics. `schemas` can say what the registry's topic contains."""
+    plan = ChangePlan()
+
+    async def delete(name: str) -> None:
+        with suppress(*[UnknownTopicOrPartitionError] * if_exists):
+            await admin.delete_topics(name)
+
+    existing = dict(shown)
+    for name in shown if if_exists else ():
+        try:
+            await admin.describe_topics(name)
+        except UnknownTopicOrPartitionError:
+            del existing[name]
+    await _resolve(admin, plan, existing)
+    for name in shown:
+        if name in existing:
+            plan.add(name, partial(delete, name), f"deleted {name}")
+            plan.losses += losses_of_deleting(name, schemas)
+        else:
+            plan.add(name, no_change, f"{name} does not exist")
+    return plan
+
+
+async def plan_purge(
+    admin: Admin, before: Offsets, *, shown_id: str | None = None, schemas: str = ""
+) -> ChangePlan:
+    """Plan the deletion of the records before these offsets."""
+    plan, parts = ChangePlan(), by_topic(before)
+    await _resolve(admin, plan, dict.fromkeys(parts, shown_id))
+    for name, offsets in parts.items():
+        if "delete" not in await _cleanup_policy(admin, name, unknown="delete"):
+            raise broker_error(KafkaErrorCode.POLICY_VIOLATION, f"{name}: {PURGING_COMPACTED}")
+        plan.add(name, partial(admin.delete_records, offsets))
+        plan.losses += losses_of_deleting(name, schemas)
+    return plan
+
+
+async def _cleanup_policy(admin: Admin, name: str, *, unknown: str) -> str:
+    with suppress(AuthorizationError):
+        return (await admin.describe_configs(name))[name]["cleanup.policy"].value
+    return unknown
+
+
+async def plan_alteration(
+    admin: Admin, shown: ShownIds, changes: Changes, partition_count: int | None = None
+) -> ChangePlan:
+    """Plan new settings and further partitions for topics."""
+    plan = ChangePlan()
+    if changes:
+        await admin.alter_configs(dict.fromkeys(shown, changes), validate_only=True)
+    if partition_count is not None:
+        await admin.create_partitions(dict.fromkeys(shown, partition_count), validate_only=True)
+
+    # A user who may only change settings cannot describe the topic.
+    counts_records = affects_records(changes, ConfigSource.TOPIC_CONFIG)
+    topics = []
+    try:
+        topics = await _resolve(admin, plan, shown)
+    except AuthorizationError:
+        plan.losses += ["The topic is hidden, so it may lose records."] * counts_records
+
+    # Compaction is what the cluster's own topics need, so turning it on repairs them.
+    is_repair = changes == {"cleanup.policy": "compact"} and partition_count is None
+    at_risk = [topic for topic in topics if not (is_repair and topic.name in OWN_TOPICS)]
+    plan.losses += await losses_of_settings(admin, at_risk, changes, ConfigSource.TOPIC_CONFIG)
+    for topic in at_risk:
+        if changes or partition_count is not None:
+            plan.losses += losses_of_writing(topic.name)
+        if partition_count is not None:
+            plan.losses += await _split_keys(admin, topic, changes)
+
+    for name in shown:
+        if changes:
+            plan.add(name, partial(admin.alter_configs, {name: changes}))
+        if partition_count is not None:
+            subject = f"the partitions of {name}" if changes else name
+            plan.add(subject, partial(admin.create_partitions, {name: partition_count}))
+    return plan
+
+
+async def _split_keys(admin: Admin, topic: TopicDescription, changes: Changes) -> list[str]:
+    policy = changes.get("cleanup.policy") or await _cleanup_policy(admin, topic.name, unknown="")
+    if "compact" not in policy:
+        return []
+    records = "records"
+    if ranges := await stored_ranges(admin, topic):
+        starts, ends = ranges
+        if starts == ends:
+            return []
+        records = counted(sum(ends.values()) - sum(starts.values()), "record")
+    return [
+        f"{topic.name} is compacted, and has {records}. Their keys will map to other partitions, "
+        "so neither a new value nor a tombstone will ever replace an old value."
+    ]
+
+
+def losses_of_replicas(
+    before: Mapping[TopicPartition, Sequence[int]], after: Mapping[TopicPartition, Sequence[int]]
+) -> list[str]:
+    """Describe the copies that a reassignment removes without replacing them."""
+    shrunk = {key: len(ids) for key, ids in after.items() if len(ids) < len(before[key])}
+    losses = []
+    for name, counts in by_topic(shrunk).items():
+        key = min(counts, key=counts.__getitem__)
+        losses.append(
+            f"{name} keeps only {counts[key]} of {len(before[key])} replicas in "
+            f"{counted(len(counts), 'partition')}."
+        )
+    return losses
+
+
+async def plan_broker_settings(
+    admin: Admin, broker_id: int | None, changes: Changes, timeout: float | None = None
+) -> ChangePlan:
+    """Plan new settings for one broker, or for all with None."""
+    alter = partial(admin.alter_broker_configs, {broker_id: changes}, timeout=timeout)
+    subject, source = "all brokers", ConfigSource.DYNAMIC_DEFAULT_BROKER_CONFIG
+    if broker_id is not None:
+        subject, source = f"broker {broker_id}", ConfigSource.DYNAMIC_BROKER_CONFIG
+    plan = ChangePlan()
+    plan.add(subject, alter, f"altered {subject}")
+    if affects_records(changes, source):
+        await alter(validate_only=True)
+        topics = await admin.describe_topics(await admin.list_topics())
+        plan.losses += await losses_of_settings(admin, topics, changes, source)
+    return plan
