@@ -13,6 +13,8 @@ from typing import Final
 
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, Perms
 
+from .arguments import flag
+
 CREATOR_ALL_ACL: Final = (Acl(Perms.ALL, "auth", ""),)
 """All permissions for each identity of the creator, none for other clients."""
 READ_ACL_UNSAFE: Final = (Acl(Perms.READ, "world", "anyone"),)
@@ -46,15 +48,15 @@ def make_acl(
 ) -> Acl:
     """Return an ACL entry that grants the chosen permissions to one id of a scheme."""
     perms = Perms(0)
-    for granted, perm in (
-        (read, Perms.READ),
-        (write, Perms.WRITE),
-        (create, Perms.CREATE),
-        (delete, Perms.DELETE),
-        (admin, Perms.ADMIN),
-        (all, Perms.ALL),
+    for name, granted, perm in (
+        ("read", read, Perms.READ),
+        ("write", write, Perms.WRITE),
+        ("create", create, Perms.CREATE),
+        ("delete", delete, Perms.DELETE),
+        ("admin", admin, Perms.ADMIN),
+        ("all", all, Perms.ALL),
     ):
-        if granted:
+        if flag(name, granted):
             perms |= perm
     return Acl(int(perms), scheme, credential)
 

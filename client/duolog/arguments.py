@@ -7,17 +7,15 @@ topic name would otherwise act on each letter.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from operator import index
 from types import CoroutineType
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from duolog_protocol.errors import BadArgumentsError
 from duolog_protocol.types import OPEN_ACL_UNSAFE, Acl, TopicPartition
 
-_LOG = logging.getLogger("duolog")
 T = TypeVar("T")
 K = TypeVar("K")
 V = TypeVar("V")
@@ -26,6 +24,21 @@ Partitions = TopicPartition | Iterable[TopicPartition]
 Acls = Acl | Iterable[Acl]
 HeaderValue = bytes | str | None
 Headers = Mapping[str, HeaderValue] | Iterable[tuple[str, HeaderValue]]
+FIRST_RECENT_SECOND: Final = 10**9
+RECENT_SECONDS_END: Final = 10**10
+"""The values of `time.time()` from 2001 to 2286. As milliseconds, they lie in early 1970."""
+
+
+class ArgumentTypeError(TypeError):
+    """The client refuses the type of an argument. `Consumer.run` blames the program for it."""
+
+
+class SecondsError(ValueError):
+    """A time in seconds was given as milliseconds. `Consumer.run` blames the program for it."""
+
+
+class _ExactMs(int):
+    """A time that only looks like seconds."""
 
 
 def names(what: str, given: Names) -> tuple[str, ...]:
@@ -43,33 +56,34 @@ def several(what: str, given: Any, *kinds: type[T]) -> tuple[T, ...]:
     allowed = " or ".join([each.__name__ for each in kinds])
     rule = f"{what} must be {allowed}, or a list of them"
     if isinstance(given, str | bytes | bytearray | Mapping) or not isinstance(given, Iterable):
-        raise TypeError(f"{rule}, got {type(given).__name__} {given!r}")
+        raise ArgumentTypeError(f"{rule}, got {type(given).__name__} {given!r}")
     found = tuple(map(plain, given))
     for each in found:
         if not isinstance(each, kinds):
-            raise TypeError(f"{rule}, got a list with {type(each).__name__} {each!r}")
+            raise ArgumentTypeError(f"{rule}, got a list with {type(each).__name__} {each!r}")
     return found
 
 
 def one_name(what: str, given: object) -> str:
     """Return the name. Raises TypeError unless it is a string."""
     if not isinstance(given, str):
-        raise TypeError(f"{what} must be str, got {type(given).__name__} {given!r}")
+        raise ArgumentTypeError(f"{what} must be str, got {type(given).__name__} {given!r}")
     return given
 
 
 def entries(what: str, given: Mapping[K, V]) -> Iterable[tuple[K, V]]:
     """Return the items of a mapping. Raises TypeError for another value, such as a list."""
     if not isinstance(given, Mapping):
-        raise TypeError(f"{what} must be a dict, got {type(given).__name__} {given!r}")
+        raise ArgumentTypeError(f"{what} must be a dict, got {type(given).__name__} {given!r}")
     return given.items()
 
 
 def flag(what: str, given: object) -> bool:
-    """Return a boolean. A text from the environment, such as "false", means what it says."""
-    if isinstance(given, str) and given.strip().lower() in ("false", "0", "no", "off"):
-        _LOG.warning("%s=%r counts as False: pass a bool", what, given)
-        return False
+    """Return a boolean. Raises TypeError for text, because even "false" counts as true."""
+    if isinstance(given, (str, bytes)):
+        raise ArgumentTypeError(
+            f"{what} must be True or False, got {type(given).__name__} {given!r}"
+        )
     return bool(given)
 
 
@@ -85,7 +99,7 @@ def integer(what: str, given: object) -> int:
     """Return an offset, a version or a count. Raises TypeError."""
     number = plain(given)
     if isinstance(number, bool) or not isinstance(number, int):
-        raise TypeError(f"{what} must be int, got {type(given).__name__} {given!r}")
+        raise ArgumentTypeError(f"{what} must be int, got {type(given).__name__} {given!r}")
     return number
 
 
@@ -102,8 +116,20 @@ def time_ms(what: str, given: object) -> int:
     number = plain(given)
     if isinstance(number, bool) or not isinstance(number, int | float):
         rule = f"{what} must be ms since 1970, such as time.time() * 1000"
-        raise TypeError(f"{rule}, got {type(given).__name__} {given!r}")
-    return whole_number(what, number) or 0
+        raise ArgumentTypeError(f"{rule}, got {type(given).__name__} {given!r}")
+    whole_ms = whole_number(what, number) or 0
+    if FIRST_RECENT_SECOND <= whole_ms < RECENT_SECONDS_END and type(given) is not _ExactMs:
+        raise SecondsError(
+            f"{what} is {given}, which as ms lies in 1970: multiply a time in seconds by 1000"
+        )
+    return whole_ms
+
+
+def exact_ms(given: Any) -> Any:
+    """Let `time_ms` accept a time whose unit is certain, such as that of a stored record."""
+    if type(given) is int and FIRST_RECENT_SECOND <= given < RECENT_SECONDS_END:
+        return _ExactMs(given)
+    return given
 
 
 def whole_number(what: str, given: float | None) -> int | None:
@@ -111,7 +137,9 @@ def whole_number(what: str, given: float | None) -> int | None:
     if given is None or type(given) is int:
         return given
     if isinstance(given := plain(given), bool) or not isinstance(given, int | float):
-        raise TypeError(f"{what} must be a number or None, got {type(given).__name__} {given!r}")
+        raise ArgumentTypeError(
+            f"{what} must be a number or None, got {type(given).__name__} {given!r}"
+        )
     if given - given != 0:
         raise ValueError(f"{what} must be finite, got {given}")
     return int(given)
@@ -159,7 +187,7 @@ def credentials(given: Any) -> list[tuple[str, bytes]]:
     found: list[tuple[str, bytes]] = []
     for pair in pairs:
         if not _is_credential(pair):
-            raise TypeError("auth_data must be a list of (scheme, credential) pairs")
+            raise ArgumentTypeError("auth_data must be a list of (scheme, credential) pairs")
         scheme, credential = pair
         found.append((scheme, credential.encode() if isinstance(credential, str) else credential))
     return found
@@ -169,15 +197,20 @@ def refuse_coroutine(what: str, result: object) -> None:
     """Raise TypeError if a function has returned a coroutine that the caller cannot await."""
     if isinstance(result, CoroutineType):  # a task runs by itself
         result.close()
-        raise TypeError(f"{what} must not return a coroutine: {result.__qualname__} has not run")
+        raise ArgumentTypeError(
+            f"{what} must not return a coroutine: {result.__qualname__} has not run"
+        )
 
 
 def listener_methods(listener: object) -> dict[str, Any]:
-    """Return the methods of a rebalance listener by name, and warn if it has none."""
+    """Return the methods of a rebalance listener by name. Raises TypeError if it has none."""
     method_names = ("on_partitions_assigned", "on_partitions_revoked", "on_partitions_lost")
     found = {name: method for name in method_names if (method := getattr(listener, name, None))}
     if listener is not None and not found:
-        _LOG.warning("the listener %r is never called: it needs %s", listener, method_names[0])
+        raise ArgumentTypeError(
+            f"the listener {listener!r} would never be called: pass a ConsumerRebalanceListener, "
+            f"with one of the methods {', '.join(method_names)}"
+        )
     return found
 
 
@@ -188,7 +221,7 @@ def comma_separated(what: str, given: Names | None) -> str | None:
 
 def _no_partition(given: object) -> TypeError:
     rule = "a partition must be TopicPartition(topic, number)"
-    return TypeError(f"{rule}, got {type(given).__name__} {given!r}")
+    return ArgumentTypeError(f"{rule}, got {type(given).__name__} {given!r}")
 
 
 def _is_credential(given: object) -> bool:

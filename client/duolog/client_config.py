@@ -43,6 +43,12 @@ _ARGUMENTS: Final = {
     "sasl.username": "sasl_plain_username",
     "sasl.password": "sasl_plain_password",
 }
+_CERTIFICATES: Final = (
+    "ssl.ca.location",
+    "ssl.ca.pem",
+    "ssl.certificate.location",
+    "ssl.certificate.pem",
+)
 TOKEN_URL: Final = "sasl.oauthbearer.token.endpoint.url"
 
 
@@ -53,7 +59,13 @@ def read_client_config(path: str | os.PathLike[str]) -> dict[str, Any]:
 
     The file can have Java's names or librdkafka's. Other settings are ignored. Raises ConfigError.
     """
-    return arguments_of(read_properties(os.fspath(path)))
+    settings = read_properties(os.fspath(path))
+    arguments = arguments_of(settings)
+
+    # The client refuses certificates without TLS, instead of connecting in the clear.
+    if "ssl_context" not in arguments and any(map(settings.get, _CERTIFICATES)):
+        arguments["ssl_context"] = tls_context_of(settings)
+    return arguments
 
 
 def read_properties(path: str) -> dict[str, str]:

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 
 from duolog_protocol.errors import Error, SessionExpiredError
 
+from .arguments import flag
 from .clock import Clock, SystemClock
 
 T = TypeVar("T")
@@ -64,9 +65,9 @@ class Retry:
         self.backoff = backoff
         self.max_jitter = max(0.0, min(max_jitter, 1.0))
         self.max_delay = max_delay
-        self.ignore_expire = ignore_expire
+        self.ignore_expire = flag("ignore_expire", ignore_expire)
         self.deadline = deadline
-        self.definite_only = definite_only
+        self.definite_only = flag("definite_only", definite_only)
         self._rng = rng or random.Random()
         self._clock = clock or SystemClock()
 

@@ -8,6 +8,7 @@ from inspect import isawaitable, iscoroutinefunction
 from types import CoroutineType
 from typing import Any, Generic, Literal, NamedTuple, TypeVar, overload
 
+from .arguments import flag
 from .errors import ConfigError
 
 T_co = TypeVar("T_co", covariant=True)
@@ -46,7 +47,7 @@ class WithContext(Generic[T_co]):
         if not callable(function):
             raise ConfigError("function", function, "must be a function of the data and a context")
         self.function = function
-        self.awaited = awaited
+        self.awaited = None if awaited is None else flag("awaited", awaited)
         if awaited is None and is_async(function):
             self.awaited = True
 

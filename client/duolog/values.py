@@ -9,7 +9,7 @@ from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.errors import Error
 from duolog_protocol.types import TopicPartition
 
-from .arguments import plain
+from .arguments import ArgumentTypeError, plain
 from .core.consumer_numbers import ConsumerNumbers
 
 if TYPE_CHECKING:
@@ -286,7 +286,7 @@ def committed_offset(given: Any) -> tuple[int, str, int]:
     offset, metadata, epoch = OffsetAndMetadata(*given if isinstance(given, tuple) else (given,))
     if metadata is not None and not isinstance(metadata, str):
         rule = "an offset must be int, or a pair of an int and its metadata, which is str"
-        raise TypeError(f"{rule}, got {given!r}")
+        raise ArgumentTypeError(f"{rule}, got {given!r}")
 
     offset = plain(offset)
     if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:

@@ -26,6 +26,7 @@ which calls them `retriable` and `invalid_metadata`.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from . import reactions
@@ -171,6 +172,8 @@ class ZkError(ServerError):
     """zkserver refused the request."""
 
     code: int = ZkErrorCode.API_ERROR
+    results: Sequence[Any] = ()
+    """If this error has failed a transaction: the error of each of its operations."""
 
 
 class NoNodeError(ZkError):

@@ -12,6 +12,7 @@ from typing import Final
 from duolog_protocol.broker import broker_messages as kb
 from duolog_protocol.types import TopicPartition
 
+from ..arguments import flag
 from ..brokers.cluster_client import ClusterClient
 from ..brokers.leader_calls import ask_leaders
 from .admin import Admin
@@ -47,7 +48,16 @@ class Brokers(Admin):
                 kb.FetchPartition(*tp, -1, offsets[tp], -1, -1, partition_bytes) for tp in part
             ]
             request = kb.FetchRequest(
-                -1, -1, 0, 0, _RESPONSE_BYTES, int(committed), 0, -1, "", tuple(wanted)
+                -1,
+                -1,
+                0,
+                0,
+                _RESPONSE_BYTES,
+                int(flag("committed", committed)),
+                0,
+                -1,
+                "",
+                tuple(wanted),
             )
             response = await self.cluster.call_node(node_id, kb.FETCH, request, timeout_ms)
             return {TopicPartition(*each[:2]): each for each in response.partitions}

@@ -13,7 +13,7 @@ from typing import Final
 from duolog_protocol.broker import admin_messages as am
 from duolog_protocol.errors import Error, broker_error
 
-from ..arguments import entries, one_name
+from ..arguments import entries, flag, one_name
 from ..brokers.outcomes import Outcomes
 from ..values import AppendValue, BrokerConfigValue, SubtractValue
 from .calls import Caller
@@ -141,6 +141,7 @@ async def _alter(
     timeout: float | None,
 ) -> None:
     """Send changes to brokers, or for None to the controller, and wait until reads show them."""
+    validate_only = flag("validate_only", validate_only)
     with Outcomes(is_write=not validate_only) as outcomes:
         for broker_id, resources in by_broker.items():
             request = am.AlterConfigsRequest(tuple(resources), validate_only, False)

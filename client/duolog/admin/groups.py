@@ -23,7 +23,6 @@ from ..arguments import Names, Partitions, entries, names, one_name, one_partiti
 from ..arguments import partitions as as_partitions
 from ..brokers.offset_lookup import list_offsets
 from ..brokers.outcomes import Outcomes
-from ..brokers.problems import LOG
 from ..brokers.settings import ISOLATION_LEVELS
 from ..errors import Error, GroupIdNotFoundError, InvalidGroupIdError, InvalidRequestError
 from ..values import (
@@ -45,19 +44,18 @@ _STATES: Final = (
 
 
 async def list_consumer_groups(
-    self: Caller, *, states: Names = (), timeout: float | None = None
+    self: Caller, *, states: Names | None = None, timeout: float | None = None
 ) -> list[GroupListing]:
     """Return all groups, sorted by name.
 
     `states` selects groups by state: "Stable", "Empty", "PreparingRebalance",
     "CompletingRebalance", "Assigning", "Reconciling" or "Dead".
     """
-    wanted = names("states", states)
+    wanted = () if states is None else names("states", states)
     if unknown := [state for state in wanted if state.lower() not in map(str.lower, _STATES)]:
-        problem = f"groups have no state {unknown[0]!r}: use {', '.join(_STATES)}"
-        if len(unknown) == len(wanted):
-            raise InvalidRequestError(problem)
-        LOG.warning(problem)
+        raise InvalidRequestError(f"groups have no state {unknown[0]!r}: use {', '.join(_STATES)}")
+    if states is not None and not wanted:
+        return []  # a broker would read the empty filter as all groups
 
     found: list[GroupListing] = []
     for node_id in await self._calls.broker_ids(None, timeout):

@@ -46,6 +46,7 @@ async def create_partitions(
     a topic has as many partitions already, and UnknownTopicOrPartitionError.
     """
     timeout_ms = self._calls.timeout_ms(timeout)
+    validate_only = flag("validate_only", validate_only)
     wanted: list[am.NewPartitions] = []
     for name, given in entries("topics", topics):
         new = given if isinstance(given, NewPartitions) else NewPartitions(given)

@@ -17,7 +17,7 @@ from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import ConfigError, Error, broker_error
 
 from ..access_values import DEFAULT_ENTITY, AclBinding, AclFilter, QuotaEntity
-from ..arguments import Names, entries, names, one_name, plain, several
+from ..arguments import Names, entries, flag, names, one_name, plain, several
 from ..brokers.outcomes import Outcomes
 from .calls import Caller
 
@@ -157,6 +157,7 @@ async def alter_client_quotas(
         sm.QuotaChange(key, float(value or 0), value is None)
         for key, value in entries("quotas", quotas)
     )
+    validate_only = flag("validate_only", validate_only)
     request = sm.AlterClientQuotasRequest((sm.QuotaAlteration(parts, changes),), validate_only)
     _check(*(await self._calls.query(sm.ALTER_CLIENT_QUOTAS, request, timeout)).entries)
 

@@ -30,8 +30,8 @@ OPEN_STATES = ("Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence")
 async def list_transactions(
     self: Caller,
     *,
-    states: Names = (),
-    producer_ids: int | Iterable[int] = (),
+    states: Names | None = None,
+    producer_ids: int | Iterable[int] | None = None,
     min_duration_ms: int | None = None,
     timeout: float | None = None,
 ) -> list[TransactionListing]:
@@ -41,10 +41,13 @@ async def list_transactions(
     began longer ago. Raises InvalidRequestError for an unknown state.
     """
     duration_ms = whole_number("min_duration_ms", min_duration_ms)
+    wanted_states = None if states is None else names("states", states)
+    wanted_ids = None if producer_ids is None else several("producer_ids", producer_ids, int)
+    if () in (wanted_states, wanted_ids):
+        return []  # a broker would read an empty filter as all transactions
+
     request = tm.ListTransactionsRequest(
-        names("states", states),
-        several("producer_ids", producer_ids, int),
-        -1 if duration_ms is None else duration_ms,
+        wanted_states or (), wanted_ids or (), -1 if duration_ms is None else duration_ms
     )
     found: list[TransactionListing] = []
     for node_id in await self._calls.broker_ids(None, timeout):

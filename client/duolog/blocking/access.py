@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any, Protocol
 
+from ..arguments import ArgumentTypeError
 from ..producer.batcher import NewRecord
 from ..serializers import discard
 
@@ -135,7 +136,7 @@ class ProducerAccess(ClientAccess):
         value, key, headers = self._producer._serialized(topic, value, key, headers)
         if hasattr(value, "__await__") or hasattr(key, "__await__"):
             discard(value, key)
-            raise TypeError(
+            raise ArgumentTypeError(
                 "a BlockingProducer cannot await a serializer: use an ordinary one, or Producer"
             )
         return value, key, headers

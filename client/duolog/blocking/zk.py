@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
@@ -11,7 +12,7 @@ from ..arguments import Names
 from ..core.zk_session import SessionState
 from ..core.zk_watches import WatchedEvent
 from ..executor import Executor
-from ..recipes.lock import Lock
+from ..recipes.lock import Lock, lost_lock_error
 from ..serializers import is_async
 from ..zk.client import Transaction, ZkClient
 from .methods import arguments_of, blocking, direct
@@ -115,6 +116,7 @@ class BlockingLock:
     ) -> None:
         self._zk = zk
         self._lock = Lock(zk._client, path, identifier, extra_lock_patterns)
+        self._holder: threading.Thread | None = None
 
     @property
     def is_acquired(self) -> bool:
@@ -138,8 +140,15 @@ class BlockingLock:
             if is_acquired:
                 self._zk._client.spawn("release lock", self._lock.release())
 
+        is_holder = self._holder is threading.current_thread() and self.is_acquired
+        if blocking and is_holder and self.is_lost:
+            raise lost_lock_error(self._lock.path)
+
         left = self._zk._started(timeout)
-        return bool(self._zk._run(partial(self._lock.acquire, blocking, left), left, undo))
+        is_acquired = bool(self._zk._run(partial(self._lock.acquire, blocking, left), left, undo))
+        if is_acquired:
+            self._holder = threading.current_thread()
+        return is_acquired
 
     def transaction(self) -> AbstractContextManager[Transaction]:
         """Return a block whose operations fail if this client no longer has the lock."""

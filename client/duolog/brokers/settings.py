@@ -9,7 +9,7 @@ from typing import Final
 
 from duolog_protocol.errors import ConfigError
 
-from ..arguments import names, plain
+from ..arguments import flag, names, plain
 from ..core.group_settings import GroupSettings
 from .connection import Address, ClusterSettings, parse_servers
 from .security import Security
@@ -34,6 +34,14 @@ def at_least(name: str, value: float, bound: float) -> int:
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not value >= bound:
         raise ConfigError(name, value, f"must be a number of at least {bound}")
     return UNLIMITED if value == math.inf else math.ceil(value)
+
+
+def true_or_false(name: str, value: object) -> bool:
+    """Return a boolean setting. Raises ConfigError for text."""
+    try:
+        return flag(name, value)
+    except TypeError:
+        raise ConfigError(name, value, "must be True or False, not a text") from None
 
 
 def one_of(name: str, value: object, choices: object) -> None:

@@ -23,6 +23,8 @@ from duolog_protocol.native.framing import PREFIX_BYTES
 from duolog_protocol.stream_decoder import LENGTH_BYTES
 from duolog_protocol.types import OPEN_ACL_UNSAFE
 
+from ..arguments import ArgumentTypeError
+
 SHORT_BYTES: Final = 1000
 """Texts and data up to this length are below every limit of the protocol."""
 INT32_LAST: Final = (1 << 31) - 1
@@ -59,7 +61,7 @@ def check_data(value: object) -> None:
     """Raise TypeError unless `value` can be the data of a znode."""
     if value is not None and not isinstance(value, bytes | bytearray | memoryview):
         hint = ": call encode() on it" if isinstance(value, str) else ""
-        raise TypeError(
+        raise ArgumentTypeError(
             f"the data of a znode must be bytes or None, got {type(value).__name__}{hint}"
         )
 

@@ -15,7 +15,7 @@ from typing import Any
 from duolog_protocol.broker.partitioning import partition_for_key
 from duolog_protocol.errors import MessageTooLargeError
 
-from ..arguments import plain, whole_number
+from ..arguments import ArgumentTypeError, plain, time_ms
 from ..core.accumulator import Accumulator, TopicQueues
 from ..core.partition_queue import PartitionQueue
 from ..core.producer_batch import (
@@ -49,13 +49,13 @@ class NewRecord:
         self.value = _as_bytes("value", value, of_value)
         self.key = _as_bytes("key", key, of_key)
         if timestamp_ms is not None:
-            timestamp_ms = whole_number("timestamp_ms", timestamp_ms)
+            timestamp_ms = time_ms("timestamp_ms", timestamp_ms)
             if abs(timestamp_ms) >= TIMESTAMP_END:
                 raise ValueError(f"timestamp_ms {timestamp_ms} is too large: give ms since 1970")
         if partition is not None and type(partition) is not int:
             partition = plain(partition)
         if partition is not None and not isinstance(partition, int):
-            raise TypeError(
+            raise ArgumentTypeError(
                 f"partition must be int or None, got {type(partition).__name__} {partition!r}"
             )
         self.partition: Any = partition
@@ -195,7 +195,9 @@ def _as_bytes(what: str, value: Any, serializer: Any) -> bytes | None:
     if serializer is not None:
         advice = "; call .encode() on its result" if isinstance(value, str) else ""
         kind = type(value).__name__
-        raise TypeError(f"{what}_serializer returned {kind}, but must return bytes or None{advice}")
-    raise TypeError(
+        raise ArgumentTypeError(
+            f"{what}_serializer returned {kind}, but must return bytes or None{advice}"
+        )
+    raise ArgumentTypeError(
         f"{what} must be bytes or None, got {type(value).__name__}; set {what}_serializer"
     )

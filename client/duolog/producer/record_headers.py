@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from ..arguments import ArgumentTypeError
+
 
 def header_pairs(given: Any) -> Any:
     """Return `Headers` as a tuple of (name, bytes or None). Text becomes UTF-8.
@@ -42,14 +44,14 @@ def _converted(pair: Any) -> Any:
     name: Any = pair[0]
     value: Any = pair[1]
     if not isinstance(name, str):
-        raise TypeError(f"a header name must be str, got {type(name).__name__} {name!r}")
+        raise ArgumentTypeError(f"a header name must be str, got {type(name).__name__} {name!r}")
     if value is None or isinstance(value, bytes):
         return name, value
     if isinstance(value, str):
         return name, value.encode()
     if isinstance(value, (bytearray, memoryview)):
         return name, bytes(value)
-    raise TypeError(
+    raise ArgumentTypeError(
         f"the value of header {name!r} must be bytes, str or None, got "
         f"{type(value).__name__} {value!r}"
     )

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from duolog_protocol.errors import ConfigError
 
-from ..arguments import flag
-from ..brokers.settings import short_text
+from ..brokers.settings import short_text, true_or_false
 
 MAX_IN_FLIGHT_IDEMPOTENT = 5
 """Kafka's brokers remember the last 5 batches of a producer to recognise duplicates (KIP-98)."""
@@ -29,7 +28,8 @@ def check_transactional(transactional_id: str, timeout_ms: int, *, idempotent: b
 
 def is_idempotent(wanted: bool | None, acks: int, max_in_flight: int) -> bool:
     """Decide `enable_idempotence`; None means wherever possible. Raises ConfigError."""
-    wanted = wanted and flag("enable_idempotence", wanted)
+    if wanted is not None:
+        wanted = true_or_false("enable_idempotence", wanted)
     possible = acks == -1 and max_in_flight <= MAX_IN_FLIGHT_IDEMPOTENT
     if wanted and not possible:
         raise ConfigError(
@@ -38,4 +38,4 @@ def is_idempotent(wanted: bool | None, acks: int, max_in_flight: int) -> bool:
             "requires acks='all' and max_in_flight_requests_per_connection of at most "
             f"{MAX_IN_FLIGHT_IDEMPOTENT}",
         )
-    return possible if wanted is None else bool(wanted)
+    return possible if wanted is None else wanted

@@ -11,7 +11,7 @@ import asyncio
 import struct
 from typing import Final, Generic, Self, TypeVar
 
-from duolog.arguments import plain
+from duolog.arguments import flag, plain
 from duolog.zk.client import ZkClient
 from duolog_protocol.errors import BadVersionError, NoNodeError
 
@@ -44,7 +44,7 @@ class Counter(Generic[Number]):
     def __init__(
         self, zk: ZkClient, path: str, default: Number = 0, support_curator: bool = False
     ) -> None:
-        if support_curator and type(default) is not int:
+        if flag("support_curator", support_curator) and type(default) is not int:
             raise TypeError("support_curator requires an int as default")
         self.path = path
         self.default: Number = default

@@ -11,14 +11,11 @@ Source: kazoo's `NonBlockingLease` and `MultiNonBlockingLease`.
 from __future__ import annotations
 
 import json
-import socket
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Self
 
-from duolog.brokers.problems import LOG
-from duolog.zk.client import Transaction, ZkClient
-from duolog.zk.transaction import failure_of
+from duolog.zk.client import ZkClient
 from duolog_protocol.errors import ConfigError, Error, NoNodeError
 
 from .claims import Pauses, asyncio_client
@@ -35,7 +32,7 @@ def _utc_now() -> datetime:
 class NonBlockingLease:
     """A lease for one holder. It is obtained at once or not at all.
 
-        async with NonBlockingLease(zk, "/leases/cleanup", timedelta(minutes=70)) as lease:
+        async with NonBlockingLease(zk, "/leases/cleanup", timedelta(hours=1), "host-1") as lease:
             if lease.obtained:
                 ...
 
@@ -43,7 +40,8 @@ class NonBlockingLease:
 
     - `path`: parent of the znodes of the lease.
     - `duration`: time from `obtain` to the end of the lease.
-    - `identifier`: name of the holder; default: the host name. The same holder can renew its lease.
+    - `identifier`: name of the holder, which is required. All clients with this name can obtain
+      and renew the same lease.
     - `utcnow`: returns the current time, with its time zone.
 
     The lease continues after the block until `end`. An expired session does not affect it. `obtain`
@@ -60,13 +58,16 @@ class NonBlockingLease:
     ) -> None:
         if not isinstance(duration, timedelta):
             raise ConfigError("duration", duration, "must be a timedelta")
+        if not identifier:
+            # The host's name would admit all of its processes, and a random one could not renew.
+            rule = "must name this holder alone, such as the host if only one process runs there"
+            raise ConfigError("identifier", identifier, rule)
 
         self.path = path
         self.duration = duration
-        self.identifier = identifier or socket.gethostname()
+        self.identifier = identifier
         self._zk = asyncio_client(zk, path)
         self._utcnow = _utc_now if utcnow == datetime.utcnow else utcnow
-        self._has_warned = False
         self._lock = Lock(zk, path, self.identifier)
         self.obtained = False
         """True if the last `obtain` has obtained or renewed the lease."""
@@ -107,9 +108,8 @@ class NonBlockingLease:
 
     def _now(self) -> datetime:
         now = self._utcnow()
-        if now.tzinfo is None and now.astimezone().utcoffset() and not self._has_warned:
-            self._has_warned = True
-            LOG.warning("utcnow has no time zone, and counts as local: use datetime.now(UTC)")
+        if now.utcoffset() is None:
+            raise ValueError(f"utcnow returned {now}, without a time zone: use datetime.now(UTC)")
         return now.astimezone(UTC).replace(tzinfo=None)
 
     async def _obtain(self) -> bool:
@@ -130,7 +130,7 @@ class NonBlockingLease:
         if holder is not None:
             transaction.delete(self._holder_path)
         transaction.create(self._holder_path, json.dumps(text).encode())
-        await self._commit(transaction)
+        await transaction.commit()
         self.end = end.replace(microsecond=0, tzinfo=UTC)
         return True
 
@@ -138,13 +138,8 @@ class NonBlockingLease:
         holder = await self._holder()
         if holder is None or holder.get("holder") != self.identifier:
             return False
-        await self._commit(self._lock.transaction().delete(self._holder_path))
+        await self._lock.transaction().delete(self._holder_path).commit()
         return True
-
-    async def _commit(self, transaction: Transaction) -> None:
-        failure = failure_of(await transaction.commit())
-        if failure is not None:
-            raise failure
 
     async def _holder(self) -> dict[str, Any] | None:
         try:

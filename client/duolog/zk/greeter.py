@@ -21,6 +21,8 @@ from ..owned_tasks import outcome
 from ..server_kind import ZKSERVER, wrong_service
 
 WIRE_PROTOCOLS: Final = ("auto", "native", "zookeeper")
+SASL_IF_OFFERED: Final = "sasl-if-offered"
+"""The scheme for a login from a JAAS file, which brokers get before their zkservers have SASL."""
 
 
 class Greeter:
@@ -89,11 +91,11 @@ class Greeter:
 
 async def authenticate(link: ClientLink, scheme: str, credential: bytes) -> None:
     """Add an identity to a connection. Raises AuthFailedError, TransportError."""
-    if scheme == "sasl":
+    if scheme in ("sasl", SASL_IF_OFFERED):
         from .sasl import log_in
 
         user, _, password = credential.decode().partition(":")
-        await log_in(link, user, password)
+        await log_in(link, user, password, is_required=scheme == "sasl")
     else:
         await link.call(zk.AUTH, zk.AuthRequest(scheme, credential), zk_error)
 

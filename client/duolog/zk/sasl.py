@@ -20,8 +20,8 @@ _REALM: Final = "zk-sasl-md5"
 _URI: Final = f"zookeeper/{_REALM}"
 
 
-async def log_in(link: ClientLink, user: str, password: str) -> None:
-    """Prove the password, unless the server has no SASL. Raises AuthFailedError, TransportError."""
+async def log_in(link: ClientLink, user: str, password: str, *, is_required: bool) -> None:
+    """Prove the password. Raises AuthFailedError, TransportError."""
 
     async def exchange(token: bytes) -> bytes:
         return bytes((await link.call(SASL, SaslToken(token), zk_error, 0)).message.token or b"")
@@ -29,6 +29,11 @@ async def log_in(link: ClientLink, user: str, password: str) -> None:
     offered = link.endpoint.versions
     challenge = await exchange(b"") if offered is None or SASL.key in offered else b""
     if not (found := re.search(rb'nonce="([\w+/=]+)"', challenge)):
+        if is_required:
+            raise AuthFailedError(
+                f"{link.peer} has no SASL, so {user} cannot log in: give the server SASL users, or "
+                "connect without this login"
+            )
         text = "%s has no SASL, so the session is not logged in as %s"
         logging.getLogger("duolog").warning(text, link.peer, user)
         return

@@ -7,6 +7,7 @@ in kazoo's `TransactionRequest`.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import Enum, auto
 from typing import Any, Final, Self
 
 from duolog_protocol.error_codes import ZkErrorCode
@@ -14,9 +15,9 @@ from duolog_protocol.errors import Error, RolledBackError, ZkError, zk_error
 from duolog_protocol.types import OPEN_ACL_UNSAFE, CreateMode
 from duolog_protocol.zk import zk_messages as zk
 
-from ..arguments import Acls, acl_entries, znode_version
-from ..brokers.problems import LOG
+from ..arguments import Acls, acl_entries, flag, znode_version
 from ..core.zk_request_check import check_data
+from ..errors import IllegalOperationError
 from .keeper import SessionKeeper
 
 NO_TTL: Final = -1
@@ -37,8 +38,9 @@ def create_request(
     Raises TypeError for data that is not bytes, and ValueError for an invalid combination.
     """
     check_data(data)
+    ephemeral, sequence = flag("ephemeral", ephemeral), flag("sequence", sequence)
     granted = acl_entries(acl) if acl is not None else OPEN_ACL_UNSAFE
-    if container:
+    if flag("container", container):
         if ephemeral or sequence or ttl is not None:
             raise ValueError("a container znode cannot be ephemeral or sequential or have a ttl")
         return zk.CreateRequest(path, data, granted, CreateMode.CONTAINER, NO_TTL)
@@ -54,6 +56,15 @@ def create_request(
     return zk.CreateRequest(path, data, granted, mode, ttl_ms)
 
 
+class _Stage(Enum):
+    OPEN = auto()
+    """No operation was applied."""
+    SENT = auto()
+    UNKNOWN = auto()
+    """A commit got no response. The program may repeat it, as it may repeat any other write."""
+    APPLIED = auto()
+
+
 class Transaction:
     """Operations that the server applies together or not at all. Created by `ZkClient.transaction`.
 
@@ -62,37 +73,34 @@ class Transaction:
             transaction.set_data("/state", b"new")
 
     At the end of the block the operations are committed; if one fails, its error is raised. Without
-    the context manager, call `commit`, which returns the results.
+    the context manager, call `commit`, which returns the results. A transaction is applied once.
     """
 
     def __init__(self, keeper: SessionKeeper) -> None:
         self._keeper = keeper
         self._ops: list[zk.MultiOp] = []
-        self._sent_count = 0
-        """Number of operations that a commit has applied, or may have, since the block began."""
-        self._commit_count = 0
+        self._stage = _Stage.OPEN
         self.results: list[Any] = []
         """Results of the last `commit`."""
 
     async def __aenter__(self) -> Self:
-        self._sent_count = 0
+        self._check_open()
         return self
 
     async def __aexit__(self, exc_type: type[BaseException] | None, *_exc: object) -> None:
-        """Commit what the block has not committed itself, unless it raised an exception.
+        """Commit, unless the block has done so itself or has raised an exception.
 
         Raises the error of the failed operation.
         """
-        if exc_type is not None:
-            return
-        if not self._sent_count:
+        if exc_type is None and self._stage is _Stage.OPEN:
             await self.commit()
-        elif self._sent_count < len(self._ops):
-            rest = self.copy()
-            del rest._ops[: self._sent_count]
-            self.results = self.results + await rest.commit()
-        if error := failure_of(self.results):
-            raise error
+
+    def _check_open(self) -> None:
+        if self._stage is not _Stage.OPEN:
+            raise IllegalOperationError(
+                "the transaction was committed, and would apply its operations again: "
+                "create a new one"
+            )
 
     def create(
         self,
@@ -116,7 +124,7 @@ class Transaction:
             container=container,
             ttl=ttl,
         )
-        kind = zk.MultiKind.CREATE2 if include_data else zk.MultiKind.CREATE
+        kind = zk.MultiKind.CREATE2 if flag("include_data", include_data) else zk.MultiKind.CREATE
         return self._add(zk.MultiOp(kind, *made, -1))
 
     def delete(self, path: str, version: int = -1) -> Transaction:
@@ -136,6 +144,7 @@ class Transaction:
         return self._add(zk.MultiOp(zk.MultiKind.CHECK, real, None, None, 0, NO_TTL, version))
 
     def _add(self, op: zk.MultiOp) -> Transaction:
+        self._check_open()
         if type(op.version) is not int:
             op = op._replace(version=znode_version(op.version))
         self._ops.append(op)
@@ -156,29 +165,30 @@ class Transaction:
     ) -> list[Any]:
         """Apply all operations or none, and return one result per operation.
 
-        If an operation fails, this raises no error. Its result is then its ZkError, and the results
-        of all others are RolledBackError. With `session_id` the operations are applied only in this
-        session; if it has ended, raises SessionExpiredError. Cancellation does not withdraw a
-        request that was sent.
+        If an operation fails, this raises its ZkError. The attribute `results` of that exception
+        has one error per operation, RolledBackError for the others. With `session_id` the
+        operations are applied only in this session; if it has ended, raises SessionExpiredError.
+        Cancellation does not withdraw a request that was sent.
         """
+        if self._stage is not _Stage.UNKNOWN:
+            self._check_open()
         request = zk.MultiRequest(tuple(self._ops))
-        sent_before, self._sent_count = self._sent_count, len(self._ops)
+        stage_before, self._stage = self._stage, _Stage.SENT
         try:
             response = await self._keeper.call(zk.MULTI, request, timeout, session_id=session_id)
-        except Error as error:
-            if error.definite:
-                self._sent_count = sent_before
+        except BaseException as error:
+            is_definite = isinstance(error, Error) and error.definite
+            self._stage = stage_before if is_definite else _Stage.UNKNOWN
             raise
 
         self.results = [
             self._result(op, result) for op, result in zip(self._ops, response.results, strict=True)
         ]
-        if failure_of(self.results):
-            self._sent_count = sent_before
-        else:
-            self._commit_count += 1
-            if self._commit_count == 2:
-                LOG.warning("a transaction has applied its operations again: create a new one")
+        if failure := _failure_of(self.results):
+            self._stage = stage_before
+            failure.results = self.results
+            raise failure
+        self._stage = _Stage.APPLIED
         return self.results
 
     def _result(self, op: zk.MultiOp, result: zk.MultiResult) -> Any:
@@ -194,7 +204,7 @@ class Transaction:
         return True
 
 
-def failure_of(results: Sequence[Any]) -> ZkError | None:
+def _failure_of(results: Sequence[Any]) -> ZkError | None:
     """Return the error that made a transaction fail, or None if it succeeded."""
     errors = [each for each in results if isinstance(each, ZkError)]
     causes = [each for each in errors if not isinstance(each, RolledBackError)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from duolog import Admin, TopicPartition
+from duolog.arguments import exact_ms
 from duolog.values import OffsetSpec
 
 from .samples import Offsets
@@ -12,7 +13,7 @@ from .samples import Offsets
 
 async def offsets_at(admin: Admin, partitions: Sequence[TopicPartition], which: int) -> Offsets:
     """Look up a timestamp or an `OffsetSpec`. Omits partitions without a record. Raises Error."""
-    listed = await admin.list_offsets(dict.fromkeys(partitions, which))
+    listed = await admin.list_offsets(dict.fromkeys(partitions, exact_ms(which)))
     return {tp: each.offset for tp, each in listed.items() if each.offset >= 0}
 
 

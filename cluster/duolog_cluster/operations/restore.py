@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any, Final
 
 from duolog import Admin, Consumer, Error, OffsetAndMetadata, Producer, TopicPartition
+from duolog.arguments import exact_ms
 from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.broker.admin_messages import (
     OFFSET_FOR_LEADER_EPOCH,
@@ -159,13 +160,13 @@ class Restore:
         key = self._key
         if target.is_compacted or plan.first_timestamp_ms < 0:
             return (await consumer.beginning_offsets([key]))[key]
-        found = (await consumer.offsets_for_times({key: plan.first_timestamp_ms}))[key]
+        found = (await consumer.offsets_for_times({key: exact_ms(plan.first_timestamp_ms)}))[key]
         return 1 << 62 if found is None else found.offset
 
     async def _stable_end(self, consumer: Consumer) -> int:
         """Return the end of the partition, once the transactions before it have ended."""
         key = self._key
-        async with self._new_consumer() as other:
+        async with self._new_consumer(isolation_level="read_uncommitted") as other:
             end = (await other.end_offsets([key]))[key]
         try:
             async with asyncio.timeout(self._timeout):
@@ -228,7 +229,7 @@ class Restore:
                     each.value,
                     key=each.key,
                     partition=self._key.partition,
-                    timestamp_ms=each.timestamp if each.timestamp >= 0 else None,
+                    timestamp_ms=exact_ms(each.timestamp) if each.timestamp >= 0 else None,
                     headers=list(each.headers),
                 )
                 waiting.append((each.key, future))

@@ -39,7 +39,7 @@ def client_arguments(flags: Source, stored: Source) -> dict[str, Any]:
     """Return the credentials for a client of the brokers."""
     from duolog.client_config import arguments_of
 
-    return arguments_of(broker_settings(flags, stored))
+    return _used(arguments_of(broker_settings(flags, stored)))
 
 
 def server_arguments(flags: Source, stored: Source) -> dict[str, Any]:
@@ -48,7 +48,18 @@ def server_arguments(flags: Source, stored: Source) -> dict[str, Any]:
 
     settings = broker_settings(flags, stored)
     mechanism = settings.pop(_MECHANISM).upper()  # OAUTHBEARER then needs no file
-    return arguments_of(settings) | {"sasl_mechanism": mechanism}
+    return _used(arguments_of(settings) | {"sasl_mechanism": mechanism})
+
+
+def _used(arguments: dict[str, Any]) -> dict[str, Any]:
+    """Drop the login that the chosen protocol or mechanism overrides, which a client refuses."""
+    if not arguments.get("security_protocol", "").startswith("SASL"):
+        unused = "sasl_"
+    elif arguments["sasl_mechanism"] == "OAUTHBEARER":
+        unused = "sasl_plain_"
+    else:
+        return arguments
+    return {name: value for name, value in arguments.items() if not name.startswith(unused)}
 
 
 def broker_settings(flags: Source, stored: Source) -> dict[str, str]:

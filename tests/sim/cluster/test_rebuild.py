@@ -1,11 +1,13 @@
 """`duolog cluster rebuild` after zkserver has lost its disk."""
 
 import asyncio
-from unittest.mock import Mock
+import itertools
+import sys
 
 import pytest
 
 from duolog import AclBinding, Error, NewTopic, TopicPartition
+from duolog.zk.transaction import Transaction
 from duolog_cluster.operations.rebuild import _inventories, rebuild
 
 from .clients import CONNECTION
@@ -19,6 +21,19 @@ OPEN_WITHOUT_ACLS = {
     "authorizer_class_name": "kafka.security.authorizer.AclAuthorizer",
     "allow_everyone_if_no_acl_found": True,
 }
+
+
+def interrupted_after(count):
+    commit, numbers = Transaction.commit, itertools.count(1)
+
+    async def interrupted(transaction, **options):
+        is_of_rebuild = sys._getframe(1).f_globals["__name__"].endswith(".rebuild")
+        results = await commit(transaction, **options)
+        if is_of_rebuild and next(numbers) == count:
+            raise InterruptedError
+        return results
+
+    return interrupted
 
 
 class Lost(Story):
@@ -81,8 +96,7 @@ def test_a_rebuild_that_is_killed_can_be_repeated_also_after_a_second_loss(monke
         assert await story.znodes() == waiting
         for count in (1, 2, 3):  # the command dies after so many transactions
             with monkeypatch.context() as patch, pytest.raises(InterruptedError):
-                answers = Mock(side_effect=[*[None] * (count - 1), InterruptedError])
-                patch.setattr("duolog_cluster.operations.rebuild.first_error_raised", answers)
+                patch.setattr(Transaction, "commit", interrupted_after(count))
                 await story.rebuild()
             async with story.cluster.zk_client() as zk:
                 await zk.create("/brokers/topics/of-an-earlier-plan/x", makepath=True)

@@ -138,7 +138,7 @@ async def test_a_wrong_argument_does_not_end_the_producer(cluster: Cluster) -> N
         wrong: Any
         for _ in range(2):  # the second time, the topic is known
             for wrong, problem in (
-                ({"timestamp_ms": "1"}, "timestamp_ms must be a number or None, got str '1'"),
+                ({"timestamp_ms": "1"}, "timestamp_ms must be ms since 1970.*, got str '1'"),
                 ({"partition": "0"}, "partition must be int or None, got str '0'"),
             ):
                 with pytest.raises(TypeError, match=problem):
@@ -223,8 +223,8 @@ def test_completion_finds_the_names_that_are_loaded_later() -> None:
     assert set(dir(duolog)) >= set(duolog.__all__)
 
 
-async def test_a_chroot_after_each_host_gets_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    duolog.ZkClient("a:1,b:2/app")
-    assert not caplog.text
-    assert duolog.ZkClient("a:1/app,b:2/app").chroot == "/app,b:2/app"
-    assert "write it once" in caplog.text
+@pytest.mark.parametrize("hosts", ["a:1/app,b:2/app", "a/app,b/app", ["a/app", "b/app"]])
+def test_a_chroot_after_each_host_is_refused(hosts) -> None:
+    assert duolog.ZkClient("a:1,b:2/app,v2").chroot == "/app,v2"
+    with pytest.raises(duolog.ConfigError, match="the chroot only once"):
+        duolog.ZkClient(hosts)

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from duolog import Admin, TopicPartition
 from duolog.admin import any_group
+from duolog.arguments import exact_ms
 from duolog.values import OffsetSpec
 from duolog_protocol.errors import Error, UnknownTopicOrPartitionError
 from duolog_runtime.problems import UsageError
@@ -217,7 +218,7 @@ async def _changes(
             raise UsageError("--shift-by", options.shift_by, rule)
         to = {tp: committed[tp] + options.shift_by for tp in wanted}
     elif timestamp_ms is not None:
-        at_time = await admin.list_offsets(dict.fromkeys(wanted, to := timestamp_ms))
+        at_time = await admin.list_offsets(dict.fromkeys(wanted, to := exact_ms(timestamp_ms)))
         _check_digits(options.to_datetime, timestamp_ms, [x.timestamp for x in at_time.values()])
     new = await nearest_offsets(admin, wanted, to)
     return [Change(*tp, committed.get(tp), new[tp]) for tp in wanted]

@@ -99,7 +99,7 @@ def _state(text: str) -> str:
 async def _list(options: argparse.Namespace) -> None:
     async with admin_of(options.connection) as admin:
         found = await admin.list_transactions(
-            states=options.state, min_duration_ms=options.min_duration_ms
+            states=options.state or None, min_duration_ms=options.min_duration_ms
         )
         if not found:
             await explain_empty_list(admin, "transaction", as_json=options.json)

@@ -95,6 +95,8 @@ def _consumer(options: argparse.Namespace) -> Consumer:
     arguments: dict[str, Any] = {
         "client_id": "console-consumer",
         "allow_auto_create_topics": True,
+        "auto_offset_reset": "latest",
+        "isolation_level": "read_uncommitted",
         "metadata_max_age_ms": _TOPIC_CHECK_MS,
         **arguments_for(Consumer, properties),
     }

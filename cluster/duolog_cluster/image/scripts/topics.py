@@ -90,7 +90,8 @@ async def _run(options: argparse.Namespace) -> None:
         elif options.action == "describe":
             await _describe(admin, options, topics)
         elif options.action == "delete":
-            await admin.delete_topics([each.name for each in topics])
+            for each in topics:  # as in Kafka, a pattern may match internal topics and others
+                await admin.delete_topics(each.name)
         else:
             for each in topics:
                 await _grow(admin, options, each)

@@ -14,6 +14,7 @@ from typing import Final, NoReturn
 
 from duolog import Stat, ZkClient
 from duolog.acls import CREATOR_ALL_ACL
+from duolog.zk.greeter import SASL_IF_OFFERED
 from duolog_protocol import errors
 from duolog_protocol.zk.stored_keys import without_keys
 from duolog_protocol.zk.zk_messages import COMMAND_CLIENT_NAME
@@ -184,7 +185,7 @@ async def store_passwords(
         salted = await salted_password(name, password, salt := os.urandom(24), iterations)
         settings[name] = znodes.credential_text(users.credential_of(name, salted, salt, iterations))
     if login := jaas_login(os.environ.get("KAFKA_OPTS", ""), "Client"):
-        connection.auth = [("sasl", ":".join(login))]
+        connection.auth = [(SASL_IF_OFFERED, ":".join(login))]
     path = znodes.entity_path(((quotas.USER, user),))
     async with _session(hosts, connection) as zk:
         with suppress(errors.NoAuthError):

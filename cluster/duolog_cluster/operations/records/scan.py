@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from duolog import Error, OffsetOutOfRangeError, TopicPartition
 from duolog.admin.batches import MAX_BATCH_BYTES, Brokers
+from duolog.arguments import exact_ms
 from duolog.values import OffsetSpec
 from duolog_protocol.batches.batch_headers import CorruptBatchError
 from duolog_protocol.batches.compression import Codec
@@ -249,7 +250,9 @@ class Scan:
             each.span = _FIRST_SEARCH_SPAN if self._selection.is_selective else page_span
         if query.start_ms is not None:
             by_name = {TopicPartition(query.topic, each.partition): each for each in new}
-            found = await self._brokers.list_offsets(dict.fromkeys(by_name, query.start_ms))
+            found = await self._brokers.list_offsets(
+                dict.fromkeys(by_name, exact_ms(query.start_ms))
+            )
             for tp, each in by_name.items():
                 each.start = found[tp].offset if found[tp].offset >= 0 else each.end
 

@@ -1,12 +1,9 @@
-"""Helpers for ZooKeeper: create missing znodes, and raise a transaction's error."""
+"""Creates missing znodes."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any
-
 from duolog.zk import ZkClient
-from duolog_protocol.errors import Error, NodeExistsError, RolledBackError
+from duolog_protocol.errors import NodeExistsError
 
 from ...controller.znodes import PERSISTENT_PARENTS
 
@@ -30,18 +27,3 @@ async def restore_parents(zk: ZkClient) -> bool:
     for path in missing:
         await create_if_missing(zk, path, b"")
     return bool(missing)
-
-
-def first_error_raised(results: Iterable[Any]) -> list[Any]:
-    """Return the results of a transaction, or raise the error of the operation that failed.
-
-    The other operations have a RolledBackError, which is raised only if there is no other error.
-    """
-    found = list(results)
-    errors = [each for each in found if isinstance(each, Error)]
-    for error in errors:
-        if not isinstance(error, RolledBackError) and getattr(error, "code", 0) != 0:
-            raise error
-    if errors:
-        raise errors[0]
-    return found

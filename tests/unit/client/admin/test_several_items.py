@@ -107,29 +107,48 @@ async def test_the_offset_of_a_quiet_partition_erases_no_commit(admin):
 
 
 @pytest.mark.slow
-async def test_a_listed_share_group_exists_and_loses_its_progress_with_a_warning(admin, caplog):
+async def test_a_listed_share_group_exists_and_keeps_its_progress(admin):
     await admin.alter_share_group_offsets("workers", {FIRST: 0})
     listed = [each.group_id for each in await admin.list_consumer_groups()]
     with pytest.raises(duolog.GroupIdNotFoundError, match="'workers'; use describe_share_groups"):
         await admin.describe_consumer_groups(listed)
 
-    await admin.alter_share_group_offsets("workers", {FIRST: -1})
-    assert await admin.list_share_group_offsets("workers") == {}
-    assert "erases the progress of share group 'workers' in orders-0" in caplog.text
+    with pytest.raises(ValueError, match="orders-0 must be at least 0, got -1"):
+        await admin.alter_share_group_offsets("workers", {FIRST: -1})
+    assert list(await admin.list_share_group_offsets("workers")) == [FIRST]
 
 
-async def test_deleting_all_listed_topics_warns_of_the_internal_ones(admin, caplog):
+async def test_deleting_all_listed_topics_is_refused(admin):
     await admin.alter_consumer_group_offsets("g", {FIRST: 0})
-    await admin.delete_topics(await admin.list_topics())
-    assert await admin.list_topics() == []
-    assert "deleting __consumer_offsets erases" in caplog.text
+    listed = await admin.list_topics()
+    with pytest.raises(ValueError, match="its own data in __consumer_offsets"):
+        await admin.delete_topics(listed)
+    with pytest.raises(ValueError, match="its own data in _schemas"):
+        await admin.delete_topics(["orders", "_schemas"])
+    assert await admin.list_topics() == listed
+
+    await admin.delete_topics("__consumer_offsets")
+    assert "__consumer_offsets" not in await admin.list_topics()
 
 
-async def test_a_misspelt_state_and_a_datetime_are_named(admin, caplog):
+async def test_an_empty_collection_selects_nothing(admin):
+    await admin.alter_consumer_group_offsets("g", {FIRST: 0})
+    assert len(await admin.list_consumer_groups()) == 1
+    assert await admin.list_consumer_groups(states=[]) == []
+    assert await admin.list_consumer_group_offsets("g", []) == {}
+    assert await admin.describe_topics([]) == []
+    assert await admin.describe_log_dirs([]) == {}
+    assert await admin.list_transactions(states=[]) == []
+    assert await admin.list_transactions(producer_ids=[]) == []
+
+
+async def test_a_misspelt_state_and_a_datetime_are_named(admin):
     with pytest.raises(duolog.InvalidRequestError, match="no state 'Emtpy'"):
         await admin.list_consumer_groups(states="Emtpy")
-    assert await admin.list_consumer_groups(states=["STABLE", "Emtpy"]) == []
-    assert "no state 'Emtpy'" in caplog.text
+    with pytest.raises(duolog.InvalidRequestError, match="no state 'Emtpy'"):
+        await admin.list_consumer_groups(states=["STABLE", "Emtpy"])
+    with pytest.raises(ValueError, match="multiply a time in seconds by 1000"):
+        await admin.list_offsets({FIRST: 1_700_000_000})
     with pytest.raises(TypeError, match=r"ms since 1970.*got datetime"):
         await admin.list_offsets({FIRST: datetime.now(UTC)})
 

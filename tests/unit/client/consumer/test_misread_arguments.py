@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from datetime import UTC, datetime
 from types import SimpleNamespace
 
 import pytest
 
-from duolog import Admin, Consumer, NewTopic, Producer, TopicPartition
+from duolog import Admin, ConfigError, Consumer, NewTopic, Producer, TopicPartition
+from duolog.arguments import exact_ms
 from duolog.errors import UnknownTopicOrPartitionError
 from duolog_cluster.testing.cluster import Cluster
-from tests.harness.waits import until
 
 from ..forms_support import both_forms
 
@@ -96,26 +95,24 @@ async def test_a_record_is_skipped_only_if_its_callback_has_run(address):
     assert saved == [0]
 
 
-@pytest.mark.parametrize(("text", "committed"), [("false", None), ("true", 1)])
-async def test_a_text_as_a_flag_means_what_it_says(address, caplog, text, committed):
-    settings = {"group_id": "g", "auto_offset_reset": "earliest", **address}
-    async with Consumer("t", enable_auto_commit=text, **settings) as consumer:
-        await consumer.getone()
-    async with Consumer(**settings) as consumer:
-        assert await consumer.committed(FIRST) == committed
-    assert ("enable_auto_commit='false' counts as False" in caplog.text) == (text == "false")
+@pytest.mark.parametrize("text", ["false", "true", "n", ""])
+@pytest.mark.parametrize("name", ["enable_auto_commit", "check_crcs", "allow_auto_create_topics"])
+def test_a_text_as_a_flag_is_refused(name, text):
+    with pytest.raises(ConfigError, match=f"{name} = '{text}': must be True or False"):
+        Consumer(**{name: text})
 
 
 @both_forms
-async def test_a_timestamp_in_seconds_is_stored_with_one_warning(address, caplog, form):
-    async with form(Producer)(**address) as producer:
+async def test_a_timestamp_in_seconds_is_refused(address, form):
+    async with form(Producer)(linger_ms=1000, **address) as producer:
         assert (await producer.send_and_wait("t", b"", timestamp_ms=1000)).timestamp == 1000
-        assert not caplog.text
-    async with form(Producer)(**address) as producer:
-        for _ in range(2):
-            await producer.send_and_wait("t", b"", timestamp_ms=time.time())
-    await until(lambda: caplog.text)  # a blocking client logs in another thread
-    assert caplog.text.count("looks like seconds") == 1
+        await producer.send("t", b"opens a batch", partition=0)
+        for seconds in (1_700_000_000, 1_700_000_000.5):
+            with pytest.raises(ValueError, match="multiply a time in seconds by 1000"):
+                await producer.send("t", b"", partition=0, timestamp_ms=seconds)
+
+        copy = await producer.send_and_wait("t", b"", timestamp_ms=exact_ms(1_700_000_000))
+        assert copy.timestamp == 1_700_000_000
 
 
 async def test_integers_of_other_libraries_are_integers(address):

@@ -14,7 +14,7 @@ from ..zk_support import Zk
 SIMPLE = ["Barrier", "Counter", "Election", "Lock", "LockingQueue", "Party", "Queue", "Semaphore"]
 ARGUMENTS = dict.fromkeys([*SIMPLE, "TreeCache", "watch_children", "watch_data"], ()) | {
     "DoubleBarrier": (2,),
-    "NonBlockingLease": (timedelta(1),),
+    "NonBlockingLease": (timedelta(1), "me"),
     "SetPartitioner": (["a"],),
 }
 
@@ -53,8 +53,11 @@ async def test_a_recipe_refuses_a_relative_path_and_accepts_a_trailing_slash():
 
         async with duolog.Party(zk, "/party/", "me") as party:
             assert await party.members() == ["me"]
-        with pytest.raises(duolog.BadArgumentsError, match="must start with /"):
-            duolog.Lock(duolog.ZkClient(f"{server.zookeeper}/app"), "-lock")
+        async with duolog.ZkClient(f"{server.zookeeper}/app") as below:
+            with pytest.raises(duolog.BadArgumentsError, match="must start with /, also under a"):
+                duolog.Lock(below, "-lock")
+            with pytest.raises(duolog.BadArgumentsError, match="got 'config'"):
+                await below.exists("config")
 
 
 async def test_a_watch_continues_after_an_exception_and_a_change_of_its_list():
@@ -95,22 +98,22 @@ async def test_a_timeout_of_zero_takes_what_is_free_and_nothing_else():
             await duolog.DoubleBarrier(zk, "/double", 2).enter(0)
 
 
-async def test_a_transaction_that_its_block_commits_is_applied_once(caplog):
+async def test_a_transaction_that_its_block_commits_is_applied_once():
     async with asyncio.timeout(30), Zk() as server:
         zk = await server.client()
         await zk.create("/tasks")
-        for has_more in (False, True):
-            async with zk.transaction() as transaction:
-                transaction.create("/tasks/a", sequence=True)
-                await transaction.commit()
-                if has_more:
-                    transaction.create("/tasks/b", sequence=True)
-        assert sorted(name[0] for name in await zk.get_children("/tasks")) == ["a", "a", "b"]
-        assert len(transaction.results) == 2 and not caplog.text
+        async with zk.transaction() as transaction:
+            transaction.create("/tasks/a", sequence=True)
+            await transaction.commit()
+        with pytest.raises(duolog.IllegalOperationError, match="create a new one"):
+            transaction.create("/tasks/b", sequence=True)
+        with pytest.raises(duolog.IllegalOperationError, match="create a new one"):
+            await transaction.commit()
 
-        touch = zk.transaction().set_data("/tasks", b"")
-        assert [(await touch.commit())[0].version for _ in range(3)] == [1, 2, 3]
-        assert caplog.text.count("has applied its operations again") == 1
+        twice = zk.transaction().create("/tasks/c", sequence=True)
+        _, second = await asyncio.gather(twice.commit(), twice.commit(), return_exceptions=True)
+        assert isinstance(second, duolog.IllegalOperationError)
+        assert sorted(name[0] for name in await zk.get_children("/tasks")) == ["a", "c"]
 
 
 async def test_a_recursive_delete_checks_its_version_first():
@@ -149,15 +152,19 @@ def east_of_greenwich():
 
 
 @pytest.mark.skipif(not hasattr(time, "tzset"), reason="the time zone cannot change")
-@pytest.mark.parametrize("clock", ["utcnow", "now"])
-async def test_a_lease_with_a_naive_clock_has_one_holder(east_of_greenwich, caplog, clock):
+async def test_a_lease_with_a_naive_clock_has_one_holder(
+    east_of_greenwich,
+):
     duration = timedelta(minutes=30)
     async with asyncio.timeout(30), Zk() as server:
         zk = await server.client()
-        lease = duolog.NonBlockingLease(zk, "/lease", duration, "a", getattr(datetime, clock))
+        lease = duolog.NonBlockingLease(zk, "/lease", duration, "a", datetime.utcnow)
         assert await lease.obtain() and await lease.obtain()
         assert not await duolog.NonBlockingLease(zk, "/lease", duration, "b").obtain()
-    assert caplog.text.count("has no time zone") == (clock == "now")
+        with pytest.raises(ValueError, match="without a time zone"):
+            await duolog.NonBlockingLease(zk, "/lease", duration, "b", datetime.now).obtain()
+        with pytest.raises(duolog.ConfigError, match="identifier = None: must name this holder"):
+            duolog.NonBlockingLease(zk, "/lease", duration)
 
 
 def test_minus_one_means_unlimited_retries():

@@ -13,7 +13,6 @@ from duolog import (
     Election,
     Lock,
     LockingQueue,
-    LockTimeoutError,
     NoNodeError,
     Party,
     RequestTimeoutError,
@@ -142,14 +141,15 @@ def test_listeners_and_watches_can_be_coroutine_functions(caplog) -> None:
     assert [x.getMessage() for x in caplog.records] == ["the ZooKeeper session is SUSPENDED"]
 
 
-def test_acquiring_a_lost_lock_without_releasing_it_first_logs_a_warning(caplog) -> None:
+def test_acquiring_a_lost_lock_without_releasing_it_first_is_refused() -> None:
     async def story(world, cluster, zk) -> None:
         async with Lock(zk, "/r") as lock:
             await zk.delete(lock.node)
             await lock.lost.wait()
-            with pytest.raises(LockTimeoutError):
+            with pytest.raises(RuntimeError, match="call release before acquire"):
                 await lock.acquire(timeout=1)
-        assert await lock.acquire()
+            other_task = asyncio.create_task(lock.acquire())
+            await world.sleep(1)
+        assert await other_task
 
     run(story)
-    assert caplog.text.count("call release first") == 1

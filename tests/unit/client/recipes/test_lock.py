@@ -119,8 +119,8 @@ async def test_the_lock_is_lost_if_another_client_deletes_its_znode() -> None:
             transaction = lock.transaction().create("/made", b"")
             await zk.delete(lock.node)
             await lock.lost.wait()
-            results = await transaction.commit()
-            assert isinstance(results[0], NoNodeError)
+            with pytest.raises(NoNodeError, match="/lock/"):
+                await transaction.commit()
             assert await zk.exists("/made") is None
 
 

@@ -106,8 +106,10 @@ RECIPES = {
     "ShallowParty": Recipe(is_member),
     "Counter": Recipe(adds),
     "Queue": Recipe(passes_an_entry),
-    "NonBlockingLease": Recipe(has_lease, options={"duration": HOUR}),
-    "MultiNonBlockingLease": Recipe(has_lease, options={"duration": HOUR, "count": 2}),
+    "NonBlockingLease": Recipe(has_lease, options={"duration": HOUR, "identifier": "me"}),
+    "MultiNonBlockingLease": Recipe(
+        has_lease, options={"duration": HOUR, "count": 2, "identifier": "me"}
+    ),
     "SetPartitioner": Recipe(
         has_items, options={"set": "a", "time_boundary": 0.01, "identifier": "me"}
     ),

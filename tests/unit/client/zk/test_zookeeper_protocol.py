@@ -7,6 +7,7 @@ import asyncio
 import pytest
 
 from duolog import (
+    AuthFailedError,
     BadArgumentsError,
     BadVersionError,
     ConfigError,
@@ -14,6 +15,7 @@ from duolog import (
     RequestTooLargeError,
     ZkClient,
 )
+from duolog.zk.greeter import SASL_IF_OFFERED
 from duolog_protocol.types import EventType
 
 from ..given_zookeeper import GIVEN
@@ -83,9 +85,11 @@ async def test_a_watch_on_children_and_a_stream_are_independent(recursive, is_fi
 
 
 @pytest.mark.skipif(bool(GIVEN), reason="needs a server without SASL")
-async def test_a_login_without_an_effect_is_named(caplog) -> None:
+async def test_a_login_without_an_effect_is_refused(caplog) -> None:
     async with asyncio.timeout(30), Zk() as server:
-        zk = await server.client(auth_data=("sasl", "ann:secret"))
+        with pytest.raises(AuthFailedError, match="has no SASL, so ann cannot log in"):
+            await server.client(auth_data=("sasl", "ann:secret"))
+        zk = await server.client(auth_data=(SASL_IF_OFFERED, "ann:secret"))
         assert "has no SASL, so the session is not logged in as ann" in caplog.text
         with pytest.raises(BadArgumentsError, match="give it as auth_data"):
             await zk.add_auth("sasl", "ann:secret")

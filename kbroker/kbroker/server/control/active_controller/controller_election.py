@@ -22,7 +22,7 @@ from ....controller.features import NO_FEATURES, Features
 from ....controller.liveness import Liveness
 from ....controller.metadata_image import NO_LEADER, MetadataImage
 from ..every_broker.registrar import Registrar, session_id_of
-from ..zk_calls import create_if_missing, first_error_raised
+from ..zk_calls import create_if_missing
 from ..znode_reader import ZnodeReader
 from .znode_writer import ZnodeWriter
 
@@ -110,7 +110,7 @@ class ControllerElection:
         transaction.set_data(znodes.CONTROLLER_EPOCH, str(epoch).encode(), stat.version)
 
         try:
-            first_error_raised(await transaction.commit())
+            await transaction.commit()
         except (NodeExistsError, BadVersionError, NoNodeError):
             # Another broker won the election, or an earlier claim of this broker succeeded although
             # its response was lost. The task reads `/controller` again.

@@ -38,7 +38,7 @@ from ....controller.metadata_image import Assignment, MetadataImage
 from ....controller.planned_moves import PlannedMoves
 from ....controller.planning import StateChange, TopicPlan
 from ....controller.reassignment import changed_topics, completions
-from ..zk_calls import first_error_raised, restore_parents
+from ..zk_calls import restore_parents
 from ..znode_reader import ZnodeReader, in_parallel
 from .order_writer import Addressed, OrderWriter
 
@@ -387,9 +387,11 @@ class ZnodeWriter:
         return transaction
 
     async def _commit_fenced(self, transaction: Transaction) -> list[Any]:
-        results = await transaction.commit(session_id=self.session_id)
-        if isinstance(results[0], BadVersionError):
-            raise ControllerLost
-        results = first_error_raised(results)
+        try:
+            results = await transaction.commit(session_id=self.session_id)
+        except BadVersionError as error:
+            if error is error.results[0]:
+                raise ControllerLost from None
+            raise
         self.on_written()
         return results

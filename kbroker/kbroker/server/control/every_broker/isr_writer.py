@@ -27,7 +27,6 @@ from ....controller import znodes
 from ....controller.isr_changes import invalid_version, isr_change
 from ....controller.metadata_image import BrokerInfo, MetadataImage, PartitionImage
 from ....controller.planning import ElectionRules, StateChange
-from ..zk_calls import first_error_raised
 
 
 class IsrWriter:
@@ -84,12 +83,14 @@ class IsrWriter:
         transaction = self._zk.transaction()
         transaction.check(znodes.TOPICS, topics.version)
         transaction.set_data(change.path, change.data, change.expected_epoch)
-        results = await transaction.commit()
-        if isinstance(results[0], BadVersionError):
+        try:
+            stat: Stat = (await transaction.commit())[1]
+        except BadVersionError as error:
+            if error is not error.results[0]:
+                raise
             raise BrokerNotAvailableError(
                 "the ISR change conflicted with a concurrent topic creation: retry"
-            )
-        stat: Stat = first_error_raised(results)[1]
+            ) from None
         return stat
 
     def on_image(self, image: MetadataImage) -> None:

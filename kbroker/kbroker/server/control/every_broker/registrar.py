@@ -18,6 +18,7 @@ from duolog_protocol.errors import (
     BadVersionError,
     ConfigError,
     DataDirectoryError,
+    NoAuthError,
     NodeExistsError,
     NoNodeError,
 )
@@ -31,7 +32,7 @@ from ....controller.features import Features
 from ....controller.lifecycle import NO_EPOCH
 from ....controller.metadata_image import BrokerInfo, LinkReport
 from ...control_plane import LOST_METADATA_ADVICE
-from ..zk_calls import create_if_missing, first_error_raised
+from ..zk_calls import create_if_missing
 from ..znode_reader import in_parallel
 from .directory_generations import GenerationTracker, has_run_with
 from .registration import Registration
@@ -273,7 +274,7 @@ class Registrar:
         claim = await self._zk.exists(znodes.CONTROLLER)
         if epoch is not None and claim is not None and claim.ephemeral_owner == former_id:
             transaction.check(znodes.CONTROLLER_EPOCH, epoch.version).delete(znodes.CONTROLLER)
-        first_error_raised(await transaction.commit())
+        await transaction.commit()
 
     async def _make_parents(self) -> None:
         paths = znodes.PERSISTENT_PARENTS
@@ -281,7 +282,8 @@ class Registrar:
             transaction = self._zk.transaction()  # a new cluster starts a tenth sooner with it
             for path in _with_parents(paths):
                 transaction.create(path, b"")
-            if not any(isinstance(each, Exception) for each in await transaction.commit()):
+            with suppress(NodeExistsError, NoNodeError, NoAuthError):
+                await transaction.commit()
                 return
         stats = await in_parallel(paths, self._zk.exists)
         missing = [path for path, stat in zip(paths, stats, strict=True) if stat is None]
@@ -337,7 +339,7 @@ class Registrar:
         if not self._registration.holds_features and not await self._zk.exists(znodes.FEATURES):
             transaction.create(znodes.FEATURES, znodes.encode_features(self.features))
         with suppress(NodeExistsError):
-            first_error_raised(await transaction.commit())
+            await transaction.commit()
 
 
 def _with_parents(paths: Iterable[str]) -> list[str]:

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 from duolog.acls import CREATOR_ALL_ACL, READ_ACL_UNSAFE, make_digest_acl
 from duolog.core.zk_session import parse_hosts
 from duolog.zk import ZkClient
+from duolog.zk.greeter import SASL_IF_OFFERED
 from duolog_protocol.errors import ConfigError, Error, NoAuthError, NoNodeError
 from duolog_protocol.types import Acl, Perms
 from duolog_runtime.clocks import Clock
@@ -64,7 +65,7 @@ class ZkAccess:
         """Arguments of each `ZkClient` of this broker."""
         self.tls: FollowedFiles[SSLContext] | None = None
         self._login = config.kafka_secrets.zookeeper_login if config.kafka_secrets else None
-        logins = [("sasl", ":".join(self._login))] if self._login else []
+        logins = [(SASL_IF_OFFERED, ":".join(self._login))] if self._login else []
         self.client_arguments["auth_data"] = logins
         keystore, digest_file = config.zookeeper_ssl_keystore_location, config.zookeeper_digest_file
         truststore = config.zookeeper_ssl_truststore_location

@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import pytest
 
 from duolog.zk import ZkClient
-from duolog.zk.transaction import failure_of
 from duolog_cluster.testing.cluster import Cluster, Member
 from duolog_runtime.logs import RecordingLogger
 from kbroker.controller import znodes
@@ -124,7 +123,7 @@ async def test_a_stopping_broker_hands_over_its_leaderships_first(cluster: Clust
             making.create(znodes.partition_path("t", number))
             state = znodes.encode_state(1001, 3, isr, 1)
             making.create(znodes.state_path("t", number), state)
-        assert failure_of(await making.commit()) is None
+        await making.commit()
     await until(lambda: all("t" in each.server.control.image.topics for each in (first, second)))
 
     await cluster.stop(first)

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from duolog.zk import SessionState, ZkClient
-from duolog.zk.transaction import Transaction, failure_of
+from duolog.zk.transaction import Transaction
 from duolog_protocol.broker.broker_messages import NewTopicRequest, ReplicaAssignment
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import (
@@ -209,7 +209,7 @@ async def test_what_others_write_into_znodes_never_ends_a_broker(world: ZkAndBro
     making.create(znodes.partitions_path("bad-state"))
     making.create(znodes.partition_path("bad-state", 0))
     making.create(znodes.state_path("bad-state", 0), BAD_STATE)
-    assert failure_of(await making.commit()) is None
+    await making.commit()
     await world.zk.create(znodes.delete_topic_path("n" * 250), b"")
     await world.zk.create(f"{znodes.BROKER_IDS}/8", b'{"host":"h","port":%d}' % (1 << 70))
     await until(lambda: broker.log.events.count("znode_passed_over") >= len(BAD_TOPICS) + 3)
@@ -566,7 +566,7 @@ async def test_a_leader_writes_its_isr_unless_the_state_has_changed(world: ZkAnd
     making.create(znodes.topic_path("t"), znodes.encode_topic("A" * 22, {0: (1, 2)}))
     making.create(znodes.partitions_path("t")).create(znodes.partition_path("t", 0))
     making.create(path, znodes.encode_state(1, 3, (1,), 1))
-    assert failure_of(await making.commit()) is None
+    await making.commit()
     await until(lambda: leader.has_topic("t") and follower.has_topic("t"))
 
     grown = await leader.control.alter_isr(key, (1, 2), 0, 3)
