@@ -37,7 +37,6 @@ async def bill(servers: str, registry: AsyncSchemaRegistryClient, handle: Handle
         "orders",
         bootstrap_servers=servers,
         group_id="billing",
-        auto_offset_reset="earliest",
         value_deserializer=WithContext(await AsyncAvroDeserializer(registry), awaited=True),
         on_deserializer_error=report,
     ) as consumer:

@@ -26,9 +26,7 @@ def handle(records: list[ConsumerRecord]) -> None:
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     producer = app.state.producer = Producer(bootstrap_servers=SERVERS)
-    consumer = app.state.consumer = Consumer(
-        TOPIC, bootstrap_servers=SERVERS, group_id=TOPIC, auto_offset_reset="earliest"
-    )
+    consumer = app.state.consumer = Consumer(TOPIC, bootstrap_servers=SERVERS, group_id=TOPIC)
     async with producer, consumer:
         work = consumer.run(
             handle,

@@ -37,7 +37,7 @@ async def book(account: str, amount: int) -> None:
 async def read(topic: NewTopic, start: int) -> AsyncIterator[ConsumerRecord]:
     """Yield the committed records from an offset to the present end."""
     partition = TopicPartition(topic.name, 0)
-    async with Consumer(bootstrap_servers=SERVERS, isolation_level="read_committed") as consumer:
+    async with Consumer(bootstrap_servers=SERVERS) as consumer:
         consumer.assign(partition)
         consumer.seek(partition, start)
         end = (await consumer.end_offsets(partition))[partition]

@@ -34,7 +34,6 @@ async def collect(directory: str) -> None:
         "logs",
         bootstrap_servers=SERVERS,
         group_id="log-collectors",
-        auto_offset_reset="earliest",
         enable_auto_commit=False,
     ) as consumer:
         while True:

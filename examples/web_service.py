@@ -34,7 +34,6 @@ def new_consumer() -> Consumer[bytes, Order]:
         TOPIC,
         bootstrap_servers=SERVERS,
         group_id=f"{TOPIC}-counter",
-        auto_offset_reset="earliest",
         value_deserializer=Order.model_validate_json,
         on_deserializer_error=skip,
     )

@@ -53,6 +53,10 @@ class RecordDecodeError(Error):
     """With `key`, the stored bytes that a deserializer has refused."""
 
 
+class IllegalOperationError(Error):
+    """The call is not allowed in this state of the client, such as outside a transaction."""
+
+
 def is_definite(error: Error) -> bool:
     """Return whether the error proves that the request had no effect and never will."""
     # UNKNOWN_SERVER_ERROR does not tell how far the broker came with the request.

@@ -9,7 +9,6 @@ second life and skip the records in between.
 
 from __future__ import annotations
 
-import logging
 from enum import Enum, auto
 
 from duolog_protocol.errors import ConnectionClosedError
@@ -33,6 +32,7 @@ class ClientLifecycle:
         """`name` is what errors call the client."""
         self._name = name
         self._has_ended_loop = False
+        self._stopper: object = None
         self._enter(Stage.NEW)
 
     def _enter(self, stage: Stage) -> None:
@@ -59,9 +59,10 @@ class ClientLifecycle:
         """Allow another start, after a failed one that has cleaned up with `stop`."""
         self._enter(Stage.NEW)
 
-    def on_stop(self) -> None:
-        """Record a call of `stop`. It has no effect before the start."""
+    def on_stop(self, caller: object = None) -> None:
+        """Record a call of `stop` by a task or a thread. It has no effect before the start."""
         if self.is_running:
+            self._stopper = caller
             self._enter(Stage.STOPPING)
 
     def on_stopped(self) -> None:
@@ -69,16 +70,15 @@ class ClientLifecycle:
         if not self.is_new:
             self._enter(Stage.STOPPED)
 
-    def on_loop(self) -> None:
+    def on_loop(self, caller: object) -> None:
         """Record that a loop over records begins. Raises ConnectionClosedError after the stop.
 
-        The first such loop only gets a warning, because a signal can come just before it.
+        If somebody else has stopped the client, as after a signal, the first loop only ends.
         """
-        if self._has_ended_loop:
-            raise stopped_error(self._name)
         if self.stage is Stage.STOPPED:
+            if self._has_ended_loop or (caller is not None and caller is self._stopper):
+                raise stopped_error(self._name)
             self._has_ended_loop = True
-            logging.getLogger("duolog").warning("no records: %s", stopped_error(self._name))
 
     def check(self) -> None:
         """Raise ConnectionClosedError unless the client is running."""

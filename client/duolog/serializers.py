@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from inspect import isawaitable, iscoroutinefunction
 from types import CoroutineType
 from typing import Any, Generic, Literal, NamedTuple, TypeVar, overload
 
 from .arguments import flag
-from .errors import ConfigError
+from .errors import ConfigError, IllegalOperationError
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -53,8 +52,10 @@ class WithContext(Generic[T_co]):
 
 
 def is_awaited(convert: object) -> bool:
-    """Return whether the program has asked that the results of a function are awaited."""
-    return isinstance(convert, WithContext) and bool(convert.awaited)
+    """Return whether the results of a deserializer must be awaited."""
+    if isinstance(convert, WithContext):
+        return bool(convert.awaited)
+    return callable(convert) and is_async(convert)
 
 
 def is_async(function: Callable[..., object]) -> bool:
@@ -67,28 +68,17 @@ def deserializing(of_key: Any, of_value: Any) -> Callable[[Any], Any] | None:
 
     It is a coroutine function if one of them `is_awaited`.
     """
-    has_warned = False
-
-    def warn_of_coroutine(convert: Any) -> None:
-        nonlocal has_warned
-        if not has_warned and getattr(convert, "awaited", None) is None:
-            has_warned = True
-            logging.getLogger("duolog").warning(
-                "a deserializer returns coroutines, which the program must await: "
-                "with WithContext(function, awaited=True), `run` does that. "
-                "The function must then take two arguments: the data and a context"
-            )
 
     def plain(record: Any) -> Any:
         key, value = record.key, record.value
         if key is not None and of_key is not None:
             key = of_key(key)
             if type(key) is CoroutineType:
-                warn_of_coroutine(of_key)
+                _refuse_coroutine(of_key, key)
         if value is not None and of_value is not None:
             value = of_value(value)
             if type(value) is CoroutineType:
-                warn_of_coroutine(of_value)
+                _refuse_coroutine(of_value, value)
         return record._make((*record[:5], key, value, record[7]))
 
     def in_context(record: Any) -> Any:
@@ -96,11 +86,11 @@ def deserializing(of_key: Any, of_value: Any) -> Callable[[Any], Any] | None:
         if key is not None:
             key = converted(of_key, key, SerializationContext(record.topic, "key", pairs))
             if type(key) is CoroutineType:
-                warn_of_coroutine(of_key)
+                _refuse_coroutine(of_key, key)
         if value is not None:
             value = converted(of_value, value, SerializationContext(record.topic, "value", pairs))
             if type(value) is CoroutineType:
-                warn_of_coroutine(of_value)
+                _refuse_coroutine(of_value, value)
         return record._replace(key=key, value=value)
 
     async def awaiting(record: Any) -> Any:
@@ -109,14 +99,21 @@ def deserializing(of_key: Any, of_value: Any) -> Callable[[Any], Any] | None:
         value = await _read(of_value, record.value, SerializationContext(topic, "value", pairs))
         return record._replace(key=key, value=value)
 
-    for each in (of_key, of_value):
-        if callable(each) and is_async(each):
-            warn_of_coroutine(each)
     if is_awaited(of_key) or is_awaited(of_value):
         return awaiting
     if isinstance(of_key, WithContext) or isinstance(of_value, WithContext):
         return in_context
     return None if of_key is None and of_value is None else plain
+
+
+def _refuse_coroutine(convert: Any, result: Any) -> None:
+    """Raise IllegalOperationError, unless the program has said that it awaits the results."""
+    if getattr(convert, "awaited", None) is None:
+        result.close()
+        raise IllegalOperationError(
+            f"a deserializer returned the coroutine {result.__qualname__}: declare it with "
+            "`async def`, or wrap it in WithContext(function, awaited=True)"
+        )
 
 
 async def _read(convert: Any, data: bytes | None, context: SerializationContext) -> Any:
@@ -125,6 +122,8 @@ async def _read(convert: Any, data: bytes | None, context: SerializationContext)
     result = converted(convert, data, context)
     if is_awaited(convert) and isawaitable(result):
         return await result
+    if type(result) is CoroutineType:
+        _refuse_coroutine(convert, result)
     return result
 
 

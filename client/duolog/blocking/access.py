@@ -6,17 +6,21 @@ No other module of this folder reads a private attribute of an asyncio client; a
 from __future__ import annotations
 
 from collections.abc import Awaitable
+from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ..arguments import ArgumentTypeError
+from ..brokers.problems import LOG
 from ..producer.batcher import NewRecord
 from ..serializers import discard
+from .exit_status import fail_at_exit
 
 if TYPE_CHECKING:
     from ..arguments import Headers
     from ..consumer.commits import Commits
     from ..consumer.consumer import Consumer
     from ..consumer.readers import Reader
+    from ..consumer.record_taker import Call
     from ..core.accumulator import TopicQueues
     from ..core.producer_batch import Header
     from ..producer.producer import Producer, RecordFuture
@@ -46,6 +50,10 @@ class ClientAccess:
 
     def on_exit(self) -> None:
         """Record that the process ends."""
+
+    async def stop_at_exit(self) -> None:
+        """Stop the client as after an exception. No caller is left who could get an error."""
+        await self.client.__aexit__(SystemExit, None, None)
 
     def on_stop_interrupted(self) -> None:
         """Record that Ctrl-C or another signal has interrupted the wait for the stop."""
@@ -97,9 +105,9 @@ class ConsumerAccess(ClientAccess):
         """Do the work of `stop` for a reader. `is_normal` finishes its records."""
         await self._consumer._stop(reader, is_normal)
 
-    def unsubscribe(self, reader: Reader, is_normal: bool) -> None:
-        """Do the work of `unsubscribe` for a reader."""
-        self._consumer._unsubscribe(reader, is_normal)
+    async def commit(self, call: Call, offsets: Any, timeout: float | None) -> None:
+        """Do the work of `commit` for a reader."""
+        await self._consumer._commit(call, offsets, timeout)
 
     def transaction_commits(self) -> Commits:
         """Return the offsets for a producer's transaction."""
@@ -113,6 +121,7 @@ class ProducerAccess(ClientAccess):
         super().__init__(producer)
         self._producer = producer
         self.appender = producer._appender
+        self.unseen = producer._unseen
         self.partitioner = producer._partitioner
         self.serializers = producer._serializers
         self.has_serializer = producer._has_serializer
@@ -124,7 +133,33 @@ class ProducerAccess(ClientAccess):
         return self._producer._accumulator_settings.delivery_timeout_ms
 
     async def flush(self) -> None:
-        await self._producer.flush()
+        await self.deliver(None)
+
+    async def deliver(self, timeout: float | None) -> None:
+        """Do the work of `flush`, without raising the failures of records."""
+        await self._producer._flush(timeout)
+
+    async def stop(self, timeout: float | None) -> None:
+        """Do the work of `stop`, without raising the failures of records."""
+        await self._producer._stop(timeout)
+
+    async def stop_at_exit(self) -> None:
+        try:
+            await self.stop(None)
+        finally:
+            if error := self.unseen.take(is_last=True):
+                LOG.error("the process will exit with status 1, because %s", error)
+                fail_at_exit()
+
+    def transaction(
+        self, owner: Reader, consumer: Any, timeout: float | None
+    ) -> AbstractAsyncContextManager[None]:
+        """Do the work of `transaction` for a thread."""
+        return self._producer._transaction(owner, consumer, timeout)
+
+    async def in_transaction(self, step: str, caller: Reader, timeout: float | None) -> None:
+        """Begin, commit or abort a transaction for a thread."""
+        await self._producer._in_transaction(step, caller, timeout)
 
     def has_records(self) -> bool:
         return not self._producer._accumulator.is_empty

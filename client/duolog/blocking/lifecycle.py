@@ -127,13 +127,13 @@ class Lifecycle(ClientLifecycle):
                     await asyncio.sleep(_POLL_SECONDS)
                     earlier &= self.callbacks.pending
 
-    async def stop(self, stop: Callable[[], Awaitable[Any]]) -> Any:
+    async def stop(self, stop: Callable[[], Awaitable[Any]], caller: object = None) -> Any:
         """End a running start, and call the client's `stop`."""
         if self.is_new and self._starting is not None and self._starting.cancel():
             self.on_usable()
             self.on_stop()
             await asyncio.wait([self._starting])
-        self.on_stop()
+        self.on_stop(caller)
         try:
             return await stop()
         except asyncio.CancelledError:
@@ -148,6 +148,5 @@ class Lifecycle(ClientLifecycle):
         """Stop the client as after an exception, because the process ends or has dropped it."""
         self._access.on_exit()
         if self.abandoning is None:
-            stopping = self.stop(lambda: self.client.__aexit__(SystemExit, None, None))
-            self.abandoning = asyncio.create_task(stopping)
+            self.abandoning = asyncio.create_task(self.stop(self._access.stop_at_exit))
         return self.abandoning

@@ -46,11 +46,6 @@ class Assignment:
         self._revoked: dict[TopicPartition, PartitionPosition] = {}
         """The partitions that the running rebalance has removed, and may assign again."""
 
-    @property
-    def is_abandoned(self) -> bool:
-        """True if `unsubscribe` has left the consumer without partitions."""
-        return not self.states and self.was_used and self.origin is Origin.NOWHERE
-
     def change(self, origin: Origin, subscription: Subscription) -> None:
         """Record the program's choice. Seeks and pauses end for the topics that it leaves."""
         self.origin, self.subscription = origin, subscription
@@ -98,7 +93,10 @@ class Assignment:
     def set_paused(self, partition: TopicPartition, is_paused: bool) -> None:
         """Pause or resume a partition, also for the time after the program's own rebalance."""
         if partition in self.states or partition not in self.kept_pauses:
-            self.state(partition).is_paused = is_paused
+            state = self.state(partition)
+            state.is_paused = is_paused
+            if is_paused:
+                state.was_paused, state.awaited_refresh = True, 0
         if is_paused and self.is_changing:
             self.kept_pauses.add(partition)
         else:

@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from ..errors import ConfigError, MessageTooLargeError, RequestTimeoutError
+from ..errors import ConfigError, Error, MessageTooLargeError
 from ..producer.producer import Producer
 from ..values import ConsumerRecord
 from .run_settings import ConnectionOptions
@@ -40,7 +40,7 @@ class DeadLetters:
 
     async def stop(self) -> None:
         """Disconnect at once. An unacknowledged record is unfinished, and comes again."""
-        with suppress(RequestTimeoutError):
+        with suppress(Error):
             await self.producer.stop(0)
 
     async def store(self, record: ConsumerRecord[bytes, bytes], error: Exception) -> None:
@@ -71,7 +71,7 @@ class DeadLetters:
         except MessageTooLargeError:
             return False
         finally:
-            with suppress(RequestTimeoutError):
+            with suppress(Error):
                 await producer.stop(0)
 
     def _check_not_among(self, topics: Container[str]) -> None:

@@ -18,8 +18,8 @@ from duolog_protocol.types import TopicPartition
 from ..arguments import Partitions, each_partition, entries, one_partition, plain, time_ms
 from ..arguments import partitions as as_partitions
 from ..brokers.offset_lookup import list_offsets
-from ..brokers.problems import LOG
 from ..clock import Clock, within
+from ..errors import IllegalOperationError
 from ..values import OffsetAndTimestamp
 from .assignment import Origin
 from .fetcher import FetchSettings
@@ -38,7 +38,6 @@ class Positions:
         self._source = source
         self._assignment = source.assignment
         self._settings = settings
-        self._has_warned_of_empty = False
 
     def seek(self, partition: TopicPartition, offset: int) -> None:
         """Do the work of `Consumer.seek`."""
@@ -57,14 +56,8 @@ class Positions:
         """Return the partitions that the arguments of a seek name; None means all."""
         wanted, member = each_partition(partitions), self._source.member
         has_empty_set = member and member.is_in_listener and not member.listener_partitions
-        if wanted or has_empty_set:  # which the listener may have passed on, also with a star
+        if partitions or has_empty_set:  # which the listener may have passed on with a star
             return wanted
-        if partitions and not self._has_warned_of_empty:  # Java's programs mean it that way
-            self._has_warned_of_empty = True
-            LOG.warning(
-                "a seek with an empty collection moves all partitions: skip the call to move none, "
-                "or pass no argument to move all"
-            )
         return None
 
     async def _chosen(self, named: _Named, limit: float) -> tuple[TopicPartition, ...]:
@@ -78,9 +71,10 @@ class Positions:
             if source.life.is_running:
                 async with within(limit, f"no partitions were assigned within {limit} s"):
                     await source.until_assigned()
-            if not self._assignment.states:
-                LOG.warning(
-                    "a seek has no effect without partitions: seek in on_partitions_assigned"
+            elif source.life.is_new:
+                raise IllegalOperationError(
+                    "a subscription has no partitions before the start: seek after `start`, or in "
+                    "on_partitions_assigned"
                 )
         return tuple(self._assignment.states)
 

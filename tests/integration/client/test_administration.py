@@ -161,13 +161,24 @@ async def test_requests_continue_while_a_connection_logs_in_again(kafka, topic):
         assert [each.close_reason for each in links if each.closed] == []
 
 
+NO_LOGIN = {"sasl_mechanism": "PLAIN", "sasl_plain_username": None, "sasl_plain_password": None}
+
+
 @needs("SASL_SSL")
 @pytest.mark.parametrize(
     ("change", "error", "text"),
     [
         ({"sasl_plain_password": "wrong"}, AuthenticationFailedError, "PLAIN has failed"),
-        ({"security_protocol": "SSL"}, AuthenticationFailedError, "requires a login with"),
-        ({"security_protocol": "PLAINTEXT"}, WrongServerError, "answers with TLS"),
+        (
+            {"security_protocol": "SSL", **NO_LOGIN},
+            AuthenticationFailedError,
+            "requires a login with",
+        ),
+        (
+            {"security_protocol": "PLAINTEXT", "ssl_context": None, **NO_LOGIN},
+            WrongServerError,
+            "answers with TLS",
+        ),
         ({"ssl_context": client_context(ca="other-ca.pem")}, TlsError, "certificate"),
     ],
 )

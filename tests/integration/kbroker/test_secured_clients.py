@@ -42,11 +42,15 @@ async def test_each_mechanism_checks_user_and_password(cluster, mechanism):
             await Admin(**settings | {wrong: "wrong"}).start()
 
 
+NO_LOGIN = {"sasl_mechanism": "PLAIN", "sasl_plain_username": None, "sasl_plain_password": None}
+PLAINTEXT = {"security_protocol": "PLAINTEXT", "ssl_context": None, **NO_LOGIN}
+
+
 @pytest.mark.parametrize(
     ("change", "error", "words"),
     [
-        ({"security_protocol": "PLAINTEXT"}, duolog.WrongServerError, "SSL or SASL_SSL"),
-        ({"security_protocol": "SSL"}, duolog.AuthenticationFailedError, "SASL"),
+        (PLAINTEXT, duolog.WrongServerError, "SSL or SASL_SSL"),
+        ({"security_protocol": "SSL", **NO_LOGIN}, duolog.AuthenticationFailedError, "SASL"),
         ({"ssl_context": None}, duolog.TlsError, "check the CA file"),
     ],
 )
@@ -59,7 +63,7 @@ async def test_a_failed_handshake_counts_as_a_failed_authentication(cluster):
     counts = cluster.brokers[0].server.problems.broker.connections.security.counts
     before = counts["failed_authentication"]
     with pytest.raises(duolog.WrongServerError):
-        await Admin(**cluster.client_settings() | {"security_protocol": "PLAINTEXT"}).start(5)
+        await Admin(**cluster.client_settings() | PLAINTEXT).start(5)
     await until(lambda: counts["failed_authentication"] > before)
 
 
@@ -77,7 +81,9 @@ async def test_an_open_broker_is_explained(cluster):
     async with Cluster() as plain:
         settings = cluster.client_settings() | plain.client_settings()
         with pytest.raises(duolog.AuthenticationFailedError, match="has no SASL"):
-            await Admin(**settings | {"security_protocol": "SASL_PLAINTEXT"}).start(5)
+            await Admin(
+                **settings | {"security_protocol": "SASL_PLAINTEXT", "ssl_context": None}
+            ).start(5)
         with pytest.raises(duolog.TlsError, match="has no TLS"):
             await Admin(**settings).start(5)
 

@@ -31,7 +31,7 @@ _ALL: Final = (
     mutant(
         "failed_task_finishes_records",
         "`stop` commits the records of a task that was cancelled or has failed.",
-        Edit(HandOver, "finish_own", " and not each.has_failed()", ""),
+        Edit(HandOver, "_finish_own", " and not each.has_failed()", ""),
     ),
     mutant(
         "start_is_not_committed",

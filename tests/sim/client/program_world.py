@@ -1,9 +1,11 @@
 """Random histories of programs that read one topic in a group, as the guides show it.
 
-The programs have slow handlers, raise exceptions, are cancelled at any await, and come and go.
+The programs have slow handlers, raise or catch exceptions, leave their loops, are cancelled at any
+await, and come and go. Other programs send records that fail, and drop the futures.
 
     NoSkip    each record is handled; with `latest`, each one from the first that a program got
     Committed in the end, the group has committed all records that it had to handle
+    Seen      `flush` or the end of its block tells a producer how many records have failed
     StopTime  `stop` returns within its documented time, also in a cancelled program
     Prompt    a cancelled call for records, and a cancelled send, return at once
 """
@@ -118,6 +120,8 @@ class ProgramWorld(RequestWorld):
         rng, count = self.rng, self.rng.randint(1, 4)
         async with self.cluster.admin() as admin:
             await admin.create_topics(NewTopic("jobs", count, self._size))
+            compacted = {"cleanup.policy": "compact"}
+            await admin.create_topics(NewTopic("keyed", 1, self._size, topic_configs=compacted))
         self._slow_down()
         await self._add_program()
         async with self.cluster.producer() as producer:
@@ -132,6 +136,7 @@ class ProgramWorld(RequestWorld):
                     await self._cancel(rng.choice(living))
                 if rng.random() < 0.4 or not living:
                     await self._add_program()
+        await self._drop_futures()
         self._faults.clear()
         self._at_response, self._is_calm = None, True
         while self._running_faults:
@@ -152,6 +157,20 @@ class ProgramWorld(RequestWorld):
 
     async def _send(self, producer: Producer, partition: int) -> Any:
         return await producer.send("jobs", b"job", partition=partition)
+
+    async def _drop_futures(self) -> None:
+        """Send records without a key, which a compacted topic refuses."""
+        count, reported_count = self.rng.randint(1, 40), 0
+        try:
+            async with self.cluster.producer() as producer:
+                for _ in range(count):
+                    await producer.send("keyed", b"no key")
+                if self.rng.random() < 0.5:
+                    await producer.flush()
+        except Error as error:
+            reported_count = getattr(error, "failed_count", 0)
+        self.note("dropped futures")
+        require(reported_count == count, "Seen", (reported_count, count))
 
     async def _uncommitted(self, admin: Admin) -> set[tuple[int, int]]:
         found = await admin.list_consumer_group_offsets("workers")
@@ -234,7 +253,7 @@ class ProgramWorld(RequestWorld):
 
     def _choose_loop(self, rng: random.Random) -> Any:
         loops = [self._batches, self._batches, self._single_records, self._workers]
-        return self._batches if self._is_manual else rng.choice(loops)
+        return rng.choice([self._left_loops, *([self._batches] * 4 if self._is_manual else loops)])
 
     async def _workers(self, consumer: Consumer, rng: random.Random) -> None:
         tasks = [asyncio.create_task(self._single_records(consumer, rng)) for _ in range(3)]
@@ -283,6 +302,26 @@ class ProgramWorld(RequestWorld):
         async for record in consumer:
             self._receive([record])
             await self._handle(record, rng)
+
+    async def _left_loops(self, consumer: Consumer, rng: random.Random) -> None:
+        """Leave the loop by `break` or by a caught exception, then loop again or end normally."""
+        while True:
+            try:
+                async for record in consumer:
+                    self._receive([record])
+                    if not self._is_calm and rng.random() < 0.1:
+                        self.note("break")
+                        break
+                    await self._handle(record, rng)
+                    if self._is_manual:
+                        with contextlib.suppress(CommitFailedError):
+                            await consumer.commit()
+                else:
+                    return
+            except HandlerError:
+                self.note("caught")
+            if rng.random() < 0.5 or consumer.health().state == "stopped":
+                return
 
     async def _batches(self, consumer: Consumer, rng: random.Random) -> None:
         limit, is_impatient = rng.choice([2, 100]), rng.random() < 0.3

@@ -15,6 +15,7 @@ def test_programs_skip_no_record() -> None:
     failures, marks, _ = run_seeds("programs", range(32))
     assert not failures
     assert marks.keys() >= {"cancelled", "killed", "exception", "stopped beside the reader"}
+    assert marks.keys() >= {"break", "caught", "dropped futures"}
 
 
 @pytest.mark.long

@@ -9,9 +9,9 @@ from itertools import product
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, NamedTuple
 
-from duolog import ZkClient
+from duolog import ZkClient, ZkError
 from duolog_cluster.sim.disk import SimDisk
-from duolog_protocol.errors import NoChildrenForEphemeralsError, NoNodeError
+from duolog_protocol.errors import NoNodeError
 
 if TYPE_CHECKING:
     from .slip_stage import SlipStage
@@ -164,7 +164,7 @@ async def _put_znodes(zk: ZkClient, path: str, now: Tree, wanted: Tree) -> None:
             transaction.create(path + rest, data)
         elif own[rest] != data:
             transaction.set_data(path + rest, data)
-    with suppress(NoChildrenForEphemeralsError):
+    with suppress(ZkError):  # the brokers may have changed the znodes meanwhile
         await transaction.commit()
 
 

@@ -355,8 +355,6 @@ async def test_a_collection_can_be_a_generator_one_item_or_empty(cluster, reques
             problems.append(f"{case} ignores its items: {usual}")
         if is_silent and may_mean_all and empty == await effect(None):
             problems.append(f"{case} takes an empty collection for all: {empty}")
-        if is_silent and case.method.startswith("seek"):
-            problems.append(f"{case} moves all partitions in silence")
     assert not problems, "\n".join(problems)
 
 

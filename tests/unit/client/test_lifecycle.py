@@ -80,9 +80,18 @@ def test_a_stop_during_the_start_is_final(kind) -> None:
 
 
 @simulated()
-async def test_only_the_first_loop_after_the_stop_ends_quietly(scene: Scene) -> None:
+async def test_only_the_first_loop_after_the_stop_of_another_task_ends_quietly(
+    scene: Scene,
+) -> None:
+    async def on_signal() -> None:
+        await consumer.stop()
+
     consumer = await scene.consumer()
     await consumer.stop()
+    await assert_all_raise(consumer, [("run", print), ("__aiter__",)], "create a new one")
+
+    consumer = await scene.consumer()
+    await asyncio.create_task(on_signal())
     await consumer.run(print)
     await assert_all_raise(consumer, [("run", print), ("__aiter__",)], "create a new one")
 

@@ -69,6 +69,9 @@ def test_the_error_of_records_with_dropped_futures_is_logged(caplog) -> None:
 
 @simulated(group_initial_rebalance_delay_ms=0)
 async def test_single_records_of_one_batch_obey_pause_seek_and_commit(scene) -> None:
+    async def stop(consumer):
+        await consumer.stop()
+
     async with scene.cluster.producer() as producer:
         for _ in range(50):
             await producer.send("t", b"a")
@@ -83,7 +86,8 @@ async def test_single_records_of_one_batch_obey_pause_seek_and_commit(scene) -> 
     assert [(await consumer.getone()).offset for _ in range(2)] == [6, 7]
     consumer.seek(T0, 2)
     assert [(await consumer.getone()).offset for _ in range(2)] == [2, 3]
-    await consumer.stop()
+    await consumer.commit()
+    await asyncio.create_task(stop(consumer))  # as after a signal
     assert [each async for each in consumer] == []
 
 

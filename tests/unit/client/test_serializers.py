@@ -152,15 +152,38 @@ async def test_a_loop_counts_its_skipped_records(scene) -> None:
 
 
 @pytest.mark.parametrize(
-    ("deserializer", "hint_count"),
-    [
-        (decode, 1),
-        (lambda data: decode(bytes(data)), 1),
-        (WithContext(lambda data, _context: decode(data)), 1),
-        (WithContext(decode, awaited=False), 0),
-    ],
+    "deserializer",
+    [lambda data: decode(bytes(data)), WithContext(lambda data, _context: decode(data))],
 )
-def test_a_program_can_await_the_values_itself(deserializer, hint_count, caplog) -> None:
+def test_a_coroutine_that_nobody_would_await_is_no_bad_record(deserializer) -> None:
+    @simulated()
+    async def story(scene) -> None:
+        await scene.write("ab")
+        consumer = await scene.consumer(
+            value_deserializer=deserializer, on_deserializer_error=print
+        )
+        with pytest.raises(IllegalOperationError, match="awaited=True"):
+            await consumer.getone()
+        with pytest.raises(IllegalOperationError, match="awaited=True"):
+            await consumer.run(print, dead_letter_topic="dead")
+
+    story()
+
+
+@simulated()
+async def test_run_awaits_an_async_def(scene) -> None:
+    async def handle(record):
+        values.append(record.value)
+        await consumer.stop()
+
+    values = []
+    await scene.write("a")
+    consumer = await scene.consumer(value_deserializer=decode)
+    await consumer.run(handle)
+    assert values == ["a"]
+
+
+def test_a_program_can_await_the_values_itself() -> None:
     @simulated()
     async def story(scene) -> None:
         async def handle(record):
@@ -168,13 +191,12 @@ def test_a_program_can_await_the_values_itself(deserializer, hint_count, caplog)
             await consumer.stop()
 
         await scene.write("ab")
-        consumer = await scene.consumer(value_deserializer=deserializer)
+        consumer = await scene.consumer(value_deserializer=WithContext(decode, awaited=False))
         values = [await (await consumer.getone()).value]
         await consumer.run(handle)
         assert values == ["a", "b"]
 
     story()
-    assert caplog.text.count("awaited=True") == hint_count
 
 
 @simulated()

@@ -196,7 +196,9 @@ def test_records_of_one_batch_are_finished_one_by_one(cluster, topic):
     assert committed(cluster, topic) == 20
     with member(cluster, topic) as consumer:
         assert [next(consumer).offset for _ in range(3)] == [20, 21, 22]
-    assert committed(cluster, topic) == 23 and list(consumer) == []
+    assert committed(cluster, topic) == 23
+    with pytest.raises(duolog.ConnectionClosedError, match="was stopped"):
+        list(consumer)
 
 
 def test_a_call_that_needs_partitions_starts_the_consumer(cluster, topic):

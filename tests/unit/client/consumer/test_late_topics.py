@@ -1,4 +1,4 @@
-"""Where a consumer with the default offset reset starts in a topic that appears while it runs."""
+"""Where a consumer that starts at "latest" begins in a topic that appears while it runs."""
 
 import asyncio
 
@@ -9,6 +9,7 @@ from tests.sim.cluster.transaction_wire import Fate
 
 from ..sim_support import drain, simulated
 
+LATEST = {"auto_offset_reset": "latest"}
 BROKER = {"auto_create_topics_enable": False, "group_initial_rebalance_delay_ms": 0}
 WITH_ACLS = {"authorizer_class_name": "StandardAuthorizer", "allow_everyone_if_no_acl_found": True}
 GROUPS = {
@@ -24,7 +25,7 @@ WAYS = {
 
 
 def new_consumer(scene, way, **settings):
-    consumer = scene.cluster.consumer(metadata_max_age_ms=3_000, **settings)
+    consumer = scene.cluster.consumer(metadata_max_age_ms=3_000, **LATEST | settings)
     WAYS[way](consumer)
     return consumer
 
@@ -134,7 +135,7 @@ async def test_a_wider_pattern_does_not_replay_an_existing_topic(scene):
 def test_a_wider_pattern_gets_a_topic_that_is_created_before_its_first_refresh(group):
     @simulated(**BROKER)
     async def story(scene):
-        async with scene.cluster.consumer(**GROUPS[group]) as consumer:
+        async with scene.cluster.consumer(**LATEST | GROUPS[group]) as consumer:
             consumer.subscribe(pattern="t")
             assert await drain(consumer) == ""
             await scene.admin.create_topics("old")
@@ -170,7 +171,7 @@ async def test_a_wider_pattern_keeps_the_new_topics_of_the_former_one(scene):
 
 def member(scene, way, **settings):
     """Return a consumer that learns of changes only after five minutes, or in a rebalance."""
-    consumer = scene.cluster.consumer(group_id="g", **settings)
+    consumer = scene.cluster.consumer(group_id="g", **LATEST | settings)
     WAYS[way](consumer)
     return consumer
 

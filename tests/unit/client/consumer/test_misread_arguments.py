@@ -1,4 +1,4 @@
-"""Values that a consumer or producer could misread are understood, refused or warned of."""
+"""Values that a consumer or producer could misread are understood or refused."""
 
 from __future__ import annotations
 
@@ -44,13 +44,18 @@ async def address():
         yield {"bootstrap_servers": cluster.bootstrap_servers}
 
 
-async def test_an_empty_collection_seeks_all_partitions_with_one_warning(address, caplog):
+async def test_an_empty_collection_seeks_no_partition(address):
     async with Consumer("t", **address) as consumer:
         await consumer.seek_to_beginning([])
-        assert await consumer.position(FIRST) == 0
-        await consumer.seek_to_end(set())
         assert await consumer.position(FIRST) == 3
-    assert caplog.text.count("an empty collection moves all partitions") == 1
+        await consumer.seek_to_beginning()
+        await consumer.seek_to_end(set())
+        assert await consumer.position(FIRST) == 0
+
+
+def test_a_listener_that_would_never_be_called_is_refused():
+    with pytest.raises(TypeError, match="would never be called"):
+        Consumer(group_id="g").subscribe("t", listener=print)
 
 
 @pytest.mark.slow

@@ -9,7 +9,13 @@ from unittest import mock
 
 import pytest
 
-from duolog import CommitFailedError, Consumer, ConsumerRebalanceListener, TopicPartition
+from duolog import (
+    CommitFailedError,
+    Consumer,
+    ConsumerRebalanceListener,
+    IllegalOperationError,
+    TopicPartition,
+)
 
 from ..sim_support import T0, drain, simulated
 from .group_support import QUICK, committed, fill, member
@@ -47,16 +53,18 @@ async def test_a_record_belongs_to_its_task_right_after_the_call_of_another(scen
 
 
 @simulated(**QUICK)
-async def test_a_task_for_each_record_advances_like_a_loop_that_catches_errors(scene) -> None:
+async def test_a_task_for_each_record_repeats_the_one_that_has_failed(scene) -> None:
     async def one() -> None:
-        if (await consumer.getone()).offset == 1:
+        offsets.append((await consumer.getone()).offset)
+        if offsets == [0, 1]:
             raise KeyError
 
+    offsets = []
     await fill(scene, "t", 4)
     async with member(scene) as consumer:
         for _ in range(4):
             await asyncio.gather(one(), return_exceptions=True)
-    assert await committed(scene) == {T0: 4}
+    assert (offsets, await committed(scene)) == ([0, 1, 1, 2], {T0: 3})
 
 
 @simulated(**QUICK)
@@ -312,10 +320,10 @@ async def test_run_in_another_task_finishes_the_records_of_its_caller(scene) -> 
     await running
 
 
-def test_a_seek_before_the_start_only_warns(caplog) -> None:
-    asyncio.run(Consumer("t").seek_to_beginning())
-    asyncio.run(Consumer("t", group_id="g").seek_to_end())
-    assert caplog.text.count("a seek has no effect") == 2
+def test_a_seek_before_the_start_is_refused() -> None:
+    for consumer in (Consumer("t"), Consumer("t", group_id="g")):
+        with pytest.raises(IllegalOperationError, match="no partitions before the start"):
+            asyncio.run(consumer.seek_to_end())
 
 
 @simulated(**QUICK)

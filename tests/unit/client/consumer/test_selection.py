@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from duolog import Consumer, TopicPartition
+from duolog import CommitFailedError, Consumer, TopicPartition
 
 from ..sim_support import T0, Scene, drain, simulated
 
@@ -125,17 +125,17 @@ async def test_seek_to_committed_without_a_commit_does_not_go_to_the_end(scene: 
     assert await drain(consumer) == "def"
 
 
-def test_commit_after_unsubscribe_warns(caplog) -> None:
+def test_commit_after_unsubscribe_raises() -> None:
     @in_virtual_time
     async def story(scene: Scene) -> None:
         consumer = await member(scene, enable_auto_commit=False)
         consumer.assign([T0])
         await consumer.getone()
         consumer.unsubscribe()
-        await consumer.commit()
+        with pytest.raises(CommitFailedError, match="call `commit` earlier"):
+            await consumer.commit()
 
     story()
-    assert "call it before `unsubscribe`" in caplog.text
 
 
 @in_virtual_time
