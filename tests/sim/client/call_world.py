@@ -248,8 +248,6 @@ class CallWorld(History):
     async def _unsubscribe(self) -> None:
         await self._call("unsubscribe")
         self._choose(set(), set())
-        for each in self._model.values():
-            each.unfinished = None
 
     async def _resubscribe(self) -> None:
         topics, chosen = self._topics, self._chosen
@@ -451,6 +449,9 @@ class CallWorld(History):
         if each.position is not None and (is_kept or not each.may_restart):
             return {each.position}
         allowed = set() if each.must_restart and not self._is_automatic else each.finished()
+        if self._is_automatic and each.unfinished is not None:
+            # The reader still has its record, so a partition that returns continues behind it.
+            allowed |= {offset for offset in each.earlier if offset > each.unfinished}
         if stored is not None:
             return allowed | {stored}
         first = each.end if self._is_latest else 0
