@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 
 from aiohttp import web
 
+from duolog import Error
 from duolog.admin.batches import Brokers
 from duolog.core.cluster_metadata import TopicInfo
 from duolog_cluster.operations.plans import ChangePlan
@@ -60,7 +61,12 @@ class Arguments:
 
     async def apply(self, plan: ChangePlan) -> None:
         """Apply a plan. If it has losses, the user must have typed the name of its subject."""
-        await plan.apply(has_consent=self.get("confirm", str) == plan.subject)
+        try:
+            await plan.apply(has_consent=self.get("confirm", str) == plan.subject)
+        except Error as error:
+            if notes := getattr(error, "__notes__", None):  # they say which steps were done
+                raise web.HTTPBadRequest(text=f"{error} ({'; '.join(notes)})") from error
+            raise
 
     def rows(self, name: str, *kinds: type, is_last_optional: bool = False) -> list[Any]:
         """Return a list of lists whose elements have these types."""

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from duolog import AuthenticationFailedError, Error
+from duolog import AuthenticationFailedError
 from duolog_cluster.operations.cluster_state import reason_of
 from duolog_cluster.operations.plans import ConsentError, StateChangedError
 from duolog_cluster.operations.records.scan import Scan
@@ -100,10 +100,6 @@ class _Console:
                 return web.json_response(fields, status=428)
             except (StateChangedError, BadVersionError) as error:
                 raise web.HTTPConflict(text=str(error)) from error
-            except Error as error:  # a note says which steps of a plan were done
-                if notes := getattr(error, "__notes__", None):
-                    raise web.HTTPBadRequest(text=f"{error} ({'; '.join(notes)})") from error
-                raise
             return result if isinstance(result, web.Response) else web.json_response(result)
 
         return [
@@ -187,13 +183,9 @@ class _Console:
         async with visitor.connect() as brokers:
             schemas = Schemas(self._registry, brokers, self._worker)
             client = self._logins.arguments(visitor.credentials)
-            call = Call(given.values, brokers, monitor, schemas, self._child, client)
-            try:
-                result = await handler(call)
-            except Error:
-                if name in WRITES:  # the first steps of a plan may have been done
-                    await monitor.refresh()
-                raise
+            result = await handler(
+                Call(given.values, brokers, monitor, schemas, self._child, client)
+            )
         if name in ("user/set", "user/delete"):
             self._visitors.log_out_user(given.text("name"))
         if name in WRITES and not (name == "topic/resend" and result["unread"]):

@@ -6,8 +6,9 @@ znode `brokers/ids` inside it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from pathlib import PurePosixPath
+import asyncio
+import re
+from collections.abc import Sequence
 from typing import Final
 
 from duolog import ZkClient
@@ -41,6 +42,8 @@ OWN_ZNODES: Final = (
 """The brokers' subtrees. Other programs may have znodes beside them, such as `/config/shop`."""
 OWN_PARENTS: Final = frozenset(name.partition("/")[0] for name in OWN_ZNODES if "/" in name)
 """The znodes that the brokers share with other programs."""
+_OWN_NAME: Final = re.compile(f"(?=/({'|'.join(OWN_ZNODES)})(/|$))")
+_PATHS_PER_TURN: Final = 1000
 
 
 def losses_of_deleting(topic: str, schemas: str = "") -> list[str]:
@@ -61,47 +64,48 @@ def losses_of_writing(topic: str) -> list[str]:
 
 
 async def losses_of_znodes(
-    zk: ZkClient, paths: Iterable[str], *, with_parents: bool = False
+    zk: ZkClient, paths: Sequence[str], *, is_above_enough: bool = False
 ) -> list[str]:
     """Describe the risk if any of these znodes belongs to brokers. Raises Error.
 
-    `with_parents` also counts the znodes directly above theirs, whose ACLs govern them.
+    With `is_above_enough`, the first path also counts if it is a parent of theirs, whose ACL or
+    quota governs them.
     """
-    chroot = PurePosixPath(zk.chroot or "/")
-    is_root: dict[PurePosixPath, bool] = {}
+    has_brokers: dict[str, bool] = {}
     owned = []
-    for path in paths:
-        for root in _possible_roots(chroot / path.lstrip("/"), with_parents=with_parents):
-            if root not in is_root:
-                is_root[root] = await _has_brokers(zk, chroot, root)
-            if is_root[root]:
+    for at, path in enumerate(paths):
+        if at % _PATHS_PER_TURN == 0:
+            await asyncio.sleep(0)
+        real = (zk.chroot + path).rstrip("/")
+        for root in _possible_roots(real, is_above_enough=is_above_enough and at == 0):
+            if root not in has_brokers:
+                has_brokers[root] = await _has_brokers(zk, root)
+            if has_brokers[root]:
                 owned.append(path)
                 break
     if not owned:
         return []
     which = owned[0] if len(owned) == 1 else f"{counted(len(owned), 'znode')}, such as {owned[-1]}"
-    return [
+    loss = (
         f"The brokers keep their metadata in {which}. After this change, they can lose topics, "
         "settings or permissions, or stop serving."
-    ]
+    )
+    return [loss]
 
 
-def _possible_roots(path: PurePosixPath, *, with_parents: bool) -> list[PurePosixPath]:
-    """Return each chroot whose brokers would own a znode of this name."""
-    parts = path.parts
-    roots = [path] if with_parents else []
-    for at in range(1, len(parts)):
-        is_owned = parts[at] in OWN_ZNODES or "/".join(parts[at : at + 2]) in OWN_ZNODES
-        is_parent = with_parents and at == len(parts) - 1 and parts[at] in OWN_PARENTS
-        if is_owned or is_parent:
-            roots.append(PurePosixPath(*parts[:at]))
+def _possible_roots(path: str, *, is_above_enough: bool) -> list[str]:
+    """Return each chroot whose brokers would own a znode of this name. The top one is empty."""
+    roots = [path[: match.start()] for match in _OWN_NAME.finditer(path)]
+    if is_above_enough:
+        parent, _, name = path.rpartition("/")
+        roots += [path, parent] if name in OWN_PARENTS else [path]
     return roots
 
 
-async def _has_brokers(zk: ZkClient, chroot: PurePosixPath, root: PurePosixPath) -> bool:
-    if not root.is_relative_to(chroot):
+async def _has_brokers(zk: ZkClient, root: str) -> bool:
+    if len(root) < len(zk.chroot):
         return True  # the client's own chroot has one of the brokers' names, and hides the rest
     try:
-        return await zk.exists(str("/" / root.relative_to(chroot) / "brokers/ids")) is not None
+        return await zk.exists(f"{root.removeprefix(zk.chroot)}/brokers/ids") is not None
     except NoAuthError:
         return True  # only a znode that exists has an ACL

@@ -158,6 +158,6 @@ async def _losses(
             )
     if compacts and filled:
         losses.append(
-            f"Compaction keeps only the last value of each key among the {total} in {topic.name}."
+            f"Compaction keeps only the last value of each key in {topic.name}, which has {total}."
         )
     return losses

@@ -68,12 +68,13 @@ async def _require_as_requested(admin: Admin, wanted: NewTopic) -> None:
     (topic,) = await admin.describe_topics(wanted.name, from_controller=True)
     actual = {"partitions": str(len(topic.partitions)), "replicas": str(replica_count(topic))}
     if wanted.topic_configs:
-        settings = (await admin.describe_configs(topic.name))[topic.name]
-        actual |= {name: setting.value for name, setting in settings.items()}
+        with suppress(AuthorizationError):  # the usual ACLs of a producer hide the settings
+            settings = (await admin.describe_configs(topic.name))[topic.name]
+            actual |= {name: setting.value for name, setting in settings.items()}
     differences = [
-        f"{name} is {actual.get(name, 'unknown')}, not {value}"
+        f"{name} is {actual[name]}, not {value}"
         for name, value in requested.items()
-        if elements_of(actual.get(name, "")) != elements_of(value)
+        if name in actual and elements_of(actual[name]) != elements_of(value)
     ]
     if differences:
         error = TopicAlreadyExistsError(
@@ -103,8 +104,11 @@ async def plan_deletion(
     plan = ChangePlan()
 
     async def delete(name: str) -> None:
-        with suppress(*[UnknownTopicOrPartitionError] * if_exists):
+        try:
             await admin.delete_topics(name)
+        except UnknownTopicOrPartitionError:
+            if not if_exists:
+                raise
 
     existing = dict(shown)
     for name in shown if if_exists else ():
@@ -112,7 +116,10 @@ async def plan_deletion(
             await admin.describe_topics(name)
         except UnknownTopicOrPartitionError:
             del existing[name]
-    await _resolve(admin, plan, existing)
+
+    # A single request checks itself, and also reaches a topic that is too damaged to be described.
+    if len(shown) > 1 or any(shown_id or losses_of_deleting(x) for x, shown_id in shown.items()):
+        await _resolve(admin, plan, existing)
     for name in shown:
         if name in existing:
             plan.add(name, partial(delete, name), f"deleted {name}")
@@ -153,12 +160,12 @@ async def plan_alteration(
         await admin.create_partitions(dict.fromkeys(shown, partition_count), validate_only=True)
 
     # A user who may only change settings cannot describe the topic.
-    counts_records = affects_records(changes, ConfigSource.TOPIC_CONFIG)
     topics = []
     try:
         topics = await _resolve(admin, plan, shown)
     except AuthorizationError:
-        plan.losses += ["The topic is hidden, so it may lose records."] * counts_records
+        if affects_records(changes, ConfigSource.TOPIC_CONFIG):
+            plan.losses.append("The topic is hidden from this user, so it may lose records.")
 
     # Compaction is what the cluster's own topics need, so turning it on repairs them.
     is_repair = changes == {"cleanup.policy": "compact"} and partition_count is None

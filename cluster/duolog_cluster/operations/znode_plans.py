@@ -43,9 +43,12 @@ async def list_subtree(zk: ZkClient, top: str) -> list[str]:
     """Return the paths of a znode and its descendants, level by level. Raises Error."""
 
     async def children(path: str) -> list[str]:
-        with suppress(*[NoNodeError] * (path != top)):
+        try:
             return [f"{path.rstrip('/')}/{name}" for name in sorted(await zk.get_children(path))]
-        return []
+        except NoNodeError:
+            if path == top:
+                raise
+            return []
 
     paths, level = [], [top]
     while level:
@@ -148,7 +151,7 @@ async def plan_acl_change(
             on_set(stat)
 
     # Parents come last, because the new ACL can forbid the listing that a repetition needs.
-    plan = ChangePlan(losses=await losses_of_znodes(zk, paths, with_parents=True))
+    plan = ChangePlan(losses=await losses_of_znodes(zk, paths, is_above_enough=True))
     for descendant in reversed(paths[1:]):
         plan.add(descendant, partial(set_descendant, descendant))
     plan.add(path, set_top)

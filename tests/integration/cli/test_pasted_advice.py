@@ -107,7 +107,7 @@ async def user(duolog: Shell):
 
 async def test_a_target_that_would_lose_the_copies(user):
     await user.start()
-    await user.types("topic alter t -c cleanup.policy=compact")
+    await user.types("topic alter t -c cleanup.policy=compact --yes")
     await user.send(b"b" * 2000, timestamp_ms=1)
     await user.types("topic create u -c retention.bytes=10 -c max.message.bytes=500")
 

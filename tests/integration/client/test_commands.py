@@ -53,6 +53,22 @@ async def test_topics_and_records(duolog, name):
     await duolog("topic", "delete", name, other)
 
 
+async def test_a_loss_needs_consent(duolog, name):
+    create = ("topic", "create", name, "-p", "1", "-c", "retention.ms=-1", "--if-not-exists")
+    await duolog(*create)
+    assert await duolog(*create) == f"{name} exists\n"
+    lines = b'{"value": "old", "timestamp": 1000000000000}\n{"value": "new"}\n'
+    await duolog("produce", name, "-J", "-k", "key", given=lines)
+    for change in ("-cretention.ms=1d", "-dretention.ms"):
+        assert "deletes 1 of the 2 records" in await duolog.fails("topic", "alter", name, change)
+    assert "oldest records" in await duolog.fails("topic", "alter", name, "-cretention.bytes=1")
+    await duolog("topic", "alter", name, "-cretention.bytes=1MB")
+
+    await duolog("group", "reset-offsets", name, f"{name}:0=1", "--execute", "--yes")
+    assert await duolog("group", "export-offsets", name) == f"{name},0,1\n"
+    await duolog("topic", "delete", name)
+
+
 async def test_groups(duolog, topic):
     await duolog("produce", topic, "-p", "1", given=b"a\nb\nc\n")
     assert await duolog("consume", topic, "-g", topic, "-c", "1") == "a\n"

@@ -41,5 +41,14 @@ async def test_each_command(capsys, monkeypatch, tmp_path):
         await shell("zk", "quota", "del", "/a", *address)
         assert "serves" in await zk("status")
         assert "does not allow" in await shell.fails("zk", "reconfig", "--remove=9", *address)
+
+        # The check of the permissions relies on the order in which a server refuses a write.
+        await zk("create", "-p", "/a/m/child")
+        await zk("setacl", "/a/m", "world:anyone:ra")
+        assert "nothing was changed" in await shell.fails("zk", "rm", "-r", "/a", *address)
+        refusal = await shell.fails("zk", "setacl", "-R", "/a", "world:anyone:cdra", *address)
+        assert "/a/c, so nothing was changed" in refusal
+        assert await zk("getacl", "/a/b") == "world:anyone:cdrwa\n"
+        await zk("setacl", "-R", "/a/m", "world:anyone:cdrwa")
         await zk("rm", "-r", "/a")
         assert "/a" in await shell.fails("zk", "get", "/a", *address)

@@ -86,10 +86,9 @@ def test_a_user_gains_and_loses_access(duolog, monkeypatch):
     assert "login" in duolog(f"topic list {bob}", 1)
 
 
-def test_an_acl_with_a_host_name_is_refused(duolog, capsys):
-    with pytest.raises(SystemExit):
-        duolog("acl add bob --deny --operation all --topic t --host localhost")
-    assert "'localhost' matches no client" in capsys.readouterr().err
+def test_an_acl_with_a_host_name_is_refused(duolog):
+    line = "acl add bob --deny --operation all --topic t --host localhost"
+    assert "'localhost' matches no client" in duolog(line, 2)
 
 
 @pytest.mark.long

@@ -30,20 +30,23 @@ async def read_offsets_file(file: str) -> dict[TopicPartition, int]:
     With a header, the columns can have any order, and other columns and a title are ignored.
     """
     found: dict[TopicPartition, int] = {}
-    separator, columns = "", [0, 1, 2]
+    separator, columns, width = "", [0, 1, 2], 3
     title_error: Error | None = None
     async for lines in read_lines([file]):
         for line in lines:
             text = text_of(line)
             if header := _header(text):
                 separator, columns = header
+                width = len(_cells(text, separator))
                 title_error = None
                 continue
 
             cells = _cells(text, separator)
             if not any(cells):
                 continue
-            if separator and len(cells) > max(columns):
+
+            # A cell beyond the header may be the rest of a number such as 1,200.
+            if separator and len(cells) > max(columns) and not any(cells[width:]):
                 cells = [cells[column] for column in columns]
             row = ",".join(cells).rstrip(",")
             if not (parts := re.fullmatch(r"([\w.-]+),([0-9]{1,9}),([0-9]{1,18})", row)):

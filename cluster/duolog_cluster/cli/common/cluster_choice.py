@@ -22,6 +22,8 @@ from .profiles import KEYS, VARIABLE, Fallback, Inherited, read_profiles, state_
 
 DEFAULT_BOOTSTRAP: Final = "127.0.0.1:9092"
 DEFAULT_ZOOKEEPER: Final = "127.0.0.1:2181"
+OTHER_SOURCES: Final = "the default profile, the project's background cluster"
+"""For help texts: the sources between a variable and a default port."""
 _FILE_VARIABLE: Final = "DUOLOG_COMMAND_CONFIG"
 _OF_ZKSERVER: Final = ("command_config", "digest_file")
 """The other options of a login describe the brokers. A file has `zookeeper.ssl.` settings."""

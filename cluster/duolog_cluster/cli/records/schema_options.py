@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from duolog import ConsumerRecord
 
 from ...extras import require
+from ..common.cluster_choice import OTHER_SOURCES
 from ..common.notices import say
 
 if TYPE_CHECKING:
@@ -23,7 +24,7 @@ def add_registry(to: argparse.ArgumentParser) -> None:
         "--registry",
         metavar="URL",
         help="address of the schema registry, which may contain USER:PASSWORD@ "
-        "(default: $SCHEMA_REGISTRY_URL, or http://127.0.0.1:8081)",
+        f"(default: $SCHEMA_REGISTRY_URL, {OTHER_SOURCES}, or http://127.0.0.1:8081)",
     )
 
 

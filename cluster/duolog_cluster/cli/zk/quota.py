@@ -68,7 +68,7 @@ async def set_quota(zk: ZkClient, options: argparse.Namespace) -> None:
     if await zk.exists(path) is None:
         raise NoNodeError(f"{path} does not exist")
     await _refuse_nested(zk, path)
-    losses = await losses_of_znodes(zk, [path], with_parents=True)  # a hard limit can stop them
+    losses = await losses_of_znodes(zk, [path], is_above_enough=True)
     await carry_out(ChangePlan(losses=losses), is_confirmed=options.yes)
     try:
         data, _ = await zk.get(f"{quota_path}/{LIMITS}")
