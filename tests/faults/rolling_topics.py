@@ -30,7 +30,7 @@ from .broker_clients import read_to_end
 from .rolling import STEP_S, RollingCluster, main
 
 TOPICS_PER_STEP: Final = 3
-INTERRUPTED: Final = ("REQUEST_TIMED_OUT", "BROKER_NOT_AVAILABLE", "_TRANSPORT")
+INTERRUPTED: Final = ("REQUEST_TIMED_OUT", "NOT_CONTROLLER", "BROKER_NOT_AVAILABLE", "_TRANSPORT")
 """The errors of a request whose broker shuts down."""
 CALL_S: Final = 30.0
 """Shorter than the client's timeouts, so that a hang cannot pass for an interrupted request."""
