@@ -27,6 +27,10 @@ def install_command(extra: str) -> str:
 
     parts = (each.partition("; ") for each in requires("duolog") or ())
     libraries = [library for library, _, marker in parts if marker == f"extra == '{extra}'"]
+    return _command_for(libraries)
+
+
+def _command_for(libraries: list[str]) -> str:
     if importlib.util.find_spec("pip") is None:  # as in the environments of uv
         return shlex.join(["uv", "pip", "install", "--python", sys.executable, *libraries])
     return shlex.join([sys.executable, "-m", "pip", "install", *libraries])
@@ -40,3 +44,10 @@ def require(extra: str) -> None:
                 f"the {extra} needs additional packages, including {name}. To install them, run: "
                 f"{install_command(extra)}"
             )
+
+
+def require_filter() -> None:
+    """Raise Error with the command that installs the one library that --filter needs."""
+    if importlib.util.find_spec("jmespath") is None:
+        command = _command_for(["jmespath"])
+        raise Error(f"--filter needs the package jmespath. To install it, run: {command}")

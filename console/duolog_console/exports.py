@@ -14,7 +14,6 @@ import codecs
 import contextlib
 import csv
 import io
-import re
 import secrets
 import time
 from collections.abc import Callable, Iterable
@@ -36,6 +35,7 @@ from .records import FULL_LENGTH, ranges_of, start_ms_of, view_of
 _SEPARATORS: Final = {"jsonl": "", "csv": ",", "csv-semicolon": ";"}
 _MAX_ACTIVE: Final = 4
 _MAX_NOTES: Final = 5
+_MAX_DIGITS: Final = 15
 _TICKET_SECONDS: Final = 60
 """Time in which a download must start, and for which the result of an export remains."""
 _STALL_SECONDS: Final = 600
@@ -161,10 +161,14 @@ def _cell(text: str | None) -> str:
     return "" if text is None else f"'{text}"
 
 
-def _column_cell(text: str | None, kind: str) -> str:
-    """A number stays one if a spreadsheet keeps all its digits, and its decimal point."""
-    pattern = r"-?(0|[1-9][0-9]*)" + (r"(\.[0-9]*[1-9])?" if kind == "csv" else "")
-    return text if text and len(text) <= 15 and re.fullmatch(pattern, text) else _cell(text)
+def _number_cell(text: str, kind: str) -> str:
+    """A number stays one, unless a spreadsheet would drop digits of an integer, such as an id."""
+    is_integer = text.lstrip("-").isdecimal()
+    if not text[-1].isdecimal() or (is_integer and len(text.lstrip("-")) > _MAX_DIGITS):
+        return _cell(text)
+
+    # Spreadsheets expect semicolons between cells where numbers have a decimal comma.
+    return text if kind == "csv" else text.replace(".", ",")
 
 
 def _row(found: Found, kind: str) -> list[object]:
@@ -178,8 +182,11 @@ def _row(found: Found, kind: str) -> list[object]:
         found.value and found.value.text,
         headers or None,
     ]
-    cells = [*map(_cell, texts), found.transaction, *[_column_cell(x, kind) for x in found.columns]]
-    return [record.partition, record.offset, *cells]
+    columns = [
+        _number_cell(text, kind) if text and at in found.numeric_columns else _cell(text)
+        for at, text in enumerate(found.columns)
+    ]
+    return [record.partition, record.offset, *map(_cell, texts), found.transaction, *columns]
 
 
 class Exports:

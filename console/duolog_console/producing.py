@@ -17,27 +17,21 @@ from duolog import AuthorizationError, Producer
 from duolog.admin.batches import MAX_BATCH_BYTES
 from duolog_cluster.operations.own_state import losses_of_writing
 from duolog_cluster.operations.plans import ChangePlan, require_unchanged
-from duolog_cluster.operations.records.copy_plan import CopyPlan
-from duolog_cluster.operations.records.copy_planner import CopyPlanner, read_facts
-from duolog_cluster.operations.records.copy_routes import CopyOptions
-from duolog_cluster.operations.records.copying import Copier
 from duolog_cluster.operations.records.dead_letters import origin_of
-from duolog_cluster.operations.records.scan import PARTITIONS_PER_STEP, Query, Scan
-from duolog_cluster.operations.records.selection import Found, Selection
+from duolog_cluster.operations.records.selection import Found
 from duolog_cluster.operations.records.texts import SCHEMA_TYPES, Shown, format_of
 from duolog_registry.errors import RegistryError
 from duolog_registry.schemas import Json, resolve, type_of
 from duolog_registry.serde import Framed, framed
 
 from .calls import Call, Handler, pairs_of
-from .records import FULL_LENGTH, record_of, rows_of, start_ms_of, unread_of, view_of
+from .records import FULL_LENGTH, record_of
 from .rendering import WRITABLE, bytes_of, is_editable
 from .templates import Template
 
 _SAME: Final = "same"
 """The format of a part that keeps the bytes of the original."""
 _HEADER_LENGTH: Final = 1000
-_RESENT_PER_STEP: Final = 2000
 
 
 async def _choices(call: Call, entry: Json, used: Framed | None = None) -> list[Json]:
@@ -158,70 +152,14 @@ async def _produce(call: Call) -> Any:
     return {"partition": stored.partition, "offset": stored.offset}
 
 
-def _producer(call: Call, codec: str | None = None) -> Producer:
+def _producer(call: Call) -> Producer:
     return Producer(
         **call.client,
-        compression_type=codec,
         delivery_timeout_ms=15_000,
         max_block_ms=5_000,
         max_request_size=MAX_BATCH_BYTES,  # the topic's limit applies
     )
 
 
-async def _resend(call: Call) -> Any:
-    """Send the next records of a list to the topic `to` or to their origins, the oldest first.
-
-    Each step has its own plan. If the request lists `accepted` warnings, and the plan has another
-    one, the step sends nothing.
-    """
-    source = await call.topic()
-    target = None if call.get("toOrigin", str) else (await call.topic("to")).name
-    selection = Selection(call.schemas.serde, call.child, await view_of(call, 0))
-    query = Query(
-        source.name, limit=_RESENT_PER_STEP, start_ms=start_ms_of(call), is_committed_only=True
-    )
-    scan = Scan(call.brokers, selection, query)
-    # A merge of more partitions than one step can read would fetch each batch many times.
-    ranges = unread_of(call)
-    matches, unread = await scan.step(ranges[:PARTITIONS_PER_STEP])
-    unread = ranges[PARTITIONS_PER_STEP:] + unread
-    records = [each.record for each in matches]
-    options = CopyOptions(
-        target,
-        keeps_partitions=target is None,
-        keeps_timestamps=False,
-        is_continued=call.number("sent", 0) > 0,
-        can_merge=False,
-    )
-    planner = CopyPlanner(call.brokers, await read_facts(call.brokers, source.name), options)
-    await planner.add(records)
-    plan = planner.plan(scan.codecs)
-    warnings = [each._asdict() for each in plan.warnings]
-    if _needs_consent(call, plan):
-        unchanged = rows_of(unread_of(call))
-        return {"count": 0, "unread": unchanged, "notes": [], "warnings": warnings, "isHeld": True}
-    losses = [loss for name in planner.targets for loss in losses_of_writing(name)]
-    await call.apply(ChangePlan(losses=losses))
-    async with _producer(call, plan.codec) as producer:
-        copier = Copier(producer, planner.source, planner.targets, options)
-        await copier.send(records)
-    if copier.without_origin:
-        selection.notes["Records without an origin were left out."] = None
-    return {
-        "count": copier.count,
-        "unread": rows_of(unread),
-        "notes": [*selection.notes],
-        "warnings": warnings,
-        "isHeld": False,
-    }
-
-
-def _needs_consent(call: Call, plan: CopyPlan) -> bool:
-    if "accepted" not in call.values:
-        return False
-    accepted = {tuple(each) for each in call.rows("accepted", str, str)}
-    return any((each.kind, each.topic) not in accepted for each in plan.warnings)
-
-
 READS: Final[dict[str, Handler]] = {"record/draft": _draft}
-WRITES: Final[dict[str, Handler]] = {"topic/produce": _produce, "topic/resend": _resend}
+WRITES: Final[dict[str, Handler]] = {"topic/produce": _produce}

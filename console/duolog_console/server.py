@@ -25,7 +25,7 @@ from duolog_registry.web.requests import BROKERS, Next, body_of
 from duolog_registry.web.site import Listener, listening
 from duolog_registry.worker import Worker
 
-from . import faults, groups, overview, producing, records, topics, users, znodes
+from . import faults, groups, overview, producing, records, resending, topics, users, znodes
 from .calls import Arguments, Call
 from .child import Child
 from .exports import Exports
@@ -35,8 +35,10 @@ from .visitors import Coordination, Visitor, Visitors
 _STATIC: Final = Path(__file__).parent / "static"
 _PAGES: Final = "broker|topics?|groups?|transactions|schemas?|security|znodes"
 _REGISTRY: Final = "/api/registry"
-_READS: Final = topics.READS | records.READS | producing.READS | groups.READS | users.READS
-WRITES: Final = topics.WRITES | producing.WRITES | groups.WRITES | users.WRITES
+_READS: Final = (
+    topics.READS | records.READS | producing.READS | groups.READS | users.READS | resending.READS
+)
+WRITES: Final = topics.WRITES | producing.WRITES | resending.WRITES | groups.WRITES | users.WRITES
 _CHANGES: Final = {*WRITES, *znodes.WRITES, *faults.WRITES}
 _NO_FAULTS: Final = (
     "Fault injection is only available in the demo and with `duolog up --faults --console`."

@@ -10,6 +10,7 @@ followed by *message indexes*, which select one of these types.
 
 from __future__ import annotations
 
+import math
 import uuid
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple, Protocol
@@ -20,6 +21,7 @@ from .worker import Worker
 
 _PREFIX_BYTES: Final = {b"\0": 5, b"\1": 17}
 """By the first byte."""
+Headers = Sequence[tuple[str, bytes | None]]
 
 
 class Source(Protocol):
@@ -50,21 +52,45 @@ class Decoded(NamedTuple):
     problem: str | None
 
 
-def framed(
-    data: bytes | None, headers: Sequence[tuple[str, bytes | None]], *, is_key: bool = False
-) -> Framed | None:
+def framed(data: bytes | None, headers: Headers, *, is_key: bool = False) -> Framed | None:
     """Return a key or value with the schema that it names, or None if it names none."""
     if data is None:
         return None
-    wanted = "__key_schema_id" if is_key else "__value_schema_id"
-    for name, header in reversed(headers):
-        size = _PREFIX_BYTES.get(header[:1]) if name == wanted and header else None
-        if header and size and len(header) >= size:
-            code = header[1:size]
-            schema_id = str(uuid.UUID(bytes=code)) if header[0] else int.from_bytes(code)
-            return Framed(schema_id, header[size:] + data)
+    if (at := _header_at(headers, is_key=is_key)) is not None:
+        header = headers[at][1] or b""
+        size = _PREFIX_BYTES[header[:1]]
+        code = header[1:size]
+        schema_id = str(uuid.UUID(bytes=code)) if header[0] else int.from_bytes(code)
+        return Framed(schema_id, header[size:] + data)
     if len(data) >= 5 and data[0] == 0:
         return Framed(int.from_bytes(data[1:5]), data[5:])
+    return None
+
+
+def with_schema_id(
+    data: bytes, headers: Headers, schema_id: int | uuid.UUID, *, is_key: bool = False
+) -> tuple[bytes, Headers]:
+    """Replace the id that `framed` finds. Returns the key or value, and the headers."""
+    prefix = (
+        b"\0" + schema_id.to_bytes(4) if isinstance(schema_id, int) else b"\1" + schema_id.bytes
+    )
+    at = _header_at(headers, is_key=is_key)
+    if at is None:
+        return prefix + data[5:], headers
+
+    name, header = headers[at]
+    assert header is not None, name
+    replaced = name, prefix + header[_PREFIX_BYTES[header[:1]] :]
+    return data, (*headers[:at], replaced, *headers[at + 1 :])
+
+
+def _header_at(headers: Headers, *, is_key: bool) -> int | None:
+    """Return the place of the last header that names the schema."""
+    wanted = "__key_schema_id" if is_key else "__value_schema_id"
+    for at in reversed(range(len(headers))):
+        name, header = headers[at]
+        if name == wanted and header and len(header) >= _PREFIX_BYTES.get(header[:1], math.inf):
+            return at
     return None
 
 

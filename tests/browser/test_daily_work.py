@@ -123,7 +123,11 @@ def test_send_a_record_again_and_edit_it(page, cluster):
 def test_resend_all_found_records_and_see_their_producer(page, url):
     Http(url).post("/api/topic/create", {"name": "retries", "partitions": 1})
     page.goto("/topic?name=orders&search=PAID")
-    submit(page, "Resend", "Send all", to="retries")
+    press(page, "Resend")
+    page.get_by_label("To topic").fill("retries")
+    press(page, "Send all")
+    shows(page, "This sends up to 3 records to retries", DIALOG)
+    press(page, "Send all")
     shows(page, "Sent 3 records.", "#toasts")
     page.goto("/topic?name=retries")
     expect(page.locator(".opener")).to_have_count(3)

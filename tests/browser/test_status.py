@@ -63,22 +63,39 @@ def test_the_overview_counts_the_groups_with_a_warning(page, cluster):
     shows(page, "Out of range")
 
 
-def test_a_resend_shows_its_warning_first(page):
+def test_a_resend_shows_its_count_and_its_warnings_first(page):
     page.goto("/topic?name=dead")
-    for is_first in True, False:
+    for again, text in (
+        (False, "This sends up to 1 record"),
+        (False, None),
+        (True, "up to 1 record"),
+    ):
         press(page, "Resend")
         page.get_by_label("To topic").fill("old-1")
+        page.get_by_label("Also send").set_checked(again)
         press(page, "Send all")
-        if not is_first:
-            shows(page, "old-1 has up to 1 record already", DIALOG)
+        if text:
+            shows(page, text, DIALOG)
             press(page, "Send all")
+        else:
+            shows(page, "Sent 0 records. Skipped 1 record already sent.", "#toasts")
         expect(page.locator(DIALOG)).to_have_count(0)
+
+    press(page, "Resend")
+    page.get_by_label("To topic").fill("t")
+    press(page, "Send all")
+    shows(page, "Warning: t has up to", DIALOG)
+    page.get_by_label("Return dead letters").check()
+    press(page, "Send all")
+    shows(page, "Either enter a topic, or return", DIALOG)
 
 
 def test_dead_letters_return(page):
     page.goto("/topic?name=dead")
     press(page, "Resend")
     page.get_by_label("Return dead letters").check()
+    press(page, "Send all")
+    shows(page, "to their original topics", DIALOG)
     press(page, "Send all")
     shows(page, "Sent 1 record", "#toasts")
     page.goto("/topic?name=t")

@@ -16,7 +16,9 @@ from duolog_protocol.errors import NoAuthError
 
 from .phrases import counted
 
+RECEIPTS_TOPIC: Final = "_duolog_copies"
 OWN_TOPICS: Final = {
+    RECEIPTS_TOPIC: "Copies forget what they have copied, so repeating one duplicates its records.",
     "_schemas": (
         "The schema registry loses {schemas}. Records that were written with these schemas can no "
         "longer be decoded, in any topic."
@@ -59,7 +61,8 @@ def losses_of_writing(topic: str) -> list[str]:
     """Describe the risk of records or settings that don't come from a topic's owner."""
     if topic not in OWN_TOPICS:
         return []
-    owner = "schema registry keeps its" if topic == "_schemas" else "brokers keep their"
+    owners = {"_schemas": "schema registry keeps its", RECEIPTS_TOPIC: "copy command keeps its"}
+    owner = owners.get(topic, "brokers keep their")
     return [f"The {owner} own state in {topic}, and a change from outside can corrupt it."]
 
 

@@ -16,6 +16,7 @@ import base64
 import json
 import re
 from collections import Counter
+from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from duolog import Error
@@ -34,7 +35,7 @@ class Entry(NamedTuple):
 
     key: bytes | None
     value: bytes | None
-    headers: list[tuple[str, bytes | None]]
+    headers: Sequence[tuple[str, bytes | None]]
     partition: int | None
     timestamp_ms: int | None
 

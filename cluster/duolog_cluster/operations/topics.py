@@ -6,12 +6,11 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
-from duolog import Admin, NewTopic, TopicPartition, UnknownTopicOrPartitionError
+from duolog import Admin, TopicPartition, UnknownTopicOrPartitionError
 from duolog.values import LogDirDescription, TopicDescription
 
 from .health.availability import Availability
 from .samples import Offsets
-from .throttles import THROTTLED_REPLICAS
 
 LogDirs = Mapping[int, Sequence[LogDirDescription]]
 PURGING_COMPACTED: Final = (
@@ -119,11 +118,3 @@ async def require_partitions(
 def replica_count(topic: TopicDescription) -> int:
     """Return the replication factor. A move adds replicas, so the lowest count is the true one."""
     return min((len(each.replicas) for each in topic.partitions), default=0)
-
-
-async def clone(admin: Admin, source: TopicDescription, name: str) -> None:
-    """Create a topic with the partitions, replication factor and settings of another."""
-    settings = (await admin.describe_configs(source.name))[source.name].items()
-    own = {key: x.value for key, x in settings if not (x.is_default or key in THROTTLED_REPLICAS)}
-    replicas = replica_count(source)
-    await admin.create_topics(NewTopic(name, len(source.partitions), replicas, topic_configs=own))

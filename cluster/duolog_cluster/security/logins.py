@@ -35,11 +35,13 @@ class Source(NamedTuple):
     """These override the file."""
 
 
-def client_arguments(flags: Source, stored: Source) -> dict[str, Any]:
+def client_arguments(
+    flags: Source, stored: Source, *, reads_variable: bool = True
+) -> dict[str, Any]:
     """Return the credentials for a client of the brokers."""
     from duolog.client_config import arguments_of
 
-    return _used(arguments_of(broker_settings(flags, stored)))
+    return _used(arguments_of(broker_settings(flags, stored, reads_variable=reads_variable)))
 
 
 def server_arguments(flags: Source, stored: Source) -> dict[str, Any]:
@@ -62,7 +64,9 @@ def _used(arguments: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in arguments.items() if not name.startswith(unused)}
 
 
-def broker_settings(flags: Source, stored: Source) -> dict[str, str]:
+def broker_settings(
+    flags: Source, stored: Source, *, reads_variable: bool = True
+) -> dict[str, str]:
     """Return the settings of the connections to the brokers, with the password."""
     from duolog.client_config import TOKEN_URL
     from duolog_runtime.text_files import read_secret
@@ -70,15 +74,15 @@ def broker_settings(flags: Source, stored: Source) -> dict[str, str]:
     settings = _merged(flags, stored)
     if path := settings.pop(_PASSWORD_FILE, ""):
         settings[_PASSWORD] = read_secret("sasl_password_file", path)
-    elif PASSWORD_VARIABLE in os.environ:
+    elif reads_variable and PASSWORD_VARIABLE in os.environ:
         settings.setdefault(_PASSWORD, os.environ[PASSWORD_VARIABLE])
     if path := settings.pop(_TOKEN_FILE, ""):
         settings |= {_MECHANISM: "OAUTHBEARER", TOKEN_URL: f"file:{path}"}
     elif _USER in settings and not settings.get(_PASSWORD):
-        rule = (
-            f"user {settings[_USER]!r} needs a password: use --sasl-password-file or "
-            f"${PASSWORD_VARIABLE}"
-        )
+        remedy = f"use --sasl-password-file or ${PASSWORD_VARIABLE}"
+        if not reads_variable:
+            remedy = "give its profile a --sasl-password-file"
+        rule = f"user {settings[_USER]!r} needs a password: {remedy}"
         raise UsageError("sasl_plain_username", settings[_USER], rule)
     if settings.keys() & {_USER, _MECHANISM}:
         settings.setdefault(_PROTOCOL, "SASL_SSL")

@@ -145,9 +145,9 @@ async def test_lines_that_may_be_misread_are_reported(duolog: Shell, tmp_path: P
     assert done.errors == "1 record acknowledged\n"
     long = tmp_path / "long.txt"
     long.write_bytes(b"short\n" + b"x" * (1024 * 1024) + b"\n")
-    assert f"{long}:2: a record of" in await duolog.fails("produce", "t", str(long))
+    assert f"{long}:2: the record needs" in await duolog.fails("produce", "t", str(long))
     assert "no such file" in await duolog.fails("produce", "t", str(long), "missing.txt")
-    assert "has no partition 7" in await duolog.fails("produce", "t", "-p", "7", str(long))
+    assert "has no partition 7" in await duolog.fails("produce", "t", "-p", "7")
 
 
 async def test_a_command_gives_up_if_nothing_listens(
@@ -245,7 +245,8 @@ async def test_a_missing_topic_is_reported_immediately(
 
 async def test_unacknowledged_records_cause_an_error(duolog: Shell) -> None:
     await duolog("topic", "create", "t", "-c", "max.message.bytes=100")
-    told = await duolog.fails("produce", "t", given=b"x" * 200 + b"\n")
+    told = (await duolog.try_("produce", "t", "--yes", given=b"x" * 200 + b"\n")).errors
+    assert "(0 records were stored)" in told
     assert "1 of 1 record was not acknowledged" in told and "max.message.bytes" in told
 
 

@@ -204,7 +204,6 @@ TABLE = {
     "topic/resend": Row(
         'topic/resend "name": "a", "to": "b", "unread": [[0, 0, 3, 0]]',
         own_state='topic/resend "name": "a", "to": "_schemas", "unread": [[0, 0, 3, 0]]',
-        appends=True,
     ),
     "group/reset": Row(
         'group/reset "name": "g", "offsets": [["a", 0, 0]]',

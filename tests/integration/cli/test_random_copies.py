@@ -79,23 +79,23 @@ class RandomTopic:
 
     async def copy(self, monkeypatch):
         """Copy, and continue after each interruption. Returns the first run's stderr."""
-        send_one, left = Copier._send_one, [0]
+        send_chunk, left = Copier._send_chunk, [0]
 
-        async def interrupted(copier, *arguments):
+        async def interrupted(copier):
+            await send_chunk(copier)
             left[0] -= 1
             if not left[0]:
+                await copier._producer.flush()
                 raise Error("interrupted")
-            await send_one(copier, *arguments)
 
-        words, runs = ["topic", "copy", self.name, self.target], []
+        runs = []
         with monkeypatch.context() as patch:
-            patch.setattr(Copier, "_send_one", interrupted)
+            patch.setattr(Copier, "_send_chunk", interrupted)
+            patch.setattr("duolog_cluster.operations.records.copying._CHUNK_BYTES", 3000)
             while not runs or runs[-1].code:
-                if runs:
-                    assert runs[-1].errors.endswith("duolog: interrupted\n"), runs[-1]
-                    words = continuations(runs[-1])[0]
-                left[0] = self.rng.randint(1, 150)
-                runs.append(await self.duolog.try_(*words))
+                assert not runs or runs[-1].errors.endswith("duolog: interrupted\n"), runs[-1]
+                left[0] = self.rng.randint(1, 6)
+                runs.append(await self.duolog.try_("topic", "copy", self.name, self.target, "-y"))
         return runs[0].errors
 
     async def read(self, topic):
@@ -109,11 +109,6 @@ class RandomTopic:
             starts = {TopicPartition(topic, x.partition): 0 for x in described.partitions}
             fetched = await admin.fetch(starts)
         return {header.codec for x in fetched.values() for _, header in iter_headers(x.records)}
-
-
-def continuations(done):
-    """Return the arguments of each command that a stopped copy has printed."""
-    return [shlex.split(x)[1:] for x in done.errors.splitlines() if x.startswith("  duolog ")]
 
 
 def last_values(records):
@@ -134,6 +129,7 @@ async def test_each_key_keeps_its_last_value_or_the_copy_has_warned(
         errors = await topic.copy(monkeypatch)
         copies = await topic.read(topic.target)
         assert {x["value"] and x["value"].encode() for x in copies} == topic.values, seed
+        assert len(copies) == len(await topic.read(topic.name)), seed
         if topic.has_exact_times:
             assert last_values(copies) == topic.last_values, seed
         elif "are ordered by timestamp alone" not in errors:
@@ -175,18 +171,18 @@ async def test_a_copy_stops_at_a_refused_record_and_continues_with_or_without_it
     await duolog("produce", "t", given=f"a\n{large}\nb\n".encode())
     preview = await duolog.try_("topic", "copy", "t", "u", "--dry-run")
     assert preview.out == "would copy 3 records to u, with compression gzip\n"
-    stopped = {name: await duolog.try_("topic", "copy", "t", name) for name in "uv"}
+    stopped = {name: await duolog.try_("topic", "copy", "t", name, "--yes") for name in "uv"}
     assert (stopped["u"].code, stopped["u"].out) == (1, "copied 1 record\n")
     assert stopped["u"].errors.startswith(preview.errors)
-    assert "copy stopped at offset 1 of t-0" in stopped["u"].errors
+    assert "to leave out offset 1 of t-0" in stopped["u"].errors
     await duolog(*shlex.split(preview.errors.split("`")[1])[1:])  # the remedy
-    await duolog(*continuations(stopped["u"])[0])
-    await duolog(*continuations(stopped["v"])[1])
+    await duolog("topic", "copy", "t", "u")
+    await duolog("topic", "copy", "t", "v", "--filter", stopped["v"].errors.split("'")[-2])
     assert await duolog("consume", "u", "-e") == f"a\n{large}\nb\n"
     assert await duolog("consume", "v", "-e") == "a\nb\n"
 
 
-async def test_a_stopped_copy_reports_what_its_continuation_will_not_read(duolog, monkeypatch):
+async def test_a_copy_reports_what_it_cannot_read_or_return(duolog, monkeypatch):
     await duolog("topic", "create", "t", "-p", "1")
     await duolog("topic", "create", "u", "-p", "1", "-c", "cleanup.policy=compact")
     origin = {"dead_letter.topic": "u"}
@@ -194,7 +190,6 @@ async def test_a_stopped_copy_reports_what_its_continuation_will_not_read(duolog
         await producer.send_and_wait("t", b"damaged", b"k", headers=origin)
         await producer.send_and_wait("t", b"no origin", b"k")
         await producer.send_and_wait("t", b"good", b"k", headers=origin)
-        await producer.send_and_wait("t", b"refused for its missing key", headers=origin)
 
     def decode(*arguments, **keywords):
         records = decode_records(*arguments, **keywords)
@@ -206,7 +201,7 @@ async def test_a_stopped_copy_reports_what_its_continuation_will_not_read(duolog
     preview = await duolog.try_("topic", "copy", "t", "--to-origin", "--dry-run")
     assert "Partition 0: skipped" in preview.errors
     stopped = await duolog.try_("topic", "copy", "t", "--to-origin")
-    assert "--offsets=0:3-4" in continuations(stopped)[0]
+    assert (stopped.code, stopped.out) == (1, "copied 1 record\n")
     assert stopped.errors.count("Partition 0: skipped") == 1
     assert "skipped 1 record with no dead_letter.topic header" in stopped.errors
 
@@ -216,13 +211,13 @@ async def test_the_remedy_for_records_without_a_key_works(duolog):
     await duolog("topic", "create", "u", "-p", "1", "-c", "cleanup.policy=compact")
     await duolog("produce", "t", "-J", given=b'{"value":"a"}\n{"key":"k","value":"b"}')
     done = await duolog.try_("topic", "copy", "t", "u")
-    assert done.code == 1 and len(continuations(done)) == 2
-    remedy = shlex.split(done.errors.split("`")[1])[1:]
-    assert await duolog(*remedy, "t", "u") == "copied 1 record\n"
+    assert (done.code, done.out) == (1, "")
+    remedy = shlex.split(done.errors.split("`")[1])
+    assert await duolog("topic", "copy", "t", "u", *remedy, "--yes") == "copied 1 record\n"
 
 
 async def test_since_leaves_out_an_old_record_behind_a_new_one(duolog):
-    await duolog("topic", "create", "t", "-p", "1")
+    await duolog("topic", "create", "t", "-p", "1", "-c", "retention.ms=-1")
     await duolog("produce", "t", "-J", given=b'{"value":"new"}\n{"value":"old","timestamp":5}')
     assert await duolog("topic", "count", "t", "--since", "1h") == "1\n"
 
@@ -265,5 +260,6 @@ async def test_a_copy_needs_no_permission_to_read_the_target_or_its_settings(duo
 
     monkeypatch.setattr(Brokers, "fetch", fetch)
     monkeypatch.setattr(Admin, "describe_configs", denied)
-    done = await duolog.try_("topic", "copy", "t", "u")
+    assert "cannot be read" in await duolog.fails("topic", "copy", "t", "u")
+    done = await duolog.try_("topic", "copy", "t", "u", "--yes")
     assert done.out == "copied 1 record\n" and "cannot be read" in done.errors

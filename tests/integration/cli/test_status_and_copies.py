@@ -169,11 +169,11 @@ async def test_refused_requests_are_shown_with_escaped_names(duolog):
 
 async def test_copies_counts_and_last_records_respect_transactions(duolog):
     async with ledger(duolog):
-        assert await duolog("consume", "t", "-e", "-o", "-2") == "b\nx\n"
         assert (
-            await duolog("consume", "t", "-e", "-o", "-1", "--isolation-level=read_committed")
-            == "b\n"
+            await duolog("consume", "t", "-e", "-o", "-2", "--isolation-level=read_uncommitted")
+            == "b\nx\n"
         )
+        assert await duolog("consume", "t", "-e", "-o", "-1") == "b\n"
         assert await duolog("topic", "count", "t") == "2\n"
         assert await duolog("topic", "copy", "t", "u") == "created u\ncopied 2 records\n"
     shown = "-e", "-f", "%T %s,", "--isolation-level=read_committed"

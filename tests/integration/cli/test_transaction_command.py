@@ -41,7 +41,9 @@ async def test_a_transaction_that_blocks_readers_is_found_and_aborted(duolog: Sh
         with pytest.raises(ProducerFencedError):
             await producer.commit_transaction()
     assert await duolog(*consume, "-c", "2") == "before\nafter\n"
-    assert await duolog("consume", "t", "-e", "-c", "3") == "before\nopen\nafter\n"
+    assert await duolog("consume", "t", "-e") == "before\nafter\n"
+    everything = await duolog("consume", "t", "-e", "--isolation-level=read_uncommitted")
+    assert everything == "before\nopen\nafter\n"
 
 
 @pytest.mark.parametrize(

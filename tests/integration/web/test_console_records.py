@@ -213,7 +213,9 @@ def test_the_command_names_the_way_out(cluster, fill):
     fill("narrow", [])
     line = b'{"topic":"a","partition":2,"offset":0,"timestamp":5,"value":"v"}\r\n\r\n'
     refused = command(cluster, "produce", "narrow", "-J", given=b'{"value":"first"}\n' + line)
-    assert b"stdin:2: topic 'narrow' has no partition 2; `--ignore partition`" in refused.stderr
+    assert b"stdin:2: topic 'narrow' has no partition 2; " in refused.stderr
+    assert b"0 records were stored" in refused.stderr and b"`--ignore partition`" in refused.stderr
+    command(cluster, "produce", "narrow", given=b"first")
     flags = ["--ignore=partition", "--ignore=timestamp", "-Ha=b"]
     command(cluster, "produce", "narrow", "-J", *flags, given=line)
     first, second = stored(cluster, "narrow", 2)
@@ -440,6 +442,22 @@ def test_a_resend_waits_until_its_warnings_are_accepted(http, fill):
     held = http.post("/api/topic/resend", step | {"accepted": []})
     assert (held["count"], held["unread"], held["isHeld"]) == (0, step["unread"], True)
     assert "filled has up to 1 record already" in held["warnings"][0]["evidence"]
-    for consent in {"accepted": [["existing-records", "filled"]]}, {}:
-        sent = http.post("/api/topic/resend", step | consent)
-        assert (sent["count"], sent["unread"], len(sent["warnings"])) == (2, [], 1)
+    assert http.post("/api/topic/resend", step)["isHeld"]
+    assert http.post("/api/topic/resend/preview", step)["count"] == 2
+
+    step["accepted"] = [["existing-records", "filled"]]
+    results = [http.post("/api/topic/resend", step | more) for more in ({}, {}, {"again": "on"})]
+    assert [(each["count"], each["skipped"]) for each in results] == [(2, 0), (0, 2), (2, 0)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "separator", "mark"), [("csv", ",", "."), ("csv-semicolon", ";", ",")]
+)
+def test_a_number_in_a_csv_stays_a_number_and_a_string_does_not(http, fill, kind, separator, mark):
+    values = ["10.0", "-20.5", "100", '"100"', "1234567890123456"]
+    fill(f"amounts-{kind}", [b'{"total": %b}' % value.encode() for value in values])
+    data, _ = exported(http, f"amounts-{kind}", kind, columns="value.total")
+    _, *rows = csv.reader(io.StringIO(data[3:].decode(), ""), delimiter=separator)
+    cells = [f"10{mark}0", f"-20{mark}5", "100", "'100", "'1234567890123456"]
+    assert [row[-1] for row in rows] == cells

@@ -88,13 +88,15 @@ def choose_cluster(given: dict[str, Any], read_file: ReadFile) -> None:
     needed = [main]
     if any(map(given.get, _SCHEMA_OPTIONS)) and "registry" not in flags:
         needed.append("registry")
+    copies_schemas = given.get("to") or given.get("to_registry")
     sources = _Sources(given, read_file, needed)
     chosen = sources.choose(flags, main)
     if chosen.login is not None:
         _take_login(given, chosen.login, main)
 
     for name, part in _PARTS.items():
-        if name not in given or name in flags or (name == "registry" and name not in needed):
+        is_unused = name == "registry" and name not in needed and not copies_schemas
+        if name not in given or name in flags or is_unused:
             continue
         address = chosen.addresses.get(name) or sources.complete(chosen, name)
         if name in needed and not address:

@@ -85,6 +85,8 @@ class ConnectionOptions:
     properties: Mapping[str, str] = field(default_factory=dict)
     """Settings that a script of Kafka adds to those of `command_config`."""
     auth: Sequence[tuple[str, str]] = ()
+    reads_password_variable: bool = True
+    """False for a second cluster, because the variable has the password of the first."""
 
     @cached_property
     def file(self) -> dict[str, str]:
@@ -96,7 +98,10 @@ class ConnectionOptions:
     @cached_property
     def client_arguments(self) -> dict[str, Any]:
         """The address and the credentials for a client of the brokers."""
-        return logins.client_arguments(*self._sources()) | self._address()
+        login = logins.client_arguments(
+            *self._sources(), reads_variable=self.reads_password_variable
+        )
+        return login | self._address()
 
     def server_arguments(self) -> dict[str, Any]:
         """Like `client_arguments`, for a server whose users bring their own credentials."""

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Sequence
-from contextlib import AbstractAsyncContextManager, nullcontext
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING
 
 from duolog import ConsumerRecord
@@ -15,6 +15,8 @@ from ..common.notices import say
 
 if TYPE_CHECKING:
     from duolog_registry.serde import Serde
+
+    from ...operations.records.schema_copy import Registries
 
 
 def add_registry(to: argparse.ArgumentParser) -> None:
@@ -36,6 +38,22 @@ def serde_for(url: str | None) -> AbstractAsyncContextManager[Serde | None]:
     from duolog_registry.remote import serde_of
 
     return serde_of(url)
+
+
+@asynccontextmanager
+async def registries_for(source_url: str, target_url: str) -> AsyncIterator[Registries]:
+    """Use the two registries of a copy during a block. Raises Error."""
+    require("registry")
+    from duolog_registry.remote import remote_of, serde_of
+
+    from ...operations.records.schema_copy import Registries
+
+    async with (
+        remote_of(source_url) as source,
+        remote_of(target_url) as target,
+        serde_of(source_url) as serde,
+    ):
+        yield Registries(source, target, serde)
 
 
 async def decoded(serde: Serde, records: Sequence[ConsumerRecord]) -> list[ConsumerRecord]:

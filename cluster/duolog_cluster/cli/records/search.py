@@ -8,8 +8,9 @@ from typing import Any
 from duolog_registry.serde import Serde
 from duolog_runtime.problems import UsageError
 
-from ...extras import require
-from ...operations.records.selection import Selection, View
+from ...extras import require_filter
+from ...operations.records.selection import ALL_TIMES, Selection, TimeRange, View
+from ..common.times import time_ms
 
 
 def add_search(to: argparse.ArgumentParser) -> None:
@@ -20,6 +21,21 @@ def add_search(to: argparse.ArgumentParser) -> None:
         "select only records that match this JMESPath expression, such as \"value.state == 'PAID'\""
     )
     to.add_argument("--filter", default="", metavar="EXPRESSION", help=text)
+
+
+def time_range_of(since: str | None, until: str | None) -> TimeRange:
+    """Parse --since and --until. Raises ConfigError."""
+    times = TimeRange(
+        None if since is None else time_ms("--since", since),
+        None if until is None else time_ms("--until", until),
+    )
+    if (
+        times.since_ms is not None
+        and times.until_ms is not None
+        and times.since_ms > times.until_ms
+    ):
+        raise UsageError("--until", until, f"--until {until} is before the start, {since}")
+    return times
 
 
 class _OwnProcess:
@@ -35,12 +51,14 @@ class _OwnProcess:
 
 
 async def selection_of(
-    search: str = "", condition: str = "", serde: Serde | None = None
+    search: str = "", condition: str = "", serde: Serde | None = None, times: TimeRange = ALL_TIMES
 ) -> Selection:
-    """Return the selection for the two options. Raises ConfigError for a wrong filter."""
+    """Return the selection for the options. Raises ConfigError for a wrong filter."""
     if condition:
-        require("console")
+        require_filter()
         await _OwnProcess().run("check", condition, "", what="")
     return Selection(
-        serde, _OwnProcess(), View(search=search, condition=condition, needs_texts=False)
+        serde,
+        _OwnProcess(),
+        View(search=search, condition=condition, needs_texts=False, times=times),
     )

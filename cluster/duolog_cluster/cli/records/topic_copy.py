@@ -1,4 +1,4 @@
-"""`duolog topic copy` and `duolog topic count`, which read the committed records of a topic.
+"""`duolog topic copy`, which stores each committed record of a topic once in another one.
 
 A copy reads its records twice: first for the plan, then to write them.
 """
@@ -6,58 +6,72 @@ A copy reads its records twice: first for the plan, then to write them.
 from __future__ import annotations
 
 import argparse
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from typing import Final
 
-from duolog import Error, Producer
-from duolog.admin.batches import MAX_BATCH_BYTES, Brokers
+from duolog import AuthorizationError
+from duolog.admin.batches import Brokers
+from duolog_protocol.batches.record_decoding import Record
+from duolog_protocol.errors import UnknownTopicOrPartitionError
+from duolog_protocol.remedies import render
 from duolog_runtime.problems import UsageError
 
 from ...operations.own_state import losses_of_writing
 from ...operations.phrases import counted
 from ...operations.plans import ChangePlan
-from ...operations.records.copy_plan import CopyPlan, place_of
-from ...operations.records.copy_planner import CopyPlanner, read_facts
+from ...operations.records.copy_plan import CopyPlan
+from ...operations.records.copy_planner import CopyPlanner, CopyTally, read_facts
 from ...operations.records.copy_routes import PARTITIONERS, CopyOptions
-from ...operations.records.copying import Copier
-from ...operations.topics import clone
-from ..admin.group_offsets import partitions_of
+from ...operations.records.copying import Copier, copier_of
+from ...operations.records.schema_copy import PARTS, Registries, SchemaCopy
+from ...operations.records.topic_clone import Clone, plan_clone
+from ..admin.layout import retried
 from ..common.consent import carry_out
-from ..common.notices import say, say_command, warn
-from ..common.times import TIME_HELP, time_ms
+from ..common.notices import say, warn
+from ..common.other_cluster import OtherCluster, other_cluster
 from ..common.waiting import connected
 from ..interrupts import before_termination
-from .committed_records import CommittedRecords, committed_ranges
-from .continuation import continuation, parse_ranges
-from .schema_options import serde_for
-from .search import add_search, selection_of
+from ..remedies import CONTEXT
+from .committed_records import CommittedRecords, SourceOptions, add_selection, opened_source
+from .schema_options import registries_for
+
+_NEW_TOPIC_SECONDS: Final = 10
 
 
-def add_copy(copy: argparse.ArgumentParser, count: argparse.ArgumentParser) -> None:
-    """Add the arguments of both subcommands."""
-    for each in (copy, count):
-        each.add_argument("source", metavar="TOPIC[:PARTITION,...]", help="the topic to read")
-        each.add_argument("--since", metavar="TIME", help=f"start at this time; {TIME_HELP}")
-        each.add_argument("--until", metavar="TIME", help="stop before this time")
-        add_search(each)
-        each.add_argument(
-            "-r",
-            "--registry",
-            metavar="URL",
-            help="schema registry used to decode records for searching and filtering",
-        )
-    count.set_defaults(action=_count, offsets=[], no_records=False)
+def add_copy(copy: argparse.ArgumentParser) -> None:
+    """Add the arguments of the subcommand."""
+    add_selection(copy)
     copy.set_defaults(action=_copy)
-    text = (
-        "topic to copy to; if it doesn't exist, it is created with the source's partition count, "
-        "replication factor and settings"
+    copy.add_argument(
+        "target",
+        nargs="?",
+        metavar="TARGET",
+        help="topic to copy to; if it doesn't exist, it is created with the source's partition "
+        "count and settings (default with --to: the source's name)",
     )
-    copy.add_argument("target", nargs="?", metavar="TARGET", help=text)
-    text = (
-        "send each dead letter back to the original topic named in its headers, instead of to "
-        "TARGET"
+    copy.add_argument(
+        "--to",
+        metavar="PROFILE|HOST:PORT",
+        help="cluster of the target; only a profile can give it a login (default: the source's)",
     )
-    copy.add_argument("--to-origin", action="store_true", help=text)
+    copy.add_argument(
+        "--to-registry",
+        metavar="URL",
+        help="schema registry of the target, to which the records' schemas are copied (default: "
+        "that of the --to profile)",
+    )
+    copy.add_argument(
+        "--to-origin",
+        action="store_true",
+        help="send each dead letter back to the original topic named in its headers, instead of to "
+        "TARGET",
+    )
+    copy.add_argument(
+        "--again",
+        action="store_true",
+        help="copy without receipts and transactions, even the records that were copied before",
+    )
     copy.add_argument(
         "--no-records", action="store_true", help="create TARGET without copying any records"
     )
@@ -67,8 +81,9 @@ def add_copy(copy: argparse.ArgumentParser, count: argparse.ArgumentParser) -> N
         "--ignore",
         action="append",
         default=[],
-        choices=["partition", "timestamp"],
-        help="don't preserve this field of the source records; repeatable",
+        choices=["partition", "timestamp", "key-schema", "value-schema"],
+        help="don't preserve this field of the source records, or don't map the schema ids of "
+        "their keys or values; repeatable",
     )
     copy.add_argument(
         "--partitioner",
@@ -88,160 +103,214 @@ def add_copy(copy: argparse.ArgumentParser, count: argparse.ArgumentParser) -> N
         action="append",
         default=[],
         metavar="PARTITION:START-END,...",
-        help="copy only these offset ranges (END is exclusive), to resume an interrupted copy; "
-        "repeatable",
+        help="copy only these offset ranges (END is exclusive); repeatable",
     )
 
 
-@asynccontextmanager
-async def _opened(options: argparse.Namespace) -> AsyncIterator[tuple[Brokers, CommittedRecords]]:
-    since_ms = None if options.since is None else time_ms("--since", options.since)
-    until_ms = None if options.until is None else time_ms("--until", options.until)
-    admin = Brokers(**options.connection.client_arguments)
-    async with serde_for(options.registry) as serde, connected(admin, options.bootstrap_servers):
-        selection = await selection_of(options.search, options.filter, serde)
-        partitions = await partitions_of(admin, [options.source])
-        if options.offsets:
-            ranges = parse_ranges(options.offsets, {each.partition for each in partitions})
-        elif options.no_records:
-            ranges = {}
-        else:
-            ranges = await committed_ranges(admin, partitions, since_ms, until_ms)
-        yield admin, CommittedRecords(admin, selection, partitions[0].topic, ranges, since_ms)
-
-
-async def _count(options: argparse.Namespace) -> None:
-    async with _opened(options) as (_, records):
-        count = 0
-
-        async def add(group: Sequence[object]) -> None:
-            nonlocal count
-            count += len(group)
-
-        records.require_complete(await records.read("counting", add))
-        print(count)
-
-
 def _choices(options: argparse.Namespace) -> CopyOptions:
-    if bool(options.target) == options.to_origin:
-        raise UsageError("TARGET", options.target or "", "specify either TARGET or --to-origin")
-    if options.target == options.source.partition(":")[0]:
-        raise UsageError(
-            "TARGET",
-            options.target,
-            f"TARGET must differ from the source topic, but both are {options.target!r}",
-        )
-    if options.offsets and options.until is not None:
-        raise UsageError("--until", options.until, "--until cannot be combined with --offsets")
+    target = options.target
+    if options.to and not (target or options.to_origin):
+        target = options.source.partition(":")[0]
+    if bool(target) == options.to_origin:
+        raise UsageError("TARGET", target or "", "specify either TARGET or --to-origin")
     return CopyOptions(
-        options.target or None,
+        target or None,
         keeps_partitions="partition" not in options.ignore,
         keeps_timestamps="timestamp" not in options.ignore and not options.to_origin,
         partitioner=options.partitioner,
         codec=options.compression,
-        is_continued=bool(options.offsets),
+        repeats=options.again or options.no_records,
     )
 
 
 async def _copy(options: argparse.Namespace) -> None:
     choices = _choices(options)
-    async with _opened(options) as (admin, records):
-        planner = CopyPlanner(admin, await read_facts(admin, records.topic), choices)
-        new_topic = await _find_target(admin, planner, must_be_new=options.no_records)
-        plan = planner.plan((await records.read("checking", planner.add)).codecs)
-        records.say_notes()
-        for each in plan.warnings:
-            warn(each.text)
+    other = None if options.to is None else other_cluster("--to", options.to)
+    async with opened_source(SourceOptions.of(vars(options))) as records, AsyncExitStack() as stack:
+        source = await read_facts(records.admin, records.topic)
+        admin, is_elsewhere = records.admin, False
+        if other is not None:
+            admin = Brokers(**other.connection.client_arguments)
+            await stack.enter_async_context(connected(admin, other.connection.bootstrap_servers))
+            is_elsewhere = not await _has_topic(admin, source.name, source.topic_id)
+        if choices.target == source.name and not is_elsewhere:
+            rule = f"TARGET must differ from the source topic, but both are {source.name!r}"
+            raise UsageError("TARGET", source.name, rule)
+
+        run = _CopyRun(options, records, CopyPlanner(admin, source, choices), other, stack)
+        await run.check(is_elsewhere=is_elsewhere)
         if options.dry_run:
-            _print_plan(planner, plan, new_topic)
-            return
-        losses = [loss for name in planner.targets for loss in losses_of_writing(name)]
-        await carry_out(ChangePlan(losses=losses), is_confirmed=options.yes)
-        if new_topic:
-            (source,) = await admin.describe_topics(records.topic)
-            await clone(admin, source, new_topic)
-            print(f"created {new_topic}", flush=True)
-        if options.no_records:
-            return
-        settings = {"max_request_size": MAX_BATCH_BYTES, "compression_type": plan.codec}
-        producer = Producer(**options.connection.client_arguments | settings)
-        async with connected(producer, options.bootstrap_servers):
-            copier = Copier(producer, planner.source, planner.targets, choices)
-            await _write(records, copier, plan, options.words)
+            run.print_plan()
+        else:
+            await run.apply()
 
 
-async def _find_target(admin: Brokers, planner: CopyPlanner, *, must_be_new: bool) -> str | None:
-    """Tell the planner about the named target. Returns its name if it must be created."""
-    name = planner.options.target
-    if name is None:
-        return None
-    if must_be_new or name not in await admin.list_topics():
-        planner.expect_clone(name)
-        return name
-    target = await planner.read_target(name)
-    if target.facts.partitions_count != planner.source.partitions_count:
-        partitioner = planner.options.partitioner
-        say(
-            f"{name} has a different number of partitions, so records are repartitioned by key, "
-            f"using {partitioner}"
-        )
-    return None
-
-
-def _print_plan(planner: CopyPlanner, plan: CopyPlan, new_topic: str | None) -> None:
-    if new_topic:
-        print(f"would create {new_topic}")
-    for name, target in planner.targets.items():
-        count = counted(target.copies.count, "record")
-        print(f"would copy {count} to {name}, with compression {plan.codec}")
-    if not planner.targets:
-        print("would copy 0 records")
-
-
-async def _write(
-    records: CommittedRecords, copier: Copier, plan: CopyPlan, words: Sequence[str]
-) -> None:
-    def report_stop() -> None:
-        _report_stop(records, copier, words)
-
+async def _has_topic(admin: Brokers, name: str, topic_id: str) -> bool:
+    """Recognize the source's own cluster. Many Compose files give all clusters the same id."""
     try:
-        with before_termination(report_stop):
-            scan = await records.read("copying", copier.send, is_merged=plan.is_merged)
-    except BaseException:
-        report_stop()
-        raise
-    print(f"copied {counted(copier.count, 'record')}")
-    records.require_complete(scan)
-    if copier.without_origin:
-        raise Error(_left_out(copier))
+        (topic,) = await admin.describe_topics(name)
+    except (UnknownTopicOrPartitionError, AuthorizationError):
+        return False
+    return bool(topic_id) and topic.topic_id == topic_id
 
 
-def _left_out(copier: Copier) -> str:
-    count = counted(copier.without_origin, "record")
-    return f"skipped {count} with no dead_letter.topic header"
+class _CopyRun:
+    """One run of the command: `check`, and then `print_plan` or `apply`."""
+
+    def __init__(
+        self,
+        options: argparse.Namespace,
+        records: CommittedRecords,
+        planner: CopyPlanner,
+        other: OtherCluster | None,
+        stack: AsyncExitStack,
+    ) -> None:
+        self._options = options
+        self._records = records
+        self._planner = planner
+        self._stack = stack
+        self._connection = options.connection if other is None else other.connection
+        self._target_registry = options.to_registry or (other and other.registry)
+        self._context = CONTEXT.get() if other is None else other.context
+        self._clone: Clone | None = None
+        self._schemas = SchemaCopy(records.topic, ())
+        self._registries: Registries | None = None
+        self._plan: CopyPlan
+        self._losses: list[str] = []
+
+    async def check(self, *, is_elsewhere: bool) -> None:
+        """Make the plan, and change nothing. Raises Error."""
+        options, planner = self._options, self._planner
+        if self._target_registry:
+            has_other_registry = self._target_registry != options.registry
+        else:
+            has_other_registry = is_elsewhere
+        if has_other_registry:
+            parts = [part for part in PARTS if f"{part}-schema" not in options.ignore]
+            self._schemas = SchemaCopy(self._records.topic, parts)
+
+        async def add(records: Sequence[Record]) -> None:
+            copied = await planner.add(records)
+            for record in copied if has_other_registry else ():
+                self._schemas.add(record, self._topic_for(record))
+
+        await planner.start()
+        await self._find_target(is_elsewhere=is_elsewhere)
+        scan = await self._records.read("checking", add)
+        self._records.say_notes()
+        self._plan = await planner.plan(scan.codecs)
+
+        # A command in a remedy must reach the target's cluster, and not the source's.
+        self._losses = [render(warning.text, self._context) for warning in self._plan.warnings]
+        self._losses += [loss for name in planner.targets for loss in losses_of_writing(name)]
+        if self._schemas.is_needed:
+            await self._check_schemas()
+
+    def _topic_for(self, record: Record) -> str:
+        return self._planner.options.topic_for(record) or ""
+
+    async def _find_target(self, *, is_elsewhere: bool) -> None:
+        planner, name = self._planner, self._planner.options.target
+        if name is None:
+            return
+        if self._options.no_records or name not in await planner.admin.list_topics():
+            self._clone = await plan_clone(
+                self._records.admin, planner.source, planner.admin, name, is_elsewhere=is_elsewhere
+            )
+            planner.expect_new(self._clone.facts)
+            if dropped := ", ".join(self._clone.dropped):
+                say(f"{name} doesn't get these settings, which don't suit its cluster: {dropped}")
+            return
+
+        target = await planner.read_target(name)
+        if target.facts.partitions_count != planner.source.partitions_count:
+            say(
+                f"{name} has a different number of partitions, so records are repartitioned by "
+                f"key, using {planner.options.partitioner}"
+            )
+
+    async def _check_schemas(self) -> None:
+        urls = {"-r": self._options.registry, "--to-registry": self._target_registry}
+        if missing := [flag for flag, url in urls.items() if not url]:
+            raise self._schemas.refusal_without(missing)
+        self._registries = await self._stack.enter_async_context(registries_for(*urls.values()))
+        self._losses += await self._schemas.plan(self._registries)
+
+    def print_plan(self) -> None:
+        """Print what `apply` would do."""
+        for loss in self._losses:
+            warn(loss)
+        if subjects := self._schemas.missing_subjects:
+            print(f"would register {counted(len(subjects), 'schema')}")
+        if self._clone is not None:
+            print(f"would create {self._clone.topic.name}")
+        for name, target in self._planner.targets.items():
+            count = counted(target.copies.count, "record")
+            print(f"would copy {count} to {name}, with compression {self._plan.codec}")
+        if not self._planner.targets:
+            print("would copy 0 records")
+        if count := _earlier(self._planner.tally):
+            print(f"would skip {count}")
+        for omission in self._planner.tally.omissions():
+            say(omission)
+
+    async def apply(self) -> None:
+        """Ask about the losses, and then write. Raises Error."""
+        await carry_out(ChangePlan(losses=self._losses), is_confirmed=self._options.yes)
+        tally = self._planner.tally
+        if tally.count:
+            # The receipts come first, because they need the most permissions.
+            arguments = self._connection.client_arguments
+            async with copier_of(self._planner, self._plan.codec, arguments) as copier:
+                await self._prepare_target()
+                await self._write(copier)
+            tally = copier.tally
+        else:
+            await self._prepare_target()
+            if not self._options.no_records:
+                _report(tally)
+        self._records.require_complete(tally.omissions())
+
+    async def _prepare_target(self) -> None:
+        if self._registries and (count := await self._schemas.register(self._registries.target)):
+            print(f"registered {counted(count, 'schema')}", flush=True)
+        if self._clone is not None:
+            admin, name = self._planner.admin, self._clone.topic.name
+            await admin.create_topics(self._clone.topic)
+            print(f"created {name}", flush=True)
+            (created,) = await retried(lambda: admin.describe_topics(name), _NEW_TOPIC_SECONDS)
+            self._planner.targets[name].facts.topic_id = created.topic_id
+
+    async def _write(self, copier: Copier) -> None:
+        def rewrite(record: Record) -> Record:
+            return self._schemas.rewritten(record, self._topic_for(record))
+
+        async def send(records: Sequence[Record]) -> None:
+            await copier.send(records, rewrite if self._schemas.is_needed else None)
+
+        def report_stop() -> None:
+            _report(copier.tally)
+            self._records.say_notes()
+            if not self._planner.options.repeats:
+                say("the copy has stopped; to continue it, repeat the command")
+
+        try:
+            with before_termination(report_stop):
+                await self._records.read("copying", send, is_merged=self._plan.is_merged)
+                await copier.flush()
+        except BaseException:
+            report_stop()
+            raise
+        _report(copier.tally)
 
 
-def _report_stop(records: CommittedRecords, copier: Copier, words: Sequence[str]) -> None:
-    """Print where the copy has stopped, and the command that continues it."""
-    print(f"copied {counted(copier.count, 'record')}", flush=True)
-    # The next run begins after these records, so it cannot report them.
-    records.say_notes()
-    if copier.without_origin:
-        say(_left_out(copier))
-    left = records.ranges_from(copier.next_offsets)
-    if not left:
-        return
-    partition, first = next(iter(left.items()))
-    place = f"offset {first.start} of {records.topic}-{partition}"
-    if stopped_at := copier.first_unstored:
-        place = place_of(stopped_at)
-    say(
-        f"the copy stopped at {place}. Resume it with this command, which may duplicate some "
-        "records:"
-    )
-    say_command(continuation(words, left, records.since_ms))
-    if stopped_at and copier.is_refused:
-        after = {stopped_at.partition: stopped_at.offset + 1}
-        if rest := records.ranges_from(copier.next_offsets | after):
-            say("to skip that record and resume, run:")
-            say_command(continuation(words, rest, records.since_ms))
+def _report(tally: CopyTally) -> None:
+    print(f"copied {counted(tally.count, 'record')}", flush=True)
+    if count := _earlier(tally):
+        print(f"skipped {count}", flush=True)
+
+
+def _earlier(tally: CopyTally) -> str:
+    if not tally.earlier_count:
+        return ""
+    return f"{counted(tally.earlier_count, 'record')} already copied (--again copies everything)"

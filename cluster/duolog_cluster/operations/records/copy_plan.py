@@ -1,13 +1,13 @@
 """Compares the source of a copy with its targets, before the first write. No I/O.
 
-The plan chooses the codec and the order of reading, and warns of each harm that remains. It never
-refuses a copy. The command and the console show the same warnings.
+The plan chooses the codec and the order of reading, and describes each harm that remains. The
+command and the console ask for the user's consent to the same warnings.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -15,10 +15,11 @@ from duolog_protocol.batches.record_decoding import Record
 from duolog_protocol.remedies import topic_change
 
 from ..phrases import counted, period
+from ..plans import listed
 from .copy_routes import PARTITIONERS, CopyOptions, RoutedRecord, TopicFacts
+from .dead_letters import Failures
 
 NO_CODEC: Final = "none"
-_COPY: Final = "duolog topic copy"
 _PARTITIONER_USERS: Final = {"murmur2": "duolog and Kafka's Java client", "crc32": "librdkafka"}
 
 
@@ -49,6 +50,7 @@ class Survey:
     """Sums over the copies for one target. Its size does not grow with their number."""
 
     count: int = 0
+    keyless_count: int = 0
     size_bytes: int = 0
     largest_bytes: int = 0
     largest_place: str = ""
@@ -61,17 +63,26 @@ class Survey:
 
     def add(self, routed: RoutedRecord, source: TopicFacts) -> None:
         """Count one copy."""
-        record, size_bytes = routed.record, routed.size_bytes
-        self.count += 1
-        self.size_bytes += size_bytes
-        if size_bytes > self.largest_bytes:
-            self.largest_bytes = size_bytes
+        record = routed.record
+        if self.count_record(
+            routed.size_bytes, routed.timestamp_ms, has_key=record.key is not None
+        ):
             self.largest_place = place_of(record)
         if routed.partition is None and record.key is not None:
             self.moved_count += 1
         self.placement.add(record, source.partitions_count)
-        if routed.timestamp_ms is not None:
-            self._add_timestamp(routed.timestamp_ms)
+
+    def count_record(self, size_bytes: int, timestamp_ms: int | None, *, has_key: bool) -> bool:
+        """Count what `storage_warnings` needs. Returns whether the record is the largest so far."""
+        self.count += 1
+        self.keyless_count += not has_key
+        self.size_bytes += size_bytes
+        if timestamp_ms is not None:
+            self._add_timestamp(timestamp_ms)
+        is_largest = size_bytes > self.largest_bytes
+        if is_largest:
+            self.largest_bytes = size_bytes
+        return is_largest
 
     def _add_timestamp(self, timestamp_ms: int) -> None:
         if self.oldest_ms is None or timestamp_ms < self.oldest_ms:
@@ -92,7 +103,12 @@ class CopyTarget:
     """The codecs of its last batches."""
     placement: KeyPlacement = field(default_factory=KeyPlacement)
     """The placement of its last keys."""
+    has_earlier_copies: bool = False
+    """Whether it has receipts for the source."""
     copies: Survey = field(default_factory=Survey)
+    readers: set[str] = field(default_factory=set)
+    """Its groups, if dead letters return to it."""
+    failures: Failures = field(default_factory=Failures)
 
 
 class CopyWarning(NamedTuple):
@@ -148,7 +164,7 @@ def plan_copy(
     cases = [_Case(source, source_codecs, each, options, now_ms) for each in targets]
     cases = [each for each in cases if each.target.copies.count]
     codec = options.codec or _codec(source_codecs, cases)
-    warnings = [warning for each in cases for warning in _warnings(each)]
+    warnings = [warning for each in cases for warning in _warnings(each, _CHECKS)]
     return CopyPlan(codec, any(map(_needs_merge, cases)), warnings)
 
 
@@ -174,9 +190,15 @@ def _needs_merge(case: _Case) -> bool:
     return joins_partitions and not copies.placement.partitioners
 
 
-def _warnings(case: _Case) -> Iterator[CopyWarning]:
-    for kind, check in _CHECKS.items():
-        if texts := check(case):
+def storage_warnings(topic: TopicFacts, records: Survey, now_ms: int) -> list[CopyWarning]:
+    """Return how a topic would refuse or delete records that come from a file."""
+    case = _Case(topic, {}, CopyTarget(topic, copies=records), CopyOptions(topic.name), now_ms)
+    return list(_warnings(case, _OF_STORAGE)) if topic.settings else []
+
+
+def _warnings(case: _Case, kinds: Iterable[str]) -> Iterator[CopyWarning]:
+    for kind in kinds:
+        if texts := _CHECKS[kind](case):
             yield CopyWarning(kind, case.target.facts.name, *texts)
 
 
@@ -211,7 +233,7 @@ def _key_order(case: _Case) -> _Texts:
     if not case.options.can_merge:
         return (
             f"{evidence} The order of a key's records can change, and deleted keys can return.",
-            f"Use `{_COPY}`, which keeps the partitions or orders the records by time.",
+            "Use the command duolog topic copy, which keeps the partitions or sorts by time.",
         )
     return (
         (
@@ -241,10 +263,7 @@ def _other_partitioner(case: _Case) -> _Texts:
                     f"{_PARTITIONER_USERS[used]}, but this copy uses {chosen}. New records may "
                     "therefore go to a different partition than copied records with the same key."
                 ),
-                (
-                    f"Use `{_COPY} --partitioner {used}`. First delete any records already copied "
-                    "with the other partitioner, or copy to a new topic."
-                ),
+                (f"Copy with the command's option `--partitioner {used}`."),
             )
     return None
 
@@ -262,7 +281,7 @@ def _lost_history(case: _Case) -> _Texts:
 
 def _missing_keys(case: _Case) -> _Texts:
     target, copies = case.target.facts, case.target.copies
-    keyless_count = copies.count - copies.placement.keyed_count
+    keyless_count = copies.keyless_count
     if not (target.is_compacted and keyless_count):
         return None
     return (
@@ -270,7 +289,7 @@ def _missing_keys(case: _Case) -> _Texts:
             f"{target.name} is compacted, and will reject {counted(keyless_count, 'record')} "
             "without a key."
         ),
-        f"Leave such records out with `{_COPY} --filter \"type(key) != 'null'\"`.",
+        "Give them keys, or leave them out with `--filter \"type(key) != 'null'\"`.",
     )
 
 
@@ -301,7 +320,7 @@ def _expired(case: _Case) -> _Texts:
     return (
         (
             f"The oldest record is {period(age_ms)} old, and the retention of {target.name} is "
-            f"{period(retention_ms)}, so the copies may expire immediately."
+            f"{period(retention_ms)}, so records may expire immediately."
         ),
         f"Run {topic_change(target.name, '-c', 'retention.ms=-1')}, or add `--ignore timestamp`.",
     )
@@ -316,7 +335,7 @@ def _over_retention_bytes(case: _Case) -> _Texts:
     if size_bytes <= capacity_bytes:
         return None
     return (
-        f"The copies have up to {size_bytes:,} bytes before compression, and the retention of "
+        f"The records have up to {size_bytes:,} bytes before compression, and the retention of "
         f"{target.name} keeps {capacity_bytes:,}.",
         f"Run {topic_change(target.name, '-c', 'retention.bytes=-1')}.",
     )
@@ -343,8 +362,9 @@ def _too_large(case: _Case) -> _Texts:
     if copies.largest_bytes <= target.max_message_bytes:
         return None
     return (
-        f"The record at {copies.largest_place} needs up to {copies.largest_bytes:,} bytes, and "
-        f"{target.name} accepts {target.max_message_bytes:,}. It fits only if it compresses well.",
+        f"The record at {copies.largest_place} needs up to {copies.largest_bytes:,} bytes, which "
+        f"exceeds max.message.bytes of {target.name} ({target.max_message_bytes:,}) unless it "
+        "compresses well.",
         f"Run {topic_change(target.name, '-c', f'max.message.bytes={copies.largest_bytes}')}.",
     )
 
@@ -362,11 +382,22 @@ def _existing_records(case: _Case) -> _Texts:
             ),
             "Copy only the records whose keys you want to overwrite.",
         )
-    if case.options.target is None:
+    if case.options.target is None or case.options.repeats or target.has_earlier_copies:
         return None
     return (
-        f"{has} The copies are appended, even if the same records were copied before.",
+        f"{has} The copies are appended, even if it has the same records from elsewhere.",
         "For an exact copy, use a new topic.",
+    )
+
+
+def _other_readers(case: _Case) -> _Texts:
+    target = case.target
+    if not (groups := target.failures.other_readers(target.readers)):
+        return None
+    return (
+        f"All groups that read {target.facts.name} get the returned records, also those that have "
+        f"not failed on them: {listed(groups)}.",
+        "If they can't handle a record twice, copy the letters to a topic of their own group.",
     )
 
 
@@ -383,5 +414,14 @@ _CHECKS: Final[dict[str, Callable[[_Case], _Texts]]] = {
     "timestamps": _refused_timestamps,
     "record-size": _too_large,
     "existing-records": _existing_records,
+    "other-readers": _other_readers,
 }
 """By the kind of its warning, each check of a target."""
+_OF_STORAGE: Final = (
+    "missing-keys",
+    "retention-time",
+    "retention-size",
+    "timestamps",
+    "record-size",
+)
+"""The checks that need no source topic."""

@@ -37,8 +37,10 @@ class CopyOptions(NamedTuple):
     partitioner: str = "murmur2"
     codec: str | None = None
     """None lets the plan choose."""
+    repeats: bool = False
+    """Whether the copy neither reads nor writes receipts."""
     is_continued: bool = False
-    """Whether an earlier run has copied the first records."""
+    """Whether this is a later step of a copy, whose earlier steps have written to the targets."""
     can_merge: bool = True
     """Whether the caller can read all partitions in the order of their timestamps."""
 
@@ -50,9 +52,13 @@ class CopyOptions(NamedTuple):
 class TopicFacts:
     """The partitions and settings of a source or a target."""
 
-    def __init__(self, name: str, partitions_count: int, settings: Mapping[str, str]) -> None:
+    def __init__(
+        self, name: str, partitions_count: int, settings: Mapping[str, str], topic_id: str = ""
+    ) -> None:
         """`settings` is empty if the user may not read them."""
         self.name = name
+        self.topic_id = topic_id
+        """Empty until the topic exists."""
         self.partitions_count = partitions_count
         self.settings = settings
         policy = settings.get("cleanup.policy", "")

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import hashlib
+from collections import defaultdict
+from collections.abc import Callable, Collection, Hashable
 from typing import Final, NamedTuple
 
 from duolog_protocol.batches.record_decoding import Record
 
 Header = tuple[str, bytes | None]
+DIGEST_BYTES: Final = 8
 
 
 def _decimal(data: bytes) -> int | None:
-    return int(data) if data.isdigit() and len(data) < 10 else None
+    return int(data) if data.isdigit() and len(data) < 19 else None
 
 
 def _big_endian(data: bytes) -> int | None:
-    return int.from_bytes(data, "big") if len(data) == 4 else None
+    return int.from_bytes(data, "big") if len(data) in (4, 8) else None
 
 
 class _Library(NamedTuple):
@@ -23,13 +26,31 @@ class _Library(NamedTuple):
 
     prefix: str
     partition_header: str
-    parse_partition: Callable[[bytes], int | None]
+    offset_header: str
+    parse_number: Callable[[bytes], int | None]
+    group_header: str
+    group_prefix: str = ""
 
 
 _BY_TOPIC_HEADER: Final = {
-    "dead_letter.topic": _Library("dead_letter.", "dead_letter.partition", _decimal),
-    "kafka_dlt-original-topic": _Library("kafka_dlt-", "kafka_dlt-original-partition", _big_endian),
-    "__connect.errors.topic": _Library("__connect.errors.", "__connect.errors.partition", _decimal),
+    "dead_letter.topic": _Library(
+        "dead_letter.", "dead_letter.partition", "dead_letter.offset", _decimal, "dead_letter.group"
+    ),
+    "kafka_dlt-original-topic": _Library(
+        "kafka_dlt-",
+        "kafka_dlt-original-partition",
+        "kafka_dlt-original-offset",
+        _big_endian,
+        "kafka_dlt-original-consumer-group",
+    ),
+    "__connect.errors.topic": _Library(
+        "__connect.errors.",
+        "__connect.errors.partition",
+        "__connect.errors.offset",
+        _decimal,
+        "__connect.errors.connector.name",
+        group_prefix="connect-",
+    ),
 }
 _PREFIXES: Final = tuple(each.prefix for each in _BY_TOPIC_HEADER.values())
 
@@ -58,7 +79,64 @@ def origin_partition(record: Record) -> int | None:
         return None
     _, library = origin
     value = dict(record.headers).get(library.partition_header)
-    return library.parse_partition(value) if value else None
+    return library.parse_number(value) if value else None
+
+
+class FailedRecord(NamedTuple):
+    """The original of a dead letter. Each group that fails on it writes a letter of its own."""
+
+    partition: int
+    offset: int
+    digest: bytes
+    """Tells it from a record at the same offset of an earlier topic with this name."""
+
+
+def failed_record_of(record: Record) -> FailedRecord | None:
+    """Return the original of a dead letter, if its headers have the partition and the offset."""
+    origin, partition = _last_origin(record), origin_partition(record)
+    if origin is None or partition is None:
+        return None
+    _, library = origin
+    offset = library.parse_number(dict(record.headers).get(library.offset_header) or b"")
+    if offset is None:
+        return None
+
+    digest = hashlib.blake2b(b"%d" % offset, digest_size=DIGEST_BYTES)
+    for part in record.key, record.value:
+        digest.update(b" -" if part is None else b" %d %b" % (len(part), part))
+    return FailedRecord(partition, offset, digest.digest())
+
+
+def failed_group_of(record: Record) -> str | None:
+    """Return the group that has written a dead letter; None if no header names it."""
+    origin = _last_origin(record)
+    if origin is None:
+        return None
+    _, library = origin
+    name = dict(record.headers).get(library.group_header)
+    return None if name is None else library.group_prefix + name.decode(errors="replace")
+
+
+class Failures:
+    """Knows which groups have failed on each record that returns to one topic."""
+
+    def __init__(self) -> None:
+        self._returned: set[Hashable] = set()
+        self._by_group: defaultdict[str | None, set[Hashable]] = defaultdict(set)
+
+    def add(self, letter: Record, failed: FailedRecord | None, *, is_returned: bool) -> None:
+        """Note a dead letter. A skipped one can still name a group for a returned record."""
+        identity = (letter.partition, letter.offset) if failed is None else failed.digest
+        self._by_group[failed_group_of(letter)].add(identity)
+        if is_returned:
+            self._returned.add(identity)
+
+    def other_readers(self, groups: Collection[str]) -> list[str]:
+        """Return the groups that will read a returned record although they haven't failed on it."""
+        returned = self._returned
+        if len(groups) == 1:  # a letter without a group can only be this one's
+            returned = returned - self._by_group[None]
+        return sorted(group for group in groups if not returned <= self._by_group[group])
 
 
 def original_headers(record: Record) -> list[Header]:

@@ -25,6 +25,8 @@ _CHAINS: Final = re.compile("subexpression|index_expression|pipe|flatten|.*proje
 
 Shown = Sequence[str] | None
 """The format and the text of a key, a value or a header."""
+Row = tuple[list[str | None], list[int]]
+"""The texts of a record's columns, and the places of those that are numbers."""
 
 
 def check(condition: str, columns: str) -> list[str]:
@@ -67,7 +69,7 @@ def _first_names(node: Any) -> Iterator[str]:
 
 def evaluate(
     condition: str, columns: Sequence[str], records: Sequence[Any], max_length: int
-) -> tuple[list[list[str | None] | None], bool]:
+) -> tuple[list[Row | None], bool]:
     """Return the columns of each record (None without a match), and whether a type was wrong."""
     test = jmespath.compile(condition or "@")
     compiled = list(map(jmespath.compile, columns))
@@ -81,13 +83,15 @@ def evaluate(
             has_wrong_types = True
             return None
 
-    found: list[list[str | None] | None] = []
+    found: list[Row | None] = []
     for key, value, headers, *numbers in records:
         named = {name: _parsed(shown) for name, shown in headers}
         document = dict(zip(_FIELDS, (_parsed(key), _parsed(value), named, *numbers), strict=True))
         outcome = result(test, document)
         if outcome or type(outcome) in (int, float):  # in JMESPath, 0 is true
-            found.append([_text(result(each, document), max_length) for each in compiled])
+            cells = [result(each, document) for each in compiled]
+            numeric = [at for at, cell in enumerate(cells) if type(cell) in (int, float)]
+            found.append(([_text(cell, max_length) for cell in cells], numeric))
         else:
             found.append(None)
     return found, has_wrong_types

@@ -6,7 +6,6 @@ The user's search and filter are applied to that text. The search also examines 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import re
 from collections.abc import AsyncGenerator, Sequence
@@ -28,6 +27,8 @@ _MIN_RAW_LENGTH: Final = 3
 """A shorter text would match the bytes of decoded numbers by chance."""
 _PUNCTUATION: Final = re.compile(r" ?([{}\[\],:]) ?")
 _WORDS: Final = re.compile(r"[^\s{}\[\],:]+")
+_ESCAPES: Final = re.compile(r"""(?:\\(?:u[0-9a-fA-F]{4}|["\\/bfnrt]))+""")
+_MAX_ESCAPE_DEPTH: Final = 2
 _NO_SCHEMAS: Final = "Decoding by schema needs READ on the topic _schemas."
 _WRONG_TYPES: Final = (
     "An expression evaluates to null where a field is missing or has the wrong type."
@@ -39,6 +40,21 @@ class Evaluator(Protocol):
 
     async def run(self, job: str, *arguments: Any, what: str, cpu_seconds: float = 5) -> Any:
         """Return the result of the function `job`. An error calls the job `what`."""
+
+
+class TimeRange(NamedTuple):
+    """The timestamps of the wanted records. `until_ms` is exclusive."""
+
+    since_ms: int | None = None
+    until_ms: int | None = None
+
+    def includes(self, timestamp_ms: int) -> bool:
+        """Return whether a record is wanted. One without a timestamp always is."""
+        is_too_old = self.since_ms is not None and 0 <= timestamp_ms < self.since_ms
+        return not is_too_old and (self.until_ms is None or timestamp_ms < self.until_ms)
+
+
+ALL_TIMES: Final = TimeRange()
 
 
 class View(NamedTuple):
@@ -53,6 +69,7 @@ class View(NamedTuple):
     max_column_length: int = 0
     needs_texts: bool = True
     """Whether the caller reads more of `Found` than the record and its transaction."""
+    times: TimeRange = ALL_TIMES
 
 
 class Found(NamedTuple):
@@ -64,6 +81,8 @@ class Found(NamedTuple):
     value: Shown | None
     headers: list[tuple[str, Shown | None]]
     columns: Sequence[str | None] = ()
+    numeric_columns: Sequence[int] = ()
+    """The places of the columns whose text is a number of JSON, and not a string."""
 
 
 class Search:
@@ -77,9 +96,8 @@ class Search:
 
     def is_in(self, text: str) -> bool:
         """Return whether a text matches."""
-        if "\\u" in text:
-            with contextlib.suppress(ValueError, RecursionError):
-                text += "\n" + json.dumps(json.loads(text), ensure_ascii=False)
+        if "\\" in text and text.lstrip()[:1] in ("{", "[", '"'):
+            text = "\n".join(_unescaped_forms(text))
         text = text.casefold()
         if self._word not in text:
             return False
@@ -93,7 +111,7 @@ class Search:
         if record.headers:
             return True
         text = as_text(b"%b %b" % (record.key or b"", record.value or b""))
-        return text is None or "\\u" in text or self._word in text.casefold()
+        return text is None or "\\" in text or self._word in text.casefold()
 
     def matches(self, found: Found) -> bool:
         """Return whether the key, the value or a header matches. A header is `NAME=VALUE`."""
@@ -122,6 +140,14 @@ class Search:
         return self.is_in(f"{name}={value.text}") or self.is_in(value.text)
 
 
+def _unescaped_forms(text: str) -> list[str]:
+    """Return JSON as it is, and without its escapes. A string can itself contain JSON."""
+    forms = [text]
+    while len(forms) <= _MAX_ESCAPE_DEPTH and "\\" in forms[-1]:
+        forms.append(_ESCAPES.sub(lambda run: json.loads(f'"{run[0]}"'), forms[-1]))
+    return forms
+
+
 def _compact(text: str) -> str:
     return _PUNCTUATION.sub(r"\1", " ".join(text.split()))
 
@@ -140,7 +166,8 @@ class Selection:
     def __init__(self, serde: Serde | None, child: Evaluator | None, view: View) -> None:
         self._serde, self._child, self.view = serde, child, view
         self._search = Search(view.search) if view.search else None
-        self.is_selective = bool(view.search or view.condition)
+        self._needs_texts = bool(view.needs_texts or view.search or view.condition)
+        self.is_selective = bool(view.search or view.condition) or view.times != ALL_TIMES
         self.notes: dict[str, None] = {}
         """Remarks for the user, each once."""
 
@@ -151,9 +178,11 @@ class Selection:
 
     async def of(self, records: Sequence[tuple[Record, str]]) -> AsyncGenerator[list[Found]]:
         """Yield the matches among records with the states of their transactions, in groups."""
+        if (times := self.view.times) != ALL_TIMES:
+            records = [each for each in records if times.includes(each[0].timestamp)]
         for start in range(0, len(records), _GROUP):
             group = records[start : start + _GROUP]
-            if not (self.is_selective or self.view.needs_texts):
+            if not self._needs_texts:
                 yield [Found(record, state, None, None, []) for record, state in group]
                 continue
             found = await asyncio.to_thread(self._searched, group, await self._decoded(group))
@@ -206,8 +235,11 @@ class Selection:
         )
         if has_wrong_types:
             self.notes[_WRONG_TYPES] = None
-        pairs = zip(found, results, strict=True)
-        return [each._replace(columns=columns) for each, columns in pairs if columns is not None]
+        return [
+            each._replace(columns=row[0], numeric_columns=row[1])
+            for each, row in zip(found, results, strict=True)
+            if row is not None
+        ]
 
 
 def _document(found: Found) -> tuple[Any, ...]:

@@ -1,0 +1,93 @@
+"""Checks the records of `duolog produce` against their topic, before they are sent.
+
+Regular files are checked as a whole. Of a pipe, only the next chunk is known.
+"""
+
+from __future__ import annotations
+
+import time
+from functools import partial
+from typing import Final
+
+from duolog import Error
+from duolog_protocol.batches.batch_headers import HEADER_BYTES
+from duolog_protocol.batches.compression import Codec, compress
+from duolog_protocol.batches.records import record_size_bytes
+from duolog_protocol.remedies import topic_change
+
+from ...operations.plans import ChangePlan
+from ...operations.records.copy_plan import Survey, storage_warnings
+from ...operations.records.copy_planner import read_facts
+from ...operations.records.copy_routes import TopicFacts
+from ..admin.layout import retried
+from ..common.consent import carry_out
+from ..common.credentials import ConnectionOptions
+from ..common.waiting import admin_of
+from .produce_input import RAISE_LIMIT, Chunk
+
+_NEW_TOPIC_SECONDS: Final = 3
+_SMALL_BYTES: Final = 16 * 1024
+"""Smaller records count with their full size, which saves compressing each one twice."""
+
+
+class InputCheck:
+    """Sums up records with `add`, and compares the sums with the topic in `require_fit`."""
+
+    def __init__(
+        self,
+        topic: str,
+        connection: ConnectionOptions,
+        request_bytes: int,
+        codec: Codec,
+        *,
+        is_confirmed: bool,
+    ) -> None:
+        self._topic = topic
+        self._connection = connection
+        self._request_bytes = request_bytes
+        self._codec = codec
+        self._is_confirmed = is_confirmed
+        self._survey = Survey()
+        self._last_partition = -1
+        self._last_partition_place = ""
+        self._facts: TopicFacts | None = None
+        self._accepted: set[str] = set()
+        """The kinds of the warnings that the user has seen."""
+
+    def add(self, chunk: Chunk) -> None:
+        """Count records. Raises Error for one that the producer would refuse."""
+        for line, (key, value, headers, partition, timestamp_ms) in chunk:
+            size_bytes = HEADER_BYTES + record_size_bytes(key, value, headers)
+            if size_bytes > self._request_bytes:
+                raise Error(
+                    f"{line.place}: the record needs {size_bytes:,} bytes, but the maximum is "
+                    f"{self._request_bytes:,}{RAISE_LIMIT}"
+                )
+            may_be_largest = size_bytes > max(self._survey.largest_bytes, _SMALL_BYTES)
+            if may_be_largest and value and self._codec is not Codec.NONE:
+                # The topic's limit applies to the compressed batch.
+                size_bytes -= max(len(value) - len(compress(self._codec, value)), 0)
+            if self._survey.count_record(size_bytes, timestamp_ms, has_key=key is not None):
+                self._survey.largest_place = line.place
+            if partition is not None and partition > self._last_partition:
+                self._last_partition, self._last_partition_place = partition, line.place
+
+    async def require_fit(self, partitions_count: int) -> None:
+        """Raise Error if the topic would refuse or lose a record, unless the user accepts that."""
+        if self._last_partition >= partitions_count:
+            grow = topic_change(self._topic, "-p", self._last_partition + 1)
+            raise Error(
+                f"{self._last_partition_place}: topic {self._topic!r} has no partition "
+                f"{self._last_partition}; run {grow}, or add `--ignore partition` to choose "
+                "partitions by key"
+            )
+
+        if self._facts is None:
+            async with admin_of(self._connection) as admin:
+                reading = partial(read_facts, admin, self._topic)
+                self._facts = await retried(reading, _NEW_TOPIC_SECONDS)
+
+        warnings = storage_warnings(self._facts, self._survey, int(time.time() * 1000))
+        losses = [warning.text for warning in warnings if warning.kind not in self._accepted]
+        await carry_out(ChangePlan(losses=losses), is_confirmed=self._is_confirmed)
+        self._accepted.update(warning.kind for warning in warnings)

@@ -1,0 +1,184 @@
+"""Remembers which records each target of a copy has, in a compacted topic of the target's cluster.
+
+A copy writes its receipts in the same transaction as its records, so both are stored or neither.
+Receipts name topics by their ids, so a topic that is created again has none. `FORMAT.md` in this
+folder describes the records.
+
+Source: MirrorMaker 2, which also keeps its positions in a topic (KIP-382, KIP-618).
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from duolog import Error, NewTopic, TopicPartition
+from duolog.admin.batches import Brokers
+from duolog.values import OffsetSpec
+from duolog_protocol.batches.batch_headers import CorruptBatchError, iter_headers
+from duolog_protocol.batches.markers import decode_marker
+from duolog_protocol.batches.record_decoding import Record, decode_records
+from duolog_protocol.errors import TopicAlreadyExistsError, UnknownTopicOrPartitionError
+
+from ..own_state import RECEIPTS_TOPIC
+from ..resets import offsets_at
+from .dead_letters import DIGEST_BYTES, FailedRecord
+
+TRANSACTIONAL_ID_PREFIX: Final = "duolog-copy-"
+_PARTITION: Final = TopicPartition(RECEIPTS_TOPIC, 0)
+_SETTINGS: Final = {
+    "cleanup.policy": "compact",
+    "segment.bytes": str(1 << 20),  # compaction leaves the last segment alone
+    "compression.type": "producer",
+}
+_VERSION: Final = "1"
+_BLOCK_OFFSETS: Final = 1 << 16
+_BLOCK_LETTERS: Final = 1 << 8
+_FETCH_BYTES: Final = 1 << 20
+
+_Block = tuple[str, int, int]
+"""The id of the target, a partition, and the number of a block of its offsets."""
+
+
+class Receipts:
+    """The receipts of one source topic. After a failed transaction, they must be read again."""
+
+    def __init__(self, source_id: str) -> None:
+        self._source_id = source_id
+        self._bits: dict[_Block, bytearray] = {}
+        self._letters: dict[_Block, set[bytes]] = {}
+        self._changed_bits: set[_Block] = set()
+        self._changed_letters: set[_Block] = set()
+
+    def knows(self, target_id: str) -> bool:
+        """Return whether any record of the source was copied to this target."""
+        return any(block[0] == target_id for block in self._bits)
+
+    def has(self, target_id: str, record: Record, failed: FailedRecord | None = None) -> bool:
+        """Return whether the target has this record, or another dead letter for `failed`."""
+        number, at = divmod(record.offset, _BLOCK_OFFSETS)
+        bits = self._bits.get((target_id, record.partition, number))
+        if bits is not None and bits[at >> 3] >> (at & 7) & 1:
+            return True
+        if failed is None:
+            return False
+        return failed.digest in self._letters.get(_block_of(target_id, failed), ())
+
+    def add(self, target_id: str, record: Record, failed: FailedRecord | None = None) -> None:
+        """Note a record of the next transaction."""
+        number, at = divmod(record.offset, _BLOCK_OFFSETS)
+        block = target_id, record.partition, number
+        if block not in self._bits:
+            self._bits[block] = bytearray(_BLOCK_OFFSETS // 8)
+        self._bits[block][at >> 3] |= 1 << (at & 7)
+        self._changed_bits.add(block)
+
+        if failed is not None:
+            block = _block_of(target_id, failed)
+            self._letters.setdefault(block, set()).add(failed.digest)
+            self._changed_letters.add(block)
+
+    def take_changes(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the keys and values that store what `add` has noted since the last call."""
+        while self._changed_bits:
+            block = self._changed_bits.pop()
+            yield _key("offsets", self._source_id, *block), zlib.compress(self._bits[block])
+        while self._changed_letters:
+            block = self._changed_letters.pop()
+            yield _key("letters", *block), b"".join(sorted(self._letters[block]))
+
+    def replay(self, key: bytes | None, value: bytes | None) -> None:
+        """Apply a committed record of the topic. Raises ValueError or zlib.error."""
+        match (key or b"").decode().split(" "):
+            case [version, *_] if version != _VERSION:
+                raise ValueError(f"its version is {version[:20]!r}, and not {_VERSION}")
+            case [_, "offsets", source_id, target_id, partition, number]:
+                if source_id == self._source_id:
+                    self._bits[target_id, int(partition), int(number)] = _bits_of(value)
+            case [_, "letters", target_id, partition, number]:
+                digests = value or b""
+                starts = range(0, len(digests), DIGEST_BYTES)
+                block = target_id, int(partition), int(number)
+                self._letters[block] = {digests[at : at + DIGEST_BYTES] for at in starts}
+            case _:
+                raise ValueError("its key is unknown")
+
+
+def _block_of(target_id: str, failed: FailedRecord) -> _Block:
+    return target_id, failed.partition, failed.offset // _BLOCK_LETTERS
+
+
+def _key(*words: object) -> bytes:
+    return " ".join(map(str, (_VERSION, *words))).encode()
+
+
+def _bits_of(value: bytes | None) -> bytearray:
+    size_bytes = _BLOCK_OFFSETS // 8
+    if value is None:
+        return bytearray(size_bytes)
+    decompressor = zlib.decompressobj()
+    bits = decompressor.decompress(value, size_bytes + 1)
+    if len(bits) != size_bytes or not decompressor.eof:
+        raise ValueError(f"its value doesn't have {size_bytes} bytes")
+    return bytearray(bits)
+
+
+def transactional_id(source_id: str, target: str | None) -> str:
+    """Return the id with which a run fences the earlier runs that write the same receipts.
+
+    Returns of dead letters share one id, because several of their topics can have one origin.
+    """
+    return TRANSACTIONAL_ID_PREFIX + ("returns" if target is None else f"{source_id}-{target}")
+
+
+async def create_receipts_topic(admin: Brokers) -> None:
+    """Create the topic if it is missing. Raises Error."""
+    if await _has_topic(admin):
+        return
+    replicas = min(len((await admin.describe_cluster()).brokers), 3)
+    with suppress(TopicAlreadyExistsError):
+        await admin.create_topics(NewTopic(RECEIPTS_TOPIC, 1, replicas, topic_configs=_SETTINGS))
+
+
+async def _has_topic(admin: Brokers) -> bool:
+    try:
+        await admin.describe_topics(RECEIPTS_TOPIC)
+    except UnknownTopicOrPartitionError:
+        return False
+    return True
+
+
+async def read_receipts(admin: Brokers, source_id: str) -> Receipts:
+    """Read the receipts. They are complete once earlier runs are fenced. Raises Error."""
+    receipts = Receipts(source_id)
+    if not await _has_topic(admin):
+        return receipts
+    position = (await offsets_at(admin, [_PARTITION], OffsetSpec.EARLIEST))[_PARTITION]
+    end = (await offsets_at(admin, [_PARTITION], OffsetSpec.LATEST))[_PARTITION]
+
+    # With `read_committed`, the open transaction of another copy that was killed would hide all
+    # later receipts until it times out. So we match records with their markers ourselves.
+    open_records: defaultdict[int, list[Record]] = defaultdict(list)
+    while position < end:
+        fetched = await admin.fetch({_PARTITION: position}, partition_bytes=_FETCH_BYTES)
+        data, start = bytes(fetched[_PARTITION].records), position
+        try:
+            for at, header in iter_headers(data):
+                if not header.is_control:
+                    open_records[header.producer_id] += decode_records(data, at)
+                marker = decode_marker(data, at, header)
+                if marker or not header.is_transactional:
+                    records = open_records.pop(header.producer_id, [])
+                    for record in records if marker is None or marker.is_committed else ():
+                        receipts.replay(record.key, record.value)
+                position = header.next_offset
+        except (CorruptBatchError, ValueError, zlib.error) as error:
+            raise Error(
+                f"cannot read the receipt near offset {position} of {RECEIPTS_TOPIC}: {error}"
+            ) from error
+        if position == start and fetched[_PARTITION].high_watermark >= end:
+            break  # compaction has removed the rest
+    return receipts

@@ -1,0 +1,179 @@
+"""`duolog topic copy` takes schemas to a registry that uses the same ids for other schemas."""
+
+import asyncio
+import json
+from contextlib import AsyncExitStack
+from types import SimpleNamespace
+
+import pytest
+from confluent_kafka.schema_registry import (
+    Schema,
+    SchemaReference,
+    SchemaRegistryClient,
+    header_schema_id_serializer,
+)
+from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
+from confluent_kafka.schema_registry.json_schema import JSONDeserializer
+from confluent_kafka.serialization import MessageField, SerializationContext
+
+from duolog import Producer
+from duolog_cluster.testing.cluster import Cluster
+from duolog_protocol.broker.partitioning import partition_for_key
+
+pytestmark = [pytest.mark.slow, pytest.mark.one_loop]
+ORDER = {"price": {"cents": 7}}
+
+
+def avro(name, **fields):
+    listed = [{"name": field, "type": kind} for field, kind in fields.items()]
+    return json.dumps({"type": "record", "name": name, "fields": listed})
+
+
+MONEY_AND_ORDER = {
+    "AVRO": ("Money", avro("Money", cents="int"), avro("Order", price="Money")),
+    "JSON": (
+        "money.json",
+        '{"type": "object", "properties": {"cents": {"type": "integer"}}}',
+        '{"type": "object", "properties": {"price": {"$ref": "money.json"}}}',
+    ),
+    "PROTOBUF": (
+        "money.proto",
+        'syntax = "proto3"; message Money { int32 cents = 1; }',
+        'syntax = "proto3"; import "money.proto"; message Order { Money price = 1; }',
+    ),
+}
+
+
+@pytest.fixture
+async def two(duolog):
+    """The source has the topic t. The target's registry has given its first ids to refunds."""
+    await duolog("topic", "create", "t", "-p", "3")
+    async with Cluster() as other, AsyncExitStack() as stack:
+        urls = duolog.cluster.schema_registry_url, other.schema_registry_url
+        source, target = [SchemaRegistryClient({"url": url}) for url in urls]
+        for registry in source, target:
+            stack.callback(registry._rest_client.session.close)
+        for number in range(4):
+            await register(target, f"refund-{number}", avro(f"Refund{number}", amount="int"))
+        copy = "topic", "copy", "t", "u", "--to", other.bootstrap_servers
+        yield SimpleNamespace(
+            other=other,
+            source=source,
+            target=target,
+            bare_copy=copy,
+            copy=(*copy, "-r", urls[0], "--to-registry", urls[1]),
+            encode=("produce", "t", "-r", urls[0]),
+            decode=("consume", "u", "-e", "-b", other.bootstrap_servers, "-r", urls[1]),
+        )
+
+
+async def register(registry, subject, text, kind="AVRO", references=()):
+    await asyncio.to_thread(registry.register_schema, subject, Schema(text, kind, [*references]))
+
+
+def context(record, field=MessageField.VALUE):
+    return SerializationContext("u", field, list(record.headers))
+
+
+def protobuf_order(registry, data, directory):
+    """Decode as a program would, with classes that protoc has made from the source's files."""
+    from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer
+    from google.protobuf import descriptor_pb2, json_format, message_factory
+    from grpc_tools import protoc
+
+    _, money, order = MONEY_AND_ORDER["PROTOBUF"]
+    (directory / "money.proto").write_text(money)
+    (directory / "order.proto").write_text(order)
+    words = ["", f"-I{directory}", "--include_imports", f"-o{directory}/set", "order.proto"]
+    assert protoc.main(words) == 0
+    files = descriptor_pb2.FileDescriptorSet.FromString((directory / "set").read_bytes()).file
+    decode = ProtobufDeserializer(message_factory.GetMessages(files)["Order"], {}, registry)
+    return json_format.MessageToDict(decode(data, SerializationContext("u", MessageField.VALUE)))
+
+
+@pytest.mark.parametrize("kind", MONEY_AND_ORDER)
+async def test_confluent_kafka_decodes_copies_with_references(duolog, two, kind):
+    name, money, order = MONEY_AND_ORDER[kind]
+    await register(two.source, "money", avro("Unused"))
+    await asyncio.to_thread(two.source.set_compatibility, "money", "NONE")
+    await register(two.source, "money", money, kind)
+    await register(two.source, "t-value", order, kind, [SchemaReference(name, "money", 2)])
+    await duolog(*two.encode, given=json.dumps(ORDER).encode())
+
+    assert "would register 2 schemas" in await duolog(*two.copy, "--dry-run")
+    assert await duolog(*two.copy) == "registered 2 schemas\ncreated u\ncopied 1 record\n"
+    (record,) = await two.other.records("u")
+
+    def decode():
+        stored = two.target.get_latest_version("u-value")
+        assert record.value[:5] == b"\0" + stored.schema_id.to_bytes(4)
+        assert stored.schema.references == [SchemaReference(name, "money", 1)]
+        if kind == "PROTOBUF":
+            return protobuf_order(two.target, record.value, duolog.scratch)
+        if kind == "JSON":
+            return JSONDeserializer(None, None, two.target)(record.value, context(record))
+        return AvroDeserializer(two.target)(record.value, context(record))
+
+    assert await asyncio.to_thread(decode) == ORDER
+    await duolog(*two.encode, given=json.dumps(ORDER).encode())
+    assert (await duolog(*two.copy)).startswith("copied 1 record\n")
+
+
+async def test_ids_in_headers_and_keys_are_rewritten_and_keys_follow_their_hash(duolog, two):
+    def serialized(number):
+        headers = []
+        settings = {"schema.id.serializer": header_schema_id_serializer}
+        value = AvroSerializer(two.source, avro("Order", cents="double"), conf=settings)(
+            {"cents": number}, SerializationContext("t", MessageField.VALUE, headers)
+        )
+        key = AvroSerializer(two.source, '"int"')(
+            number, SerializationContext("t", MessageField.KEY)
+        )
+        return {"value": value, "key": key, "headers": headers}
+
+    async with Producer(**duolog.cluster.client_settings()) as producer:
+        for number in range(20):
+            await producer.send_and_wait("t", **await asyncio.to_thread(serialized, number))
+    await duolog(*two.copy)
+
+    def decoded(record):
+        assert record.partition == partition_for_key(record.key, 3)
+        decode = AvroDeserializer(two.target)
+        key = decode(record.key, context(record, MessageField.KEY))
+        return key, decode(record.value, context(record))["cents"]
+
+    pairs = await asyncio.to_thread(sorted, map(decoded, await two.other.records("u")))
+    assert pairs == [(number, number) for number in range(20)]
+
+
+async def test_versions_arrive_oldest_first_even_if_they_are_incompatible(duolog, two):
+    await asyncio.to_thread(two.source.set_compatibility, "t-value", "NONE")
+    for field in "old", "new":
+        await register(two.source, "t-value", avro("Order", **{field: "int"}))
+        await duolog(
+            *two.encode, "-p", "2" if field == "old" else "0", given=b'{"%b": 1}' % field.encode()
+        )
+    await duolog(*two.copy)
+    assert sorted((await duolog(*two.decode)).splitlines()) == ['{"new": 1}', '{"old": 1}']
+    latest = await asyncio.to_thread(two.target.get_latest_version, "u-value")
+    assert latest.version == 2 and "new" in latest.schema.schema_str
+
+    await register(two.source, "t-value", avro("Order", third="int"))
+    await duolog(*two.encode, given=b'{"third": 1}')
+    assert "subject u-value gets 1 schema" in await duolog.fails(*two.copy)
+    refused = await duolog.try_(*two.copy, "--yes")  # the subject checks compatibility again
+    assert refused.code == 1 and "u-value refuses" in refused.errors
+
+
+async def test_an_id_that_cannot_be_mapped_stops_the_copy(duolog, two):
+    await register(two.source, "t-value", avro("Order", cents="int"))
+    await duolog(*two.encode, given=b'{"cents": 1}')
+    assert "-r and --to-registry" in await duolog.fails(*two.bare_copy, "--yes")
+
+    long_key = (1 << 24).to_bytes(8)  # begins like the id 1
+    async with Producer(**duolog.cluster.client_settings()) as producer:
+        await producer.send_and_wait("t", b"\0\0\0\0\1\4", long_key, partition=0)
+    assert "--ignore key-schema" in await duolog.fails(*two.copy, "--yes")
+    await duolog(*two.copy, "--ignore", "key-schema")
+    assert {record.key for record in await two.other.records("u")} == {None, long_key}
+    assert sorted((await duolog(*two.decode)).splitlines()) == ['{"cents": 1}', '{"cents": 2}']
