@@ -141,7 +141,10 @@ async def test_a_restarted_leader_is_elected_again_on_request(duolog: Shell) -> 
     preview = await duolog("cluster", "elect-leaders", "t", "--dry-run", "--json")
     assert json.loads(preview) == [{"topic": "t", "partition": 0}]
     assert await cluster.leader("t") is not first
-    assert await duolog("cluster", "elect-leaders", "t") == "elected 1 new leader\n"
+    assert "run `duolog cluster elect-leaders t:0`" in await duolog(
+        "cluster", "elect-leaders", "t", "--dry-run"
+    )
+    assert await duolog("cluster", "elect-leaders", "t:0") == "elected 1 new leader\n"
     assert await cluster.leader("t") is first
 
 

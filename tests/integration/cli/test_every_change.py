@@ -123,7 +123,7 @@ TABLE = {
         "cluster settings -c log.retention.ms=7",
     ),
     "cluster balance": Row("cluster balance --execute", "cluster balance --execute --drain 1001,9"),
-    "cluster elect-leaders": Row("cluster elect-leaders a", "cluster elect-leaders a typo"),
+    "cluster elect-leaders": Row("cluster elect-leaders a:0", "cluster elect-leaders a b:9"),
     "cluster unregister": Row("cluster unregister 1001"),
     "reassign execute": Row(
         "reassign execute swap.json --wait",

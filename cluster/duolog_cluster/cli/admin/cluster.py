@@ -32,6 +32,7 @@ from ...operations.health.diagnosis import ClusterFinding, Observation, diagnose
 from ...operations.health.zkservers import ZkHealth, are_foreign, check_zkservers, missing_metadata
 from ...operations.members import checked_broker_id, unregister_broker
 from ...operations.phrases import unknown_lines
+from ...operations.resets import by_topic
 from ...operations.zk_words import address_of
 from ..common import (
     add_bootstrap,
@@ -41,6 +42,7 @@ from ..common import (
     sentence,
     table,
 )
+from ..common.consent import print_next_step
 from ..common.credentials import add_credentials
 from ..common.notices import explain, notice, say
 from ..common.partial_results import in_parts
@@ -50,6 +52,7 @@ from ..common.waiting import GIVE_UP_S, admin_of, zk_connected
 from ..remedies import CONTEXT, rendered
 from .balance import add_balance
 from .broker_settings import add_settings
+from .group_offsets import partitions_of
 
 _NEXT_STEPS: Final = (
     "`duolog cluster describe` shows which brokers are running, and docs/operate/recovery.md "
@@ -153,7 +156,10 @@ def _parser() -> argparse.ArgumentParser:
         "elect-leaders", "move leadership back to each partition's preferred replica", 30
     )
     elect.add_argument(
-        "names", nargs="*", metavar="TOPIC", help="topics to elect leaders for (default: all)"
+        "names",
+        nargs="*",
+        metavar="TOPIC[:PARTITION,...]",
+        help="topics or partitions to elect leaders for (default: all)",
     )
     elect.add_argument(
         "--unclean",
@@ -377,7 +383,7 @@ async def _unregister(options: argparse.Namespace) -> int:
 
 async def _elect_leaders(options: argparse.Namespace) -> int:
     async with admin_of(options.connection) as admin:
-        names = options.names
+        names = list({name.partition(":")[0]: None for name in options.names})
         if options.dry_run and not names:
             names = await admin.list_topics(timeout=options.timeout)
         partitions = {
@@ -385,6 +391,8 @@ async def _elect_leaders(options: argparse.Namespace) -> int:
             for topic in await admin.describe_topics(names, timeout=options.timeout)
             for state in topic.partitions
         }
+        if any(":" in name for name in options.names):
+            partitions = {key: partitions[key] for key in await partitions_of(admin, options.names)}
         if options.dry_run:
             _preview_elections(partitions, options)
             return 0
@@ -417,6 +425,11 @@ def _preview_elections(
             f"{list(state.isr)}, offline {list(state.offline_replicas)}"
         )
     print(f"would hold an election for {counted(len(due), 'partition')}")
+    if due:
+        parts = by_topic(dict.fromkeys(sorted(due), 0)).items()
+        names = [f"{name}:{','.join(str(key.partition) for key in part)}" for name, part in parts]
+        verb = "cluster elect-leaders --unclean" if options.unclean else "cluster elect-leaders"
+        print_next_step("hold these elections", verb, names)
 
 
 async def _rebuild(options: argparse.Namespace) -> int:
