@@ -114,7 +114,7 @@ class Monitor:
 
     def lags(self, group: Group) -> Offsets:
         """Return the lag of each partition for which a group has an offset."""
-        return lags_of(group.offsets, self.ends)
+        return lags_of(group.offsets, self.ends, self.reader.offset_gaps)
 
     async def refresh(self) -> None:
         """Read everything now, so that a user sees the effect of a change."""
@@ -209,7 +209,7 @@ class Monitor:
         self.ends = {tp: self.ends[tp] for tp in reader.layout.partitions if tp in self.ends} | ends
         seconds = time.monotonic() - self._counted_at
         if not self.failure and seconds > 0.5:
-            added = growth_of(ends, self._counted)
+            added = growth_of(ends, self._counted, reader.offset_gaps)
             if self._counted_at:
                 rates = {name: added[name] / seconds for name in topics}
                 total = sum(rate for name, rate in rates.items() if not topics[name].is_internal)

@@ -62,7 +62,13 @@ def _summaries(
             "policy": policy and policy.value,
         }
         for each in summaries(
-            topics, reader.starts, monitor.ends, reader.log_dirs, reader.times, verdicts
+            topics,
+            reader.starts,
+            monitor.ends,
+            reader.log_dirs,
+            reader.times,
+            verdicts,
+            reader.offset_gaps,
         )
         for policy in [reader.settings.get(each.name, {}).get("cleanup.policy")]
     ]

@@ -172,6 +172,8 @@ class Kind(Enum):
     """The ACLs deny this follower's fetches. Users without permissions see this too."""
     SET_ASIDE_RECORDS = KindRow("Consumers may miss these records.")
     """The broker has [set aside records](../operate/recovery.md#set-aside-records)."""
+    SKIPPED_RECORDS = KindRow("These groups miss records until you rewind them.")
+    """Groups have passed records while these were on a volume that was not mounted."""
     STORAGE_ERRORS = KindRow("Some writes or reads fail.", Family.REJECTION)
     """The disk is full, damaged or too slow."""
     INVALID_TOPICS = KindRow("These topics may be unavailable, or keep expired records.")

@@ -15,13 +15,14 @@ from duolog_protocol.broker.classic_subscriptions import (
     decode_assignment,
     decode_subscription,
 )
+from duolog_protocol.broker.offset_gaps import count_between
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import DecodeError, LocalProtocolError, broker_error, broker_error_about
 from duolog_protocol.types import TopicPartition
 
 from ..arguments import Names, Partitions, entries, names, one_name, one_partition
 from ..arguments import partitions as as_partitions
-from ..brokers.offset_lookup import list_offsets
+from ..brokers.offset_lookup import find_gaps, list_offsets
 from ..brokers.outcomes import Outcomes
 from ..brokers.settings import ISOLATION_LEVELS
 from ..errors import Error, GroupIdNotFoundError, InvalidGroupIdError, InvalidRequestError
@@ -257,11 +258,14 @@ async def consumer_group_lag(
         isolation_level=ISOLATION_LEVELS["read_uncommitted"],
         timeout_ms=self._calls.timeout_ms(timeout),
     )
+    end_offsets = {tp: end.offset for tp, end in ends.items()}
+    gaps = await find_gaps(self._calls.cluster(), end_offsets, self._calls.timeout_ms(timeout))
+
     found: dict[TopicPartition, PartitionLag] = {}
     for tp in sorted(ends):
         end_offset = ends[tp].offset
         offset = committed[tp].offset if tp in committed else None
-        lag = None if offset is None else max(end_offset - offset, 0)
+        lag = None if offset is None else count_between(offset, end_offset, gaps.get(tp, ()))
         found[tp] = PartitionLag(offset, end_offset, lag)
     return found
 

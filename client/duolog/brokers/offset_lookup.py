@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Final
 
 from duolog_protocol.broker.broker_messages import (
@@ -17,6 +18,8 @@ from duolog_protocol.broker.broker_messages import (
     ListOffsetsRequest,
     ListOffsetsResponse,
 )
+from duolog_protocol.broker.offset_gaps import CEILING_STEP, Gaps
+from duolog_protocol.errors import Error
 from duolog_protocol.types import TopicPartition
 
 from .cluster_client import ClusterClient
@@ -45,6 +48,37 @@ async def request_offsets(
         for each in response.partitions:
             found[TopicPartition(each.topic, each.partition)] = each
     return found
+
+
+async def find_gaps(
+    cluster: ClusterClient, ends: Mapping[TopicPartition, int], timeout_ms: int
+) -> Gaps:
+    """Return the offsets below `ends` that partitions have skipped, as far as leaders tell."""
+    gaps: dict[tuple[str, int], list[range]] = {}
+
+    async def ask(
+        node_id: int, partitions: list[TopicPartition]
+    ) -> dict[TopicPartition, ListOffsetsPartitionResponse]:
+        answered = {}
+        for at in range(0, len(partitions), MAX_PARTITIONS_PER_REQUEST):
+            wanted = tuple(
+                ListOffsetsPartition(*tp, NO_LEADER_EPOCH, LATEST_TIMESTAMP)
+                for tp in partitions[at : at + MAX_PARTITIONS_PER_REQUEST]
+            )
+            request = ListOffsetsRequest(CONSUMER_REPLICA_ID, 0, wanted)
+            response: ListOffsetsResponse = await cluster.call_node(node_id, LIST_OFFSETS, request)
+            for result in response.partitions:
+                answered[TopicPartition(result.topic, result.partition)] = result
+                gaps.pop((result.topic, result.partition), None)
+            for topic, number, start, end in response.gaps:
+                gaps.setdefault((topic, number), []).append(range(start, end))
+        return answered
+
+    # A gap ends at a ceiling, so most partitions need no request.
+    if candidates := [tp for tp, end in ends.items() if end >= CEILING_STEP]:
+        with suppress(Error):
+            await ask_leaders(cluster, candidates, ask, timeout_ms=timeout_ms, late="")
+    return gaps
 
 
 async def request_positions(

@@ -23,7 +23,7 @@ from duolog.admin import any_group
 from duolog.admin.calls import AdminCalls
 from duolog.brokers.cluster_client import ClusterClient
 from duolog.brokers.coordinator_calls import Coordinators, GroupResult
-from duolog.brokers.offset_lookup import request_offsets
+from duolog.brokers.offset_lookup import find_gaps, request_offsets
 from duolog.core.cluster_metadata import TopicInfo
 from duolog.values import (
     BrokerDescription,
@@ -42,6 +42,7 @@ from duolog_protocol.broker.cluster_messages import (
     DescribeProblemsRequest,
     DescribeProblemsResponse,
 )
+from duolog_protocol.broker.offset_gaps import NO_GAPS, Gaps, count_between
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import LocalProtocolError, RequestTimeoutError
 from duolog_protocol.problem_kinds import Kind
@@ -113,21 +114,26 @@ class Sample(NamedTuple):
     """The topics that can have fewer records than offsets because of compaction."""
     findings: Sequence[ClusterFinding] = ()
     verdicts: Mapping[str, Availability] = MappingProxyType({})
+    gaps: Gaps = NO_GAPS
 
 
-def lags_of(committed: Offsets, ends: Offsets) -> Offsets:
+def lags_of(committed: Offsets, ends: Offsets, gaps: Gaps) -> Offsets:
     """Return the lag of each partition whose end is known."""
-    return {tp: max(ends[tp] - at, 0) for tp, at in committed.items() if tp in ends}
+    return {
+        tp: count_between(at, ends[tp], gaps.get(tp, ()))
+        for tp, at in committed.items()
+        if tp in ends
+    }
 
 
-def growth_of(offsets: Offsets, earlier: Offsets) -> Counter[str]:
+def growth_of(offsets: Offsets, earlier: Offsets, gaps: Gaps) -> Counter[str]:
     """Return by how much the offsets of each topic have grown.
 
     An offset that has decreased, because a topic was created again, counts as unchanged.
     """
     found: Counter[str] = Counter()
     for tp, offset in offsets.items():
-        found[tp.topic] += max(offset - earlier.get(tp, offset), 0)
+        found[tp.topic] += count_between(earlier.get(tp, offset), offset, gaps.get(tp, ()))
     return found
 
 
@@ -245,6 +251,11 @@ async def read_offsets(
 
     await asyncio.gather(*(ask(*each) for each in by_leader.items()))
     return found
+
+
+async def read_gaps(admin: Admin, ends: Offsets) -> Gaps:
+    """Return the offsets that these partitions have skipped after a loss."""
+    return await find_gaps(calls_of(admin).cluster(), ends, ANSWER_SECONDS * 1000)
 
 
 async def read_groups(

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from duolog import Admin, TopicPartition, UnknownTopicOrPartitionError
 from duolog.values import LogDirDescription, TopicDescription
+from duolog_protocol.broker.offset_gaps import Gaps, count_between
 
 from .health.availability import Availability
 from .samples import Offsets
@@ -56,13 +57,18 @@ def summaries(
     dirs: LogDirs,
     times: Offsets,
     verdicts: Mapping[str, Availability],
+    gaps: Gaps,
 ) -> list[TopicSummary]:
     """Sum up the partitions of each topic. `times` has their highest timestamps."""
     sizes = replica_sizes(dirs)
     all_summaries = []
     for topic in topics:
         own = [TopicPartition(topic.name, each.partition) for each in topic.partitions]
-        counts = [max(ends[tp] - starts.get(tp, ends[tp]), 0) for tp in own if tp in ends]
+        counts = [
+            count_between(starts.get(tp, ends[tp]), ends[tp], gaps.get(tp, ()))
+            for tp in own
+            if tp in ends
+        ]
         largest_bytes = sum(max(sizes.get(tp, [0])) for tp in own)
         total_bytes = sum(sum(sizes.get(tp, ())) for tp in own)
         timestamps = [times[tp] for tp in own if times.get(tp, -1) >= 0]

@@ -160,6 +160,13 @@ class Group:
 
     # ---- descriptions --------------------------------------------------------------------------
 
+    def position(self, topic: str, topic_id: str, partition: int) -> int:
+        """Return the committed offset, or a share group's start offset; -1 if there is none."""
+        if isinstance(self.protocol, ShareGroup):
+            return self.protocol.progress.state_of(topic_id, partition).progress.start_offset
+        committed = self.offsets.get((topic, partition))
+        return -1 if committed is None else committed.offset
+
     def activity(self) -> GroupActivity:
         """Return the DescribeActivity entry about the members and their progress."""
         now_ms = self._context.clock.wall_ms()

@@ -4,12 +4,14 @@ Source: KIP-932, KIP-1206 (acquire mode), KIP-1222 (renew), KIP-1226 (lag).
 """
 
 # No postponed annotations: NamedTuple would compile each of them, which delays the start.
+from collections.abc import Iterable
 from typing import Annotated, Any, Final
 
 from ..derived_schema import Since
 from ..tuples import NamedTuple
 from .acl_types import AclOperation, AclResourceType, Needs
 from .declaration import DeclaredApi, Int8, Int16, Int32, Records, Uuid
+from .offset_gaps import count_between
 
 GAP, ACCEPT, RELEASE, REJECT, RENEW = range(5)
 """The types of acknowledgements. `GAP` means that the offset has no record."""
@@ -488,10 +490,10 @@ class ShareProgress(NamedTuple):
     ranges: tuple[StoredRange, ...] = ()
     """The offsets from `start_offset` on, without gaps."""
 
-    def lag(self, end_offset: int) -> int:
-        """Return the number of unfinished offsets below `end_offset`."""
+    def lag(self, end_offset: int, gaps: Iterable[range] = ()) -> int:
+        """Return the number of unfinished offsets below `end_offset`, without those of gaps."""
         done = sum([each.length for each in self.ranges if each.is_done])
-        return max(end_offset - self.start_offset - done, 0)
+        return max(count_between(self.start_offset, end_offset, gaps) - done, 0)
 
     def before(self, end_offset: int) -> "ShareProgress":
         """Return the state in which the offsets from `end_offset` on were never delivered."""

@@ -213,7 +213,11 @@ BROKER_RESPONSES: dict[int, list[Any]] = {
     2: [
         kb.ListOffsetsResponse(
             (kb.ListOffsetsPartitionResponse("events", 0, 0, -1, 0, 3),),
-        )
+        ),
+        kb.ListOffsetsResponse(
+            (kb.ListOffsetsPartitionResponse("events", 0, 0, -1, 1_000_000_002, 3),),
+            (kb.OffsetGap("events", 0, 7, 1_000_000_000),),
+        ),
     ],
     3: [
         kb.MetadataResponse(

@@ -127,7 +127,7 @@ def _topics(sample: Sample, before: Sample | None, *, internal: bool) -> Rows:
             "size_bytes": topic.disk_bytes,
         }
         for topic in summaries(
-            shown, sample.starts, sample.ends, sample.log_dirs, {}, sample.verdicts
+            shown, sample.starts, sample.ends, sample.log_dirs, {}, sample.verdicts, sample.gaps
         )
     ]
     return sorted(rows, key=lambda row: (-(row["records_per_s"] or 0), row["topic"]))
@@ -140,7 +140,7 @@ def _groups(sample: Sample, before: Sample | None) -> Rows:
         known = None if before is None else before.committed.get(group.group_id)
         rates = _rates(sample, before, committed, known)
         lags = dict.fromkeys([tp.topic for tp in committed], 0)
-        for tp, behind in lags_of(committed, sample.ends).items():
+        for tp, behind in lags_of(committed, sample.ends, sample.gaps).items():
             lags[tp.topic] += behind
         unknown = {tp.topic for tp in committed if tp not in sample.ends}
         for topic, lag in lags.items() or [(None, None)]:
@@ -169,7 +169,7 @@ def _rates(
     """Return by how much the offsets of each topic grow per second."""
     if before is None or earlier is None:
         return None
-    growth = growth_of(offsets, earlier)
+    growth = growth_of(offsets, earlier, sample.gaps)
     seconds = sample.time_s - before.time_s
     return Counter({topic: round(count / seconds) for topic, count in growth.items()})
 

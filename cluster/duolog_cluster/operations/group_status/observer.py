@@ -23,6 +23,7 @@ from ..samples import (
     Layout,
     Offsets,
     calls_of,
+    read_gaps,
     read_offsets,
 )
 from .facts import FAILED_RUNS, FRESH_MS, PATIENCE_MS, GroupFacts
@@ -175,8 +176,10 @@ def _restarts(report: GroupReport) -> bool:
 async def _read_ends(admin: Admin, reports: Sequence[GroupReport]) -> None:
     partitions = [each for report in reports for each in report.partitions]
     ends = await read_offsets(calls_of(admin), {each.tp for each in partitions}, OffsetSpec.LATEST)
+    gaps = await read_gaps(admin, ends)
     for each in partitions:
         each.end = ends.get(each.tp)
+        each.gaps = gaps.get(each.tp, ())
         each.position = each.committed or 0
 
 

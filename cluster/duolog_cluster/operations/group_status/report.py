@@ -9,6 +9,7 @@ from typing import Any
 from duolog import TopicPartition
 from duolog.values import GroupDescription, GroupMember, TransactionDescription
 from duolog_protocol.broker.activity_messages import ClientRequests, GroupActivity, OffsetHistory
+from duolog_protocol.broker.offset_gaps import count_between
 
 from ..records.batches import NextRecord
 from ..samples import GroupFinding
@@ -37,6 +38,7 @@ class PartitionProgress:
     """An open transaction has an offset of the group for this partition (KIP-447)."""
     start: int | None = None
     """The log start offset. A list of groups reads it only where records wait."""
+    gaps: Sequence[range] = ()
 
     @property
     def owner_id(self) -> str | None:
@@ -50,18 +52,18 @@ class PartitionProgress:
 
     @property
     def lag(self) -> int | None:
-        """The difference of offsets, as in Kafka."""
+        """The difference of offsets, as in Kafka, but without those skipped after a loss."""
         return (
             None
             if self.committed is None or self.end is None
-            else max(self.end - self.committed, 0)
+            else count_between(self.committed, self.end, self.gaps)
         )
 
     @property
     def waiting(self) -> int | None:
         """Maximum number of waiting records; 0 if only markers and aborted records follow."""
         first = self.next.offset if self.next else self.position
-        return None if self.end is None else max(self.end - first, 0)
+        return None if self.end is None else count_between(first, self.end, self.gaps)
 
     @property
     def is_overtaken(self) -> bool:

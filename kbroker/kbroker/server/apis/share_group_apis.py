@@ -16,6 +16,7 @@ from duolog_protocol.broker.broker_messages import (
     LIST_OFFSETS,
     ListOffsetsPartition,
     ListOffsetsRequest,
+    ListOffsetsResponse,
 )
 from duolog_protocol.error_codes import KafkaErrorCode
 from duolog_protocol.errors import BrokerError, Error
@@ -36,7 +37,8 @@ _NOT_FOUND: Final = KafkaErrorCode.GROUP_ID_NOT_FOUND
 _NO_GROUP: Final = {_NOT_FOUND, KafkaErrorCode.INVALID_GROUP_ID}
 _GROUP_OPERATIONS: Final = sum(1 << each for each in (3, 6, 8, 10, 11))
 """READ, DELETE, DESCRIBE, DESCRIBE_CONFIGS and ALTER_CONFIGS."""
-_Ends = dict[tuple[str, int], tuple[int, int]]
+_Ends = dict[tuple[str, int], tuple[int, int, list[range]]]
+"""The error code, the end offset and the gaps of each partition."""
 """Error code and high watermark, by partition."""
 
 
@@ -196,8 +198,8 @@ class ShareGroupApis:
         def offset_of(name: str, number: int) -> share.ShareOffset:
             state = states.get((name, number), NO_STATE)
             start = state.progress.start_offset
-            code, end = ends.get((name, number), (0, -1))
-            lag = -1 if code or start < 0 else state.progress.lag(end)
+            code, end, gaps = ends.get((name, number), (0, -1, []))
+            lag = -1 if code or start < 0 else state.progress.lag(end, gaps)
             return share.ShareOffset(number, start, state.leader_epoch, lag)
 
         found = [
@@ -218,15 +220,18 @@ class ShareGroupApis:
             by_leader.setdefault(-1 if state is None else state.leader_id, []).append(wanted)
         ends: _Ends = {}
         for leader_id, part in by_leader.items():
-            ends |= {each[:2]: (int(KafkaErrorCode.LEADER_NOT_AVAILABLE), -1) for each in part}
-            found = []
+            ends |= {each[:2]: (int(KafkaErrorCode.LEADER_NOT_AVAILABLE), -1, []) for each in part}
+            response = ListOffsetsResponse(())
             if leader_id == self._replicas.broker_id:
                 found = [run_now(self._replicas.list_offset(each)) for each in part]
+                response = ListOffsetsResponse(tuple(found), self._replicas.gaps_of(found))
             elif (broker := image.brokers.get(leader_id)) is not None:
                 request = ListOffsetsRequest(-1, 0, tuple(part))
                 with suppress(Error):  # the lag is then unknown
-                    found += (await self._calls.call(broker, LIST_OFFSETS, request)).partitions
-            ends |= {each[:2]: (each.error_code, each.offset) for each in found}
+                    response = await self._calls.call(broker, LIST_OFFSETS, request, None)
+            ends |= {each[:2]: (each.error_code, each.offset, []) for each in response.partitions}
+            for topic, number, start, end in response.gaps:
+                ends[topic, number][2].append(range(start, end))
         return ends
 
     def on_alter_offsets(

@@ -7,10 +7,9 @@ below the high watermark, so a lag that is measured from the high watermark neve
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from duolog_protocol.errors import CorruptRecordError
+from ...storage.log_gaps import header_at
 
 if TYPE_CHECKING:
     from duolog_protocol.batches.batch_headers import BatchHeader
@@ -44,28 +43,15 @@ class RecordEnds:
 
 def _records_end(log: Log, end_offset: int) -> int:
     for _ in range(MAX_SKIPPED_BATCHES):
-        header = _header_at(log, end_offset - 1)
+        header = header_at(log, end_offset - 1)
         if header is None or _has_visible_records(log, header):
             break
         end_offset = header.base_offset
     return end_offset
 
 
-def _header_at(log: Log, offset: int) -> BatchHeader | None:
-    """Return None if no readable batch contains the offset. A fetch reports any damage."""
-    if not log.is_available or offset < log.log_start_offset:
-        return None
-    segment = log.segments.items[log.segments.count_below(offset)]
-    log.segments.reader.note_index_use(segment)
-    with suppress(CorruptRecordError, OSError):
-        located = segment.locate(offset)
-        if located is not None and located[1].base_offset <= offset:
-            return located[1]
-    return None
-
-
 def _has_visible_records(log: Log, header: BatchHeader) -> bool:
-    if header.is_control:
+    if header.is_control or not header.records_count:
         return False
     aborted = log.aborted.overlapping(header.base_offset, header.next_offset)
     return all(each.producer_id != header.producer_id for each in aborted)

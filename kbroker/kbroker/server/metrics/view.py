@@ -10,6 +10,7 @@ from ..apis.transaction_apis import TransactionApis
 from ..cleanup import Cleanup
 from ..control.cluster_control import ClusterControl
 from ..coordinators.group_coordinator import GroupCoordinator
+from ..coordinators.returned_logs import ReturnedLogs
 from ..logs.disk_watch import DiskWatch
 from ..logs.log_cleaner import LogCleaner
 from ..logs.log_manager import LogManager
@@ -32,6 +33,7 @@ class BrokerView(Protocol):
     control: ClusterControl
     progress: ReplicationProgress
     record_ends: RecordEnds
+    returned_logs: ReturnedLogs
     awaits_metadata: bool
 
     @property

@@ -32,6 +32,7 @@ from duolog_protocol.batches.batch_rewriting import (
 from duolog_protocol.batches.batch_walks import WalkSteps, chunks_of, new_walk, walk_in_steps
 from duolog_protocol.batches.record_decoding import control_type
 from duolog_protocol.batches.records import NO_SEQUENCE
+from duolog_protocol.broker.offset_gaps import is_gap
 from kbroker.storage.compaction.offset_map import RECORD_COST_BYTES, OffsetMap
 from kbroker.storage.compaction.transactions import COMMIT, TransactionTracker
 
@@ -117,7 +118,7 @@ class BatchFilter:
             kept = None  # the usual batch of `__consumer_offsets` needs no second walk
         else:
             kept = yield from self._apply_to_records(data, position, header)
-        is_boundary = is_last or header.base_offset in self._epoch_starts
+        is_boundary = is_last or header.base_offset in self._epoch_starts or is_gap(header)
         if kept is None and (is_boundary or self._is_last_of_producer(header)):
             is_marker = header.is_control and header.records_count
             return _unchanged(data, position, header) if is_marker else empty_batch(header)

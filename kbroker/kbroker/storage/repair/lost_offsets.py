@@ -3,6 +3,9 @@
 A group that has committed a lost offset would otherwise skip the new record with that offset. When
 such a log leads, it first appends a batch without records that covers the lost offsets. Followers
 and consumers know such batches from compaction.
+
+If a sole replica can't know its former end, it skips to its *ceiling*, which zkserver stores before
+the log can reach it (see `server.control.every_broker.offset_ceilings`).
 """
 
 from __future__ import annotations
@@ -10,10 +13,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 from contextlib import closing
+from enum import Enum
 from typing import Final
 
 from duolog_protocol.batches.batch_headers import read_header
 from duolog_protocol.batches.records import encode_batch_header
+from duolog_protocol.broker.offset_gaps import CEILING_STEP
 from duolog_protocol.tuples import NamedTuple
 from duolog_protocol.types import TopicPartition
 from duolog_runtime.files import Files
@@ -24,9 +29,17 @@ from ..log import Log
 from .salvage import valid_batches
 
 LOST_OFFSETS_FILE: Final = "lost-offset-checkpoint"
-_MAX_BATCH_OFFSETS: Final = 1 << 30
 _MAX_GAP: Final = 1 << 40
 """Maximum number of offsets to skip. A larger gap can only come from a corrupt offset."""
+
+
+class Doubt(Enum):
+    """The sole replicas whose ends are unknown. The values are no valid topic ids."""
+
+    ALL = "#all"
+    """The directory was empty or an older copy."""
+    UNSYNCED = "#unsynced"
+    """The machine has failed, which affects the topics with `durability=replicated`."""
 
 
 class LostOffsets:
@@ -36,6 +49,39 @@ class LostOffsets:
         """Read the file. Raises CheckpointFormatError."""
         self._file = OffsetCheckpoint(files, f"{directory}/{LOST_OFFSETS_FILE}")
         self._ends = dict(self._file.written)
+        self.ceilings: dict[tuple[str, int], int] = {}
+        """By topic id and partition, as last read from zkserver."""
+        self._resumed: dict[tuple[str, int], int] = {}
+        """The ceilings that this process has replaced by higher ones, for logs to skip to."""
+
+    def ceiling(self, topic_id: str, partition: int) -> int:
+        """Return the end offset that a sole replica must not exceed."""
+        return self.ceilings.get((topic_id, partition), CEILING_STEP)
+
+    def note_former_ceiling(self, topic_id: str, partition: int, offset: int) -> None:
+        """Record in memory that a log continues at an offset that was its ceiling until now."""
+        self.note(topic_id, partition, offset)
+        self._resumed[topic_id, partition] = offset
+
+    def highest_possible_end(self, topic_id: str, partition: int) -> int:
+        """Return an offset that a sole replica had not passed when it was last open."""
+        return self._resumed.pop((topic_id, partition), self.ceiling(topic_id, partition))
+
+    @property
+    def doubts(self) -> set[Doubt]:
+        """The losses for which the former ends have yet to be noted."""
+        return {doubt for doubt in Doubt if self.former_end(doubt.value, 0)}
+
+    def add_doubt(self, doubt: Doubt) -> None:
+        """Record a loss in memory. Once written, it outlasts a crash before the ends are noted."""
+        self.note(doubt.value, 0, 1)
+
+    def clear_doubts(self) -> None:
+        """Record in memory that the former ends are noted."""
+        for doubt in self.doubts:
+            key = TopicPartition(doubt.value, 0)
+            del self._ends[key]
+            self._file.stage(key, None)
 
     def note(self, topic_id: str, partition: int, end_offset: int) -> None:
         """Record in memory that a log has reached an offset."""
@@ -60,11 +106,12 @@ class LostOffsets:
         Raises DiskFullError, LogOfflineError.
         """
         start, end = log.log_end_offset, self.former_end(topic_id, partition)
-        for offset in range(start, end if end - start < _MAX_GAP else 0, _MAX_BATCH_OFFSETS):
+        while (offset := log.log_end_offset) < end < start + _MAX_GAP:
+            next_ceiling = (offset // CEILING_STEP + 1) * CEILING_STEP
             batch = encode_batch_header(
                 b"",
                 attributes=0,
-                last_offset_delta=min(end - offset, _MAX_BATCH_OFFSETS) - 1,
+                last_offset_delta=min(end, next_ceiling) - offset - 1,
                 base_timestamp=-1,
                 max_timestamp=-1,
                 producer_id=-1,

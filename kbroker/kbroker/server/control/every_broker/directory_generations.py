@@ -39,6 +39,7 @@ from ....controller.metadata_image import MetadataImage
 from ....storage.directory.last_run import NO_GENERATION, REBUILT, DirectoryGeneration
 from ....storage.directory.loss_history import THIS_EPOCH, LossHistory
 from ....storage.log_types import NO_ROOM
+from ....storage.repair.lost_offsets import Doubt
 from ...control_plane import OLDER_METADATA_ADVICE
 from ...logs.log_manager import LogManager
 from .producer_ids import allocate_block
@@ -77,8 +78,6 @@ class GenerationTracker:
         """Topics and broker epochs after whose change the last generation was requested."""
         self._is_recovered = False
         """This process has opened all its logs."""
-        self.is_directory_replaced = False
-        """The broker has run with another directory before, or with a newer state of this one."""
         if accepts_older_metadata:
             # If zkserver is older, its ISRs prove nothing, also for a directory of the same age.
             loss_history.kill_epoch = THIS_EPOCH
@@ -92,12 +91,23 @@ class GenerationTracker:
                 await self._join_rebuilt(broker_id)
             loss_history, run = self.loss_history, self.loss_history.last_run.run
             is_older = stored > run.generation
-            self.is_directory_replaced |= is_older
             if stored < run.confirmed:
                 await self._return_to(stored, broker_id)
             elif is_older and not loss_history.is_new:
                 self._log.warning("directory_outdated", directory=self._logs.directory)
                 await self.on_disk(loss_history.lose_directory)
+            await self._record_doubts(is_replaced=is_older)
+
+    async def _record_doubts(self, *, is_replaced: bool) -> None:
+        """Store that sole replicas may have lost their ends, before a registration hides it."""
+        lost_offsets = self._logs.lost_offsets
+        before = lost_offsets.doubts
+        if is_replaced:
+            lost_offsets.add_doubt(Doubt.ALL)
+        if self.loss_history.crash_epoch == THIS_EPOCH:
+            lost_offsets.add_doubt(Doubt.UNSYNCED)
+        if lost_offsets.doubts != before:
+            await self.on_disk(self._logs.save_lost_offsets)
 
     async def is_current(self, broker_id: int) -> bool:
         """Return whether neither side is older. Unlike `compare`, this never waits for the disk."""
@@ -125,7 +135,7 @@ class GenerationTracker:
                 znodes.decode_replaced_generation(broker_id, data),
                 znodes.decode_directory_id(broker_id, data),
             )
-            self.is_directory_replaced |= confirmed == NO_GENERATION
+            await self._record_doubts(is_replaced=confirmed == NO_GENERATION)
             is_complete = seen == (confirmed, self._logs.directory_id)
             await self.on_disk(lambda: history.restart_epochs(is_complete=is_complete))
 
