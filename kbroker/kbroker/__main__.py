@@ -42,12 +42,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     set_survivors_aside()  # before the large imports, which then need fewer collections
     from duolog_protocol.batches.walk_form import FORM
 
-    from .settings.kafka_config import KafkaSettings, separate, unread_variables
+    from .settings.kafka_config import KafkaSettings, names_file, separate, unread_variables
 
     words = sys.argv[1:] if arguments is None else arguments
     given, flags, environ = exit_on_config_error("kbroker", lambda: separate(words, os.environ))
     given |= unread_variables(environ)
-    settings = exit_on_config_error("kbroker", lambda: KafkaSettings(given))
+    settings = exit_on_config_error(
+        "kbroker", lambda: KafkaSettings(given, has_kafka_defaults=names_file(words))
+    )
     names = settings.spellings(flags, environ)
 
     def load() -> BrokerConfig:

@@ -63,6 +63,11 @@ def is_zookeeper(environ: Mapping[str, str]) -> bool:
     return bool(has_variables) or any(map(os.path.exists, _ZOO_FILES))
 
 
+def is_for_kafka(environ: Mapping[str, str]) -> bool:
+    """Return whether a broker is configured with the variables of Kafka's images."""
+    return bool(_variables(environ, "KAFKA_"))
+
+
 def has_no_settings(environ: Mapping[str, str]) -> bool:
     """Return whether the container may replace Kafka as well as ZooKeeper."""
     return not (_variables(environ, "(KAFKA|KBROKER|ZKSERVER)_") or _files(_KAFKA_FILES))

@@ -7,6 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from duolog_cluster.cli.servers import node_roles
 from duolog_cluster.image import settings as image_settings
 from duolog_protocol.errors import ConfigError
 from duolog_runtime.own_name import canonical_name
@@ -309,3 +310,23 @@ def test_zoo_cfg_with_myid(tmp_path):
     (tmp_path / "version-2/log.1").mkdir(parents=True)
     with pytest.raises(ConfigError, match="zkserver import"):
         ZooSettings(pairs(text))
+
+
+@pytest.mark.parametrize(
+    ("words", "expected"),
+    [
+        ("", 0),
+        ("--override num.partitions=2", 0),
+        ("FILE", 1),
+        ("--override num.partitions=2 FILE", 1),
+        ("FILE --override default.replication.factor=2", 2),
+        ("FILE --default-replication-factor 2", 2),
+    ],
+)
+def test_only_kafkas_file_selects_kafkas_replication_factor(tmp_path, words, expected):
+    file = tmp_path / "server.properties"
+    file.write_text("broker.id=1\n")
+    arguments = [str(file) if word == "FILE" else word for word in words.split()]
+    options = node_roles.options_of([*arguments, "--data", str(tmp_path)], {})
+    settings = KafkaSettings(options.given, has_kafka_defaults=options.has_kafka_defaults)
+    assert settings.load(options.flags, {}).default_replication_factor == expected

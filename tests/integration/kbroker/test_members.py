@@ -9,6 +9,7 @@ import pytest
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from duolog import Admin
 from duolog.admin.batches import Brokers
 from duolog_cluster.image.scripts import cluster as kafka_cluster
 from duolog_cluster.testing.cluster import Cluster
@@ -43,6 +44,24 @@ async def test_each_step_of_a_rolling_restart_allows_a_new_topic():
             assert await asyncio.to_thread(create_and_write, address, broker.name) == [None]
             await cluster.restart(broker)
             await cluster.wait_isr(broker.name, size=3)
+
+
+@pytest.mark.parametrize(
+    ("brokers", "settings", "expected"),
+    [(1, {}, 1), (2, {}, 2), (4, {}, 3), (3, {"default_replication_factor": 1}, 1)],
+)
+async def test_a_new_topic_gets_up_to_three_replicas(brokers, settings, expected):
+    async with (
+        Cluster(brokers=brokers, broker_settings=settings) as cluster,
+        Admin(**cluster.client_settings()) as admin,
+    ):
+        await admin.create_topics("t")
+        (topic,) = await admin.describe_topics("t")
+        assert len(topic.partitions[0].replicas) == expected
+
+        broker_id = topic.partitions[0].replicas[0]
+        described = (await admin.describe_broker_configs([broker_id]))[broker_id]
+        assert described["default.replication.factor"].value == str(expected)
 
 
 async def test_the_registry_gives_a_stopped_broker_its_replica():

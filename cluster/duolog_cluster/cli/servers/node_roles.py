@@ -53,6 +53,8 @@ class NodeOptions(NamedTuple):
     """A further server on the host of an unsecured broker."""
     image_topics: Sequence[str] = ()
     """Elements of KAFKA_CREATE_TOPICS. Most images ignore it, so a mistake stops nothing."""
+    has_kafka_defaults: bool = False
+    """Whether the settings were written for Kafka, as a file or as the variables of its images."""
 
 
 def _run_controller(given: GivenSettings, flags: Sequence[str], environ: Mapping[str, str]) -> int:
@@ -108,7 +110,7 @@ def _named_as_written(
 def options_of(words: Sequence[str], environ: Mapping[str, str]) -> NodeOptions:
     """Parse the arguments. Raises ConfigError."""
     with without_collections():
-        from kbroker.settings.kafka_config import separate, take_option
+        from kbroker.settings.kafka_config import names_file, separate, take_option
 
     texts, words = take_option("--topic", words)
     zk_ports, words = take_option("--zk-port", words)
@@ -117,7 +119,7 @@ def options_of(words: Sequence[str], environ: Mapping[str, str]) -> NodeOptions:
     overrides, words = take_option("--override", words)
     for name, equals, value in (each.partition("=") for each in overrides):
         words.append(f"--override={kafka_name(name)}{equals}{value}")
-    return NodeOptions(*separate(words, environ), texts)
+    return NodeOptions(*separate(words, environ), texts, has_kafka_defaults=names_file(words))
 
 
 def run_node(options: NodeOptions) -> int:
@@ -133,11 +135,11 @@ def run_node(options: NodeOptions) -> int:
         from ...launch.start_topics import create_topic_at
         from ...launch.voters import roles_of
 
-    given, flags, environ, texts, is_image, guesses, serve_beside, image_topics = options
+    given, flags, environ, texts, is_image, guesses, serve_beside, image_topics, _ = options
     if roles_of(given) == {"controller"}:
         return _run_controller(given, flags, environ)
     topics = [topic_of(each) for each in texts]
-    settings = KafkaSettings(given)
+    settings = KafkaSettings(given, has_kafka_defaults=options.has_kafka_defaults)
     settings.fields.setdefault("ipv6_loopback", "true")
     # The node's zkserver writes to the same log, and some of its settings have the same names.
     of_zkserver = ServerConfig.__dataclass_fields__ | CoreConfig.__dataclass_fields__

@@ -33,7 +33,11 @@ from ....controller.planning import AdminRefusal, TopicPlan
 from ....controller.topic_names import case_problem
 from ..admin_queue import Job, interrupted, text_of
 from ..controller_link import ControllerLink
-from ..every_broker.broker_settings import BrokerSettings
+from ..every_broker.broker_settings import (
+    MAX_AUTOMATIC_REPLICAS,
+    REPLICATION_FACTOR,
+    BrokerSettings,
+)
 from ..znode_reader import in_parallel
 from .znode_writer import ControllerLost
 
@@ -57,7 +61,8 @@ class TopicControl:
         times_named = Counter([each.name for each in requests])
 
         assigned = [each.replicas for request in requests for each in request.assignments]
-        factor = self._settings.number("default.replication.factor")
+        # The automatic factor counts the brokers, so it needs the newest ones too.
+        factor = max(self._settings.number(REPLICATION_FACTOR), MAX_AUTOMATIC_REPLICAS)
         needed = max((_factor_of(each, factor) for each in requests), default=0)
         await self._link.catch_up_on_brokers(assigned, needed)
 
@@ -83,7 +88,7 @@ class TopicControl:
     ) -> list[TopicPlan | AdminRefusal]:
         settings, image = self._settings, self._link.image
         defaults, partitions = settings.topic_defaults, int(settings.value("num.partitions"))
-        factor = settings.number("default.replication.factor")
+        factor = settings.number(REPLICATION_FACTOR)
         plans: list[TopicPlan | AdminRefusal] = []
         for each in requests:
             if times_named[each.name] > 1:

@@ -28,6 +28,8 @@ from ....settings.dynamic_changes import check_dynamic, check_stores, reloaded_l
 from ....settings.kafka_settings import DURATIONS
 
 RATES: Final = ("leader.replication.throttled.rate", "follower.replication.throttled.rate")
+REPLICATION_FACTOR: Final = "default.replication.factor"
+MAX_AUTOMATIC_REPLICAS: Final = 3
 _TOPIC_SETTINGS: Final = {broker: topic for topic, broker in TOPIC_DEFAULTS.items()}
 
 
@@ -41,12 +43,14 @@ class BrokerSettings:
         *,
         ignores_case: bool = False,
         on_change: Callable[[], None] = lambda: None,
+        members_count: Callable[[], int] = lambda: 1,
     ) -> None:
         """`throttles`: those of the leaders and of the followers, which get their rates here."""
         self.ignores_case = ignores_case
         """Whether the file system of the logs takes `A` and `a` for the same name."""
         self.on_change = on_change
         self._config = config
+        self._members_count = members_count
         self._throttles = throttles
         self._topic_defaults = config.topic_defaults()
         self._built_in = {**_built_in_texts(), "log.dirs": "", "log.dir": ""}
@@ -95,7 +99,13 @@ class BrokerSettings:
             (self._static, ConfigSource.STATIC_BROKER_CONFIG),
             (self._built_in, ConfigSource.DEFAULT_CONFIG),
         )
-        return [ConfigSynonym(name, texts[name], int(at)) for texts, at in places if name in texts]
+        values = [(texts[name], int(source)) for texts, source in places if name in texts]
+
+        # Clients use this value in their own requests, so they must never see the placeholder.
+        if name == REPLICATION_FACTOR:
+            automatic = min(max(self._members_count(), 1), MAX_AUTOMATIC_REPLICAS)
+            values = [(str(int(text) or automatic), source) for text, source in values]
+        return [ConfigSynonym(name, text, source) for text, source in values]
 
     async def checked(
         self, wanted: Mapping[str, str], stored: Mapping[str, str], *, is_own: bool
