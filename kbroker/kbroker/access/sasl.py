@@ -82,6 +82,14 @@ class Mechanisms:
         self._derived: dict[tuple[str, str], tuple[str, Credential]] = {}
         """Password and credential of users of the users file, by user and mechanism."""
 
+    def has_user(self, user: str) -> bool:
+        """Return whether a user has any password."""
+        users = self._users()
+        if user in users.stored or user in users.passwords:
+            return True
+        revoked = users.revoked.get(user, ())
+        return any(user in known for name, known in self._passwords.items() if name not in revoked)
+
     def begin(self, mechanism: str, token: bytes) -> Exchange:
         """Return a new exchange."""
         if mechanism in HASHES:

@@ -13,6 +13,7 @@ from duolog import AclBinding, AclFilter, Admin, Consumer, NewTopic, Producer, Q
 from duolog_cluster.security.certificates import Authority
 from duolog_cluster.testing.blocking import BlockingCluster
 from duolog_cluster.testing.cluster import Cluster
+from kbroker.server.network import password_logins
 from tests.harness.waits import until, wait
 
 SMALL = {"offsets_topic_num_partitions": 1, "transaction_state_log_num_partitions": 1}
@@ -118,6 +119,31 @@ async def test_acls_are_selected_and_deleted(cluster):
         assert await admin.delete_acls(many) == many
         last = AclBinding("User:bob", "DESCRIBE_CONFIGS", "CLUSTER", "kafka-cluster")
         assert await admin.delete_acls(AclFilter("bob")) == [last]
+
+
+async def test_only_the_deletion_of_a_user_ends_its_connections(monkeypatch):
+    monkeypatch.setattr(password_logins, "CHECK_SECONDS", 0.02)
+    async with (
+        Cluster(security="SASL_PLAINTEXT") as cluster,
+        Admin(**cluster.client_settings()) as admin,
+    ):
+
+        def login(user):
+            names = {"sasl_plain_username": user, "sasl_plain_password": "old"}
+            return Admin(**cluster.client_settings() | names)
+
+        for user in ("ann", "bob"):
+            await admin.set_user(user, "old")
+        logins = cluster.brokers[0].server.connections.security.password_logins
+        async with login("ann") as ann, login("bob") as bob:
+            await asyncio.gather(ann.describe_cluster(), bob.describe_cluster())
+            await admin.set_user("bob", "new")
+            await admin.delete_user("ann")
+            await until(lambda: all(user != "ann" for _, user in logins._accounts.values()))
+
+            with pytest.raises(duolog.AuthenticationFailedError):
+                await ann.describe_cluster()
+            assert (await bob.describe_cluster()).brokers
 
 
 @pytest.mark.slow

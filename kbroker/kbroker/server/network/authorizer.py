@@ -121,6 +121,7 @@ class ConnectionAuthorizer:
 
     def on_closed(self, reason: BaseException | None) -> None:
         """Cancel the timers."""
+        self._security.password_logins.remove(self._link)
         self._security.end_login(self._address, self._link)
         if self._unmute is not None:
             self._unmute.cancel()

@@ -31,6 +31,7 @@ from ...controller.metadata_image import BrokerInfo
 from ...security.settings import ListenerSecurity, split
 from .addresses import possible_hosts
 from .limited_log import LimitedLog
+from .password_logins import Account, PasswordLogins
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -100,6 +101,7 @@ class SecurityState:
         """Limits the logins of each mechanism to one thread."""
         self.counts: Counter[str] = Counter()
         """Logins, denials and throttled requests, for the metrics."""
+        self.password_logins = PasswordLogins(self.loop, self._has_account)
         self.unfinished_count = 0
         self._unfinished: dict[str, dict[ServerLink, asyncio.TimerHandle]] = {}
         """Connections that are not logged in, by address, oldest first, with their timeouts."""
@@ -150,6 +152,13 @@ class SecurityState:
         secrets = self.config.kafka_secrets
         pairs = secrets.passwords.items() if secrets else ()
         return {mechanism: users for (name, mechanism), users in pairs if name == listener.name}
+
+    def _has_account(self, account: Account) -> bool:
+        """The brokers' own login always counts, so that a mistake cannot stop the replication."""
+        name, user = account
+        listener = self.listeners[name]
+        is_own = listener == self._brokers_listener and self.lets_replicate(listener, user)
+        return is_own or self.mechanisms[name].has_user(user)
 
     def lets_replicate(self, listener: ListenerSecurity, user: str) -> bool:
         """Return whether a client that is no super user can act as a broker without ACLs."""
