@@ -14,7 +14,7 @@ from duolog_protocol.errors import ConfigError
 from duolog_protocol.remedies import duolog
 from duolog_protocol.tuples import NamedTuple
 
-from ..partitions.topic_config import TopicConfig
+from ..partitions.topic_config import TopicConfig, own_value
 from .topic_names import INTERNAL_SEGMENT_BYTES, INTERNAL_TOPICS
 
 PAUSED: Final = "log.cleanup.paused"
@@ -94,8 +94,8 @@ def is_compacted_early(topic: str, overrides: Mapping[str, str]) -> bool:
     That holds for the internal topics, unless an operator has set the size or age of their
     segments. The broker creates these topics with an explicit `segment.bytes`, as Kafka does.
     """
-    default = str(INTERNAL_SEGMENT_BYTES)
-    has_own_size = overrides.get("segment.bytes", default) != default
+    size_bytes = own_value(overrides, "segment.bytes", INTERNAL_SEGMENT_BYTES)
+    has_own_size = size_bytes != INTERNAL_SEGMENT_BYTES
     return topic in INTERNAL_TOPICS and not has_own_size and "segment.ms" not in overrides
 
 

@@ -9,15 +9,13 @@ when an operator copies or restores them.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from typing import Final
 
 from duolog_runtime.files import Files
 from kbroker.storage.directory.text_files import (
-    CheckpointFormatError,
     StateFile,
-    encode_table,
-    read_table,
+    encode_numbers,
+    read_numbers,
 )
 from kbroker.storage.file_names import PURGE_FILE, UNCLEAN_EPOCH_FILE
 
@@ -57,13 +55,12 @@ class PurgeState:
 
         A missing or damaged file is ignored. Raises OSError.
         """
-        with suppress(FileNotFoundError, CheckpointFormatError, ValueError):
-            ((offset, held_end),) = read_table(files, self._file.path, columns=2)
-            if all(0 <= int(each) < NO_LIMIT for each in (offset, held_end)):
-                self._saved = self._offset, self._held_end = int(offset), int(held_end)
-        with suppress(FileNotFoundError, CheckpointFormatError, ValueError):
-            ((epoch,),) = read_table(files, self._epoch_file.path, columns=1)
-            self._matched_epoch = int(epoch)
+        offsets = read_numbers(files, self._file.path, 2)
+        if offsets and all(0 <= offset < NO_LIMIT for offset in offsets):
+            self._offset, self._held_end = offsets
+            self._saved = self._offset, self._held_end
+        if epochs := read_numbers(files, self._epoch_file.path, 1):
+            (self._matched_epoch,) = epochs
 
     @property
     def matched_epoch(self) -> int:
@@ -185,9 +182,9 @@ class PurgeState:
     def saving(self) -> Callable[[], None]:
         """Return a call for the upkeep thread that stores the present offsets. Raises OSError."""
         offsets = self.offset, self.held_end
-        writes = [self._file.writing(encode_table([offsets]))]
+        writes = [self._file.writing(encode_numbers(offsets))]
         if not self._epoch_file.is_current:
-            writes.append(self._epoch_file.writing(encode_table([[self._matched_epoch]])))
+            writes.append(self._epoch_file.writing(encode_numbers([self._matched_epoch])))
 
         def save() -> None:
             for write in writes:

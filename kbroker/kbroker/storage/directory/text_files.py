@@ -165,6 +165,29 @@ def read_table(files: Files, path: str, *, columns: int) -> list[list[str]]:
     return rows
 
 
+def encode_numbers(numbers: Sequence[int]) -> bytes:
+    """Return the content of a file with a few numbers and their checksum: version 1."""
+    line = " ".join(map(str, numbers)).encode()
+    return b"1\n%s\n%d\n" % (line, crc32c(line))
+
+
+def read_numbers(files: Files, path: str, count: int) -> list[int] | None:
+    """Return what `encode_numbers` has stored; None if the file is missing or damaged.
+
+    Version 0 is a checkpoint with one row, and has no checksum. Raises OSError.
+    """
+    try:
+        text = read_text(files, path)
+        if text.startswith(f"{_TABLE_VERSION}\n"):
+            (row,) = read_table(files, path, columns=count)
+            return list(map(int, row))
+        numbers = list(map(int, text.split("\n")[1].split(" ")))
+    except (FileNotFoundError, CheckpointFormatError, ValueError, IndexError):
+        return None
+    is_valid = len(numbers) == count and encode_numbers(numbers) == text.encode()
+    return numbers if is_valid else None
+
+
 def _checksum_row(rows: Sequence[Sequence[object]]) -> list[str]:
     return [*_CHECKSUM_KEY, str(crc32c(encode_table(rows)))]
 

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from duolog_protocol.types import TopicPartition
 
-from ..directory.text_files import LogDirCheckpoints, write_table
+from ..directory.text_files import LogDirCheckpoints, encode_numbers, write_atomically
 from ..file_names import FALLBACK_FILE, LEADER_EPOCHS_FILE
 from ..flush import sync_if_present
 from ..log import Log
@@ -55,7 +55,7 @@ def prepare(log: Log, high_watermark: int) -> None:
         high_watermark=high_watermark,
         cleaned_offset=log.checkpoints.cleaned_offset,
     )
-    write_table(log.files, f"{log.directory}/{FALLBACK_FILE}", [fallback])
+    write_atomically(log.files, f"{log.directory}/{FALLBACK_FILE}", encode_numbers(fallback))
 
 
 def put_back(

@@ -25,10 +25,11 @@ from .. import removal
 from ..directory.identity import read_label
 from ..directory.text_files import (
     CheckpointFormatError,
+    encode_numbers,
+    read_numbers,
     read_partition_metadata,
-    read_table,
+    write_atomically,
     write_partition_metadata,
-    write_table,
 )
 from ..file_names import (
     FALLBACK_FILE,
@@ -312,7 +313,7 @@ class SetAside:
         hidden = [base for base, following in pairwise(bases) if following <= start_offset]
         paths = [f"{path}/{file_name(base, LOG_SUFFIX)}" for base in hidden]
         removal.unlink(files, paths, Reason.DELETE_RECORDS)
-        write_table(files, f"{path}/{START_FILE}", [[start_offset]])
+        write_atomically(files, f"{path}/{START_FILE}", encode_numbers([start_offset]))
         self._read_again(copy)
         return True
 
@@ -371,19 +372,12 @@ class SetAside:
 
     def _fallback(self, name: str) -> Fallback | None:
         path = f"{self.path_of(name)}/{FALLBACK_FILE}"
-        try:
-            (row,) = read_table(self.files, path, columns=len(Fallback._fields))
-            fallback = Fallback(*map(int, row))
-        except (FileNotFoundError, CheckpointFormatError, ValueError):
-            return None
-        return fallback if min(fallback) >= 0 else None
+        numbers = read_numbers(self.files, path, len(Fallback._fields))
+        return Fallback(*numbers) if numbers and min(numbers) >= 0 else None
 
     def _deleted_below(self, name: str) -> int:
-        try:
-            ((offset,),) = read_table(self.files, f"{self.path_of(name)}/{START_FILE}", columns=1)
-            return int(offset)
-        except (FileNotFoundError, CheckpointFormatError, ValueError):
-            return 0
+        numbers = read_numbers(self.files, f"{self.path_of(name)}/{START_FILE}", 1)
+        return numbers[0] if numbers else 0
 
     def _topic_id(self, name: str) -> str | None:
         try:

@@ -21,6 +21,7 @@ from kbroker.controller.metadata_image import (
 from kbroker.controller.planning import (
     NO_STATE,
     AdminRefusal,
+    ElectionRules,
     StateChange,
     TopicPlan,
     apply_deletion,
@@ -247,3 +248,9 @@ def test_a_replica_that_is_not_in_sync_leads_only_where_the_topic_allows_it() ->
     assert [each.leader_id for each in elections(apply_topic(IMAGE, allowed), 3)] == [NO_LEADER]
     (change,) = elections(apply_topic(IMAGE, allowed), 3, gone=frozenset({2}))
     assert (change.leader_id, change.isr, change.leader_epoch) == (1, (1,), 5)
+
+
+@pytest.mark.parametrize(("text", "expected"), [("+1", 1), (" 3 ", 3), ("0", 2), ("many", 2)])
+def test_the_controller_reads_min_isr_as_the_leader_does(text, expected):
+    topic = TopicImage("t", "A" * 22, {}, {"min.insync.replicas": text})
+    assert ElectionRules(min_isr=2).of(topic).min_isr == expected
