@@ -64,8 +64,8 @@ def is_zookeeper(environ: Mapping[str, str]) -> bool:
 
 
 def is_for_kafka(environ: Mapping[str, str]) -> bool:
-    """Return whether a broker is configured with the variables of Kafka's images."""
-    return bool(_variables(environ, "KAFKA_"))
+    """Return whether a broker is configured with the variables or files of Kafka's images."""
+    return bool(_variables(environ, "KAFKA_")) or any(map(os.path.exists, _KAFKA_FILES))
 
 
 def has_no_settings(environ: Mapping[str, str]) -> bool:

@@ -133,11 +133,11 @@ async def test_only_the_deletion_of_a_user_ends_its_connections(monkeypatch):
             return Admin(**cluster.client_settings() | names)
 
         for user in ("ann", "bob"):
-            await admin.set_user(user, "old")
+            await admin.set_password(user, "old")
         logins = cluster.brokers[0].server.connections.security.password_logins
         async with login("ann") as ann, login("bob") as bob:
             await asyncio.gather(ann.describe_cluster(), bob.describe_cluster())
-            await admin.set_user("bob", "new")
+            await admin.set_password("bob", "new")
             await admin.delete_user("ann")
             await until(lambda: all(user != "ann" for _, user in logins._accounts.values()))
 
