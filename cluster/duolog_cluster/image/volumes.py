@@ -1,14 +1,8 @@
 """Keeps a daemon's data in the volume that the user gave the container.
 
 Without such a volume, the data is in the image's own `/data`. Compose hands that to the container
-that replaces this one, so a volume can appear later. The data then moves in four steps:
-
-1. Copy it to a hidden folder in the volume, and sync it.
-2. Rename that folder, to mark it as complete.
-3. Rename the original. This is the point of no return: until here, a start repeats the copy.
-4. Rename the copy to its final name. From step 3 on, a start finishes the move.
-
-This module deletes nothing but a copy whose original is still in use.
+that replaces this one, so a volume can appear later. The data then moves there (see `volume_move`).
+A start is refused if it would leave the data behind, or outside every volume that the user gave.
 """
 
 from __future__ import annotations
@@ -17,14 +11,15 @@ import errno
 import os
 import shutil
 import time
-from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final
 
-from duolog_protocol.errors import Error
+from duolog_protocol.errors import DataDirectoryError, Error
 from duolog_runtime.files import RealFiles
 from duolog_runtime.logs import Logger
 from duolog_runtime.system.mounts import is_in_memory, is_mount_point, lifetime_of, user_id
+
+from .volume_move import Attributes, VolumeMove, has_data, lock_files
 
 OWN: Final = "/data"
 _APACHE: Final = ("/tmp/kafka-logs", "/tmp/kraft-combined-logs")
@@ -41,20 +36,25 @@ KNOWN: Final = {
 }
 """The data paths of other images, in the order of preference."""
 _OPTIONAL: Final = (*_APACHE, _WURSTMEISTER)
-"""Earlier images ignored these volumes and nested ones, so they must not stop the start."""
+"""These volumes and nested ones get new data only if they suit it, or nothing else is mounted."""
+_OWN_FILES: Final = {"kbroker": ("log-continuity", "metadata/identity"), "zkserver": ("identity",)}
+"""The files that show a daemon's data in the very directory that a setting names, or once named."""
+_NAMED_VOLUME: Final = 2
 
 
 def locate(daemon: str) -> str:
     """Return the directory that has a daemon's data, or else the one for new data."""
-    volumes = [*filter(is_mount_point, KNOWN[daemon])]
+    volumes = _volumes_of(daemon)
     places = [*volumes, OWN]
     with_data = [place for place in places if _has_data(f"{place}/{daemon}")]
+    if not with_data and (named := [place for place in places if _is_data(place, daemon)]):
+        return named[0]
 
-    if OWN in with_data and not _is_usable(f"{OWN}/{daemon}"):
+    if OWN in with_data[1:] and not _is_usable(f"{OWN}/{daemon}"):
         with_data.remove(OWN)
     elif OWN in with_data and not any(Path(OWN).glob(f"{daemon}.moved-*")):
         # This data has never moved, so what has moved to a shared volume is another server's.
-        with_data = [x for x in with_data if not os.path.exists(_copy_path(x, daemon, "lock"))]
+        with_data = [x for x in with_data if not os.path.exists(_move_to(x, daemon).lock_path)]
 
     # Of several, take the one that earlier images wrote to. Their zkserver looked no further than
     # the first volume that is not nested.
@@ -67,22 +67,33 @@ def locate(daemon: str) -> str:
 
 
 def prepare(daemon: str, log: Logger) -> str:
-    """Move the data to the user's volume if possible, and return its directory. Raises OSError."""
-    volumes = [*filter(is_mount_point, KNOWN[daemon])]
+    """Move the data to the user's volume if possible, and return its directory.
+
+    Raises DataDirectoryError, OSError.
+    """
+    volumes = _volumes_of(daemon)
     source = f"{OWN}/{daemon}"
     for volume in volumes:
-        _finish_move(daemon, volume, log)
+        _finish_move(daemon, volume, [source], log)
 
     directory = locate(daemon)
-    if not any(_has_data(f"{volume}/{daemon}") for volume in volumes):
+    problems = [f"{volume}: {reason}" for volume in volumes if (reason := _obstacle(volume))]
+    if directory == source and not any(_has_data(f"{volume}/{daemon}") for volume in volumes):
         target = next((volume for volume in volumes if not _obstacle(volume)), None)
-        is_movable = _has_data(source) and _is_usable(source)
-        if target and is_movable and _move(daemon, target, log):
-            directory = f"{target}/{daemon}"
+        if target and _has_data(source):
+            problems = _move(daemon, source, target, log)
+            directory = source if problems else f"{target}/{daemon}"
+
+    if volumes and Path(directory).is_relative_to(OWN) and not _is_given(OWN):
+        shared = "the volume has other data: give each server its own volume, or remove that data"
+        raise DataDirectoryError(
+            f"the data would be in {directory}, which `docker compose down` discards, and not in "
+            f"the volume at {volumes[0]}: {'; '.join(problems) or shared}"
+        )
 
     is_preferred = True
     for place in (*volumes, OWN):
-        if (other := f"{place}/{daemon}") == directory:
+        if directory in (other := f"{place}/{daemon}", place):
             is_preferred = False
         elif _has_data(other):
             _report_ignored(other, directory, log)
@@ -92,20 +103,68 @@ def prepare(daemon: str, log: Logger) -> str:
     return directory
 
 
-def check_named(daemon: str, directory: str, log: Logger) -> None:
-    """Warn if the directory that a setting names has no volume, or leaves data in `/data`."""
-    path, own = Path(os.path.realpath(directory)), f"{OWN}/{daemon}"
-    if not is_mount_point(OWN) or path.is_relative_to(own):
-        return
+def prepare_named(daemon: str, named: str, log: Logger, *, is_binding: bool) -> str:
+    """Like `prepare`, if a setting names a directory. Raises DataDirectoryError, OSError.
 
-    if not any(is_mount_point(str(folder)) for folder in (path, *path.parents[:-1])):
-        advice = (
-            f"the data is lost when the container is recreated: add a volume at {path} that user "
-            f"{user_id()} can write to"
-        )
-        log.warning("volume_missing", directory=directory, advice=advice)
-    if _has_data(own):
-        _report_ignored(own, directory, log)
+    Data that moves there is in a subfolder, since a mount point can't be renamed. If the setting
+    `is_binding`, the daemon can use nothing but that very directory.
+    """
+    path = os.path.realpath(named)
+    volumes = _volumes_of(daemon)
+    if not (volumes or is_mount_point(OWN)) or Path(path).is_relative_to(f"{OWN}/{daemon}"):
+        return named
+
+    target = f"{path}/{daemon}"
+    sources = [f"{place}/{daemon}" for place in (*volumes, OWN) if place != path]
+    _finish_move(daemon, path, sources, log)
+    found = target if _has_data(target) else locate(daemon)
+    has_volume = any(is_mount_point(str(x)) for x in (Path(path), *Path(path).parents[:-1]))
+
+    # The named directory has the data, or is the only place that the user has given for it.
+    is_in_use = _is_data(path, daemon) or os.path.exists(f"{path}/meta.properties")
+    has_no_other = not _has_data(found) and (has_volume or not (volumes or _is_given(OWN)))
+    if is_in_use or has_no_other:
+        if not has_volume:
+            advice = (
+                f"the data is lost when the container is recreated: add a volume at {path} that "
+                f"user {user_id()} can write to"
+            )
+            log.warning("volume_missing", directory=named, advice=advice)
+        if found != path and _has_data(found):
+            _report_ignored(found, named, log)
+        return named
+
+    if is_binding:
+        problem = f"the data is in {found}" if _has_data(found) else "it is in no volume"
+        raise DataDirectoryError(f"{named} cannot be used, because {problem}: name {found} instead")
+    if not has_volume and found != target:
+        directory = prepare(daemon, log)
+        log.warning("directory_ignored", ignored=named, using=directory, reason="it has no volume")
+        return directory
+    if Path(found).is_relative_to(path):
+        return found
+
+    problems = [f"{found} is the top of a volume, so move its contents to {path} yourself"]
+    if found in sources:
+        os.makedirs(path, exist_ok=True)
+        obstacle = _obstacle(path, os.path.dirname(found))
+        problems = [obstacle] if obstacle else _move(daemon, found, path, log)
+    if problems:
+        raise DataDirectoryError(f"the data in {found} cannot move to {named}: {problems[0]}")
+    return target
+
+
+def _volumes_of(daemon: str) -> list[str]:
+    return [*filter(is_mount_point, KNOWN[daemon])]
+
+
+def _is_given(path: str) -> bool:
+    """Return whether a path has a volume that outlives the container."""
+    return is_mount_point(path) and lifetime_of(path) == _NAMED_VOLUME
+
+
+def _is_data(directory: str, daemon: str) -> bool:
+    return any(os.path.exists(f"{directory}/{name}") for name in _OWN_FILES[daemon])
 
 
 def _report_ignored(ignored: str, directory: str, log: Logger) -> None:
@@ -115,7 +174,7 @@ def _report_ignored(ignored: str, directory: str, log: Logger) -> None:
     log.warning("data_ignored", ignored=ignored, using=directory, advice=advice)
 
 
-def _obstacle(volume: str) -> str:
+def _obstacle(volume: str, origin: str = "") -> str:
     """Return why the data cannot move to a volume; an empty text if it can."""
     if not os.access(volume, os.W_OK):
         return (
@@ -123,14 +182,19 @@ def _obstacle(volume: str) -> str:
             "its folder; or, to start empty, run `docker compose down` and set "
             f'`user: "{os.stat(volume).st_uid}"`'
         )
-    if lifetime_of(volume) < lifetime_of(OWN):
-        return f"the volume would lose the data sooner than {OWN}: use a named volume on a disk"
+    origin = origin or OWN
+    mount_point = next(filter(is_mount_point, map(str, (volume, *Path(volume).parents))), volume)
+    if lifetime_of(mount_point) < lifetime_of(origin):
+        return (
+            f"the volume would lose the data sooner than {origin}: use a named volume on a disk, "
+            "or run `docker compose down` to start empty"
+        )
     return ""
 
 
 def _takes_new_data(volume: str) -> bool:
     is_optional = volume in _OPTIONAL or _is_nested(volume)
-    is_volatile = is_in_memory(volume) and not is_in_memory(OWN)
+    is_volatile = is_in_memory(volume) and _is_given(OWN)
     return not is_optional or (os.access(volume, os.W_OK) and not is_volatile)
 
 
@@ -140,102 +204,44 @@ def _is_nested(volume: str) -> bool:
 
 
 def _has_data(directory: str) -> bool:
-    try:
-        return any(name != "lost+found" for name in os.listdir(directory))
-    except OSError:
-        return os.path.exists(directory)
-
-
-def _lock_files(directory: str) -> list[str]:
-    paths = (f"{directory}/{name}" for name in ("lock", ".lock", "metadata/lock"))
-    return [*filter(os.path.exists, paths)]
+    return has_data(RealFiles(), directory)
 
 
 def _is_usable(directory: str) -> bool:
-    return all(os.access(path, os.W_OK) for path in (directory, *_lock_files(directory)))
+    paths = (directory, *lock_files(RealFiles(), directory))
+    return all(os.access(path, os.W_OK) for path in paths)
 
 
-def _copy_path(volume: str, daemon: str, kind: str) -> Path:
-    """Return the path of the `partial` or `complete` copy, or of their `lock`, which stays."""
-    return Path(volume, f".copy-of-{daemon}.{kind}")
+def _move_to(volume: str, daemon: str) -> VolumeMove:
+    return VolumeMove(RealFiles(), Attributes(), daemon, volume)
 
 
-def _move(daemon: str, volume: str, log: Logger) -> bool:
-    """Move the data to a volume. Returns false if it stays. Raises OSError in step 4."""
-    files, source, target = RealFiles(), f"{OWN}/{daemon}", f"{volume}/{daemon}"
-    partial, complete = (_copy_path(volume, daemon, kind) for kind in ("partial", "complete"))
+def _move(daemon: str, source: str, volume: str, log: Logger) -> list[str]:
+    """Move the data to a volume. Returns the reason if it stays. Raises OSError in step 4."""
+    move = _move_to(volume, daemon)
     set_aside = f"{source}.moved-{time.strftime('%Y%m%d-%H%M%S')}"
-    log.info("data_move_started", source=source, target=target)
+    log.info("data_move_started", source=source, target=move.target)
 
-    with ExitStack() as locks:
-        try:
-            # Another container may share either volume, and may have filled the target by now.
-            for path in (*_lock_files(source), _copy_path(volume, daemon, "lock")):
-                locks.enter_context(closing(files.lock(str(path))))
-            if os.path.lexists(target):
-                os.rmdir(target)
+    try:
+        if not _is_usable(source):
+            advice = f"run `chown -R {user_id()} {source}` as root"
+            raise DataDirectoryError(f"{source} belongs to another user: {advice}")
+        move.discard()
+        size_bytes = sum(path.lstat().st_size for path in Path(source).rglob("*"))
+        if size_bytes > shutil.disk_usage(volume).free:  # other containers may need the disk
+            raise OSError(errno.ENOSPC, f"the volume needs {size_bytes} bytes of free space")
+        move.copy_and_commit(source, set_aside)
+    except (OSError, Error) as error:
+        advice = "correct this and restart"
+        log.warning("data_not_moved", using=source, to=move.target, error=str(error), advice=advice)
+        return [str(error)]
 
-            # The original may have changed since an earlier attempt.
-            shutil.rmtree(partial, ignore_errors=True)
-            _discard(complete, partial)
-            size_bytes = sum(path.lstat().st_size for path in Path(source).rglob("*"))
-            if size_bytes > shutil.disk_usage(volume).free:  # other containers may need the disk
-                raise OSError(errno.ENOSPC, f"the volume needs {size_bytes} bytes of free space")
-
-            with ExitStack() as undo:
-                undo.callback(_discard, complete, partial)
-                _copy(Path(source), partial)
-                partial.rename(complete)
-                files.sync_dir(volume)
-                os.rename(source, set_aside)
-                undo.pop_all()
-        except (OSError, Error) as error:
-            advice = "correct this and restart, or `docker compose down` may lose the data"
-            log.warning("data_not_moved", using=source, to=target, error=str(error), advice=advice)
-            return False
-        _finish_move(daemon, volume, log)
-    log.info("data_moved", target=target, old_copy=set_aside)
-    return True
+    _finish_move(daemon, volume, [source], log)
+    log.info("data_moved", target=move.target, old_copy=set_aside)
+    return []
 
 
-def _discard(complete: Path, partial: Path) -> None:
-    """Remove a copy. It loses its mark first, so that half of it never counts as complete."""
-    if complete.exists():
-        complete.rename(partial)
-        RealFiles().sync_dir(str(partial.parent))
-    shutil.rmtree(partial, ignore_errors=True)
-
-
-def _copy(source: Path, target: Path) -> None:
-    """Copy durably, with the modes, which protect secrets, and the times, which retention reads."""
-    if source.is_dir() and not source.is_symlink():
-        target.mkdir(0o700)
-        for child in source.iterdir():
-            _copy(child, target / child.name)
-        shutil.copystat(source, target)
-    else:
-        shutil.copy2(source, target, follow_symlinks=False)
-    if not target.is_symlink():
-        descriptor = os.open(target, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
-
-
-def _finish_move(daemon: str, volume: str, log: Logger) -> None:
-    """Do step 4 if it is due."""
-    files, target = RealFiles(), f"{volume}/{daemon}"
-    partial, complete = (_copy_path(volume, daemon, kind) for kind in ("partial", "complete"))
-    if _has_data(f"{OWN}/{daemon}"):
-        return
-
-    if os.path.isdir(complete) and not _has_data(target):
-        if os.path.isdir(OWN):
-            files.sync_dir(OWN)  # the original must not come back after a power failure
-        complete.rename(target)
-        files.sync_dir(volume)
-
-    for leftover in filter(os.path.exists, (partial, complete)):
+def _finish_move(daemon: str, volume: str, sources: list[str], log: Logger) -> None:
+    for leftover in _move_to(volume, daemon).finish(sources):
         advice = f"its original is in the volume that an earlier container had at {OWN}"
-        log.warning("unfinished_copy_ignored", path=str(leftover), advice=advice)
+        log.warning("unfinished_copy_ignored", path=leftover, advice=advice)

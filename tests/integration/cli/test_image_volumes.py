@@ -14,13 +14,16 @@ from types import SimpleNamespace
 import pytest
 
 from duolog_cluster.image import settings, start, volumes
+from duolog_protocol.errors import DataDirectoryError
 from duolog_runtime.files import RealFiles
 from duolog_runtime.system import mounts
 
 pytestmark = pytest.mark.linux("mounts")
 DAEMONS = ["kbroker", "zkserver"]
+ANONYMOUS = f"/volumes/{'a' * 64}/_data"
+SETTINGS = [("kbroker", "KAFKA_LOG_DIRS"), ("zkserver", "ZOO_DATA_DIR")]
 FILES = {"meta.properties": "id", "orders-0/0.log": "2 chairs", "metadata/log.1": "znodes"}
-CHANGES = {"mkdir", "rename", "rmdir", "unlink", "sendfile", "isatty", "chmod", "utime", "open"}
+CHANGES = {"mkdir", "rename", "rmdir", "unlink", "pwrite", "isatty", "chmod", "utime", "open"}
 
 
 class Container:
@@ -189,7 +192,7 @@ def test_the_data_of_a_running_server_stays(container, lock):
     "volume",
     [
         {"kind": "tmpfs"},
-        {"source": f"/volumes/{'a' * 64}/_data"},
+        {"source": ANONYMOUS},
         {"source": "/pods/1/volumes/kubernetes.io~empty-dir/logs"},
     ],
 )
@@ -257,14 +260,9 @@ def test_data_in_a_volume_stays(container, mounted, with_data, of_broker, of_zks
     [
         ("kbroker", "KAFKA_LOG_DIRS", "own/kbroker"),
         ("kbroker", "KAFKA_LOG_DIR", "own/kbroker"),
-        ("kbroker", "KAFKA_LOG_DIRS", "elsewhere"),
-        ("kbroker", "KBROKER_DATA", "elsewhere"),
         ("kbroker", "ZKSERVER_DATA", "own/kbroker/metadata"),
         ("kbroker", "--data", "own/kbroker"),
         ("zkserver", "ZOO_DATA_DIR", "own/zkserver"),
-        ("zkserver", "ZOOKEEPER_DATADIR", "elsewhere"),
-        ("zkserver", "ZKSERVER_DATA", "elsewhere"),
-        ("zkserver", "--data", "elsewhere"),
     ],
 )
 def test_a_setting_keeps_the_data_in_place(container, daemon, name, value):
@@ -278,33 +276,93 @@ def test_a_setting_keeps_the_data_in_place(container, daemon, name, value):
     assert os.listdir(container.path("outer")) == []
 
 
-@pytest.mark.parametrize(
-    ("daemon", "name"),
-    [("kbroker", "KAFKA_LOG_DIRS"), ("zkserver", "ZOO_DATA_DIR"), ("zkserver", "ZOO_DATADIR")],
-)
-def test_a_named_directory_without_a_volume_is_reported(container, monkeypatch, daemon, name):
-    environ = {name: container.path("outer/inner")}
-    monkeypatch.setattr(mounts, "_file_systems", dict)  # the test's own folder may be a mount
-    container.fill(f"own/{daemon}")
+@pytest.mark.parametrize(("daemon", "name"), [*SETTINGS, ("zkserver", "ZOO_DATADIR")])
+@pytest.mark.parametrize(("volume", "named"), [("outer", "outer"), ("other", "other/logs")])
+@pytest.mark.parametrize("origin", ["own", "optional"])
+def test_the_data_moves_to_a_directory_that_is_named(
+    container, daemon, name, volume, named, origin
+):
+    container.mount(origin)
+    container.fill(f"{origin}/{daemon}")
+    container.mount(volume)
+    environ = {name: container.path(named)}
     used = container.start(daemon, **environ)
-    assert used == "outer/inner"
+    assert used == container.start(daemon, **environ) == f"{named}/{daemon}"
+    assert (container.read(used), container.warnings) == (FILES, {})
+    assert not os.path.exists(container.path(f"{origin}/{daemon}"))
+
+
+@pytest.mark.parametrize(("daemon", "name"), SETTINGS)
+def test_naming_a_volume_or_no_longer_naming_it_keeps_its_data(container, daemon, name):
+    container.mount("outer")
+    environ = {name: container.path("outer")}
+    assert container.start(daemon, **environ) == "outer"
+    own_file = Path(container.path("outer"), volumes._OWN_FILES[daemon][0])
+    own_file.touch()
+    assert container.start(daemon) == "outer"
+
+    own_file.unlink()
+    container.fill(f"outer/{daemon}")
+    assert container.start(daemon, **environ) == f"outer/{daemon}"
+
+
+@pytest.mark.parametrize(("daemon", "name"), SETTINGS)
+def test_a_named_directory_without_a_volume_is_the_last_choice(
+    container, monkeypatch, daemon, name
+):
+    environ = {name: container.path("elsewhere")}
+    monkeypatch.setattr(mounts, "_file_systems", dict)  # the test's own folder may be a mount
+    container.mount("own", source=ANONYMOUS)
+    assert container.start(daemon, **environ) == "elsewhere"
     assert f"add a volume at {environ[name]} " in container.warnings["volume_missing"]
 
     container.mount("outer")
-    assert container.start(daemon, **environ) == used
-    assert (container.read(f"own/{daemon}"), [*container.warnings]) == (FILES, ["data_ignored"])
+    assert container.start(daemon, **environ) == f"outer/{daemon}"
+    assert [*container.warnings] == ["directory_ignored"]
 
 
 @pytest.mark.parametrize("daemon", DAEMONS)
-@pytest.mark.parametrize("unwritable", ["", "/lock"])
-def test_the_data_of_another_user_stays_and_is_reported(container, daemon, unwritable):
+def test_a_daemons_own_setting_never_leaves_the_data_behind(container, daemon):
     container.fill(f"own/{daemon}")
-    Path(container.path(f"own/{daemon}/lock")).touch()
-    container.unwritable.add(container.path(f"own/{daemon}{unwritable}"))
     container.mount("outer")
-    assert container.start(daemon) == f"outer/{daemon}"
-    assert "chown -R" in container.warnings["data_ignored"]
-    assert container.read(f"own/{daemon}") == FILES | {"lock": ""}
+    with pytest.raises(DataDirectoryError, match=f"name {container.path('own')}/{daemon} instead"):
+        container.start(daemon, ["--data", container.path("outer")])
+    assert container.read(f"own/{daemon}") == FILES
+
+
+@pytest.mark.parametrize("daemon", DAEMONS)
+@pytest.mark.parametrize(
+    ("kind", "unwritable", "has_data", "remedy"),
+    [
+        ("ext4", "optional", False, "chown"),
+        ("ext4", "optional", True, "chown"),
+        ("ext4", "own/{}", True, "chown -R"),
+        ("ext4", "own/{}/lock", True, "chown -R"),
+        ("tmpfs", "", True, "use a named volume"),
+    ],
+)
+def test_the_data_never_stays_outside_the_only_volume(
+    container, daemon, kind, unwritable, has_data, remedy
+):
+    container.mount("own", source=ANONYMOUS)
+    container.mount("optional", kind)
+    if has_data:
+        container.fill(f"own/{daemon}")
+        Path(container.path(f"own/{daemon}/lock")).touch()
+    container.unwritable.add(container.path(unwritable.format(daemon)))
+
+    with pytest.raises(DataDirectoryError, match=remedy):
+        container.start(daemon)
+    assert container.read(f"own/{daemon}") == (FILES | {"lock": ""} if has_data else {})
+
+
+def test_a_complete_copy_never_replaces_data_in_the_volume(container):
+    container.mount("outer")
+    container.fill("outer/.copy-of-kbroker.complete")
+    Path(container.path("outer/kbroker")).mkdir()
+    Path(container.path("outer/kbroker/newer")).write_text("3 tables")
+    assert container.read(container.start()) == {"newer": "3 tables"}
+    assert [*container.warnings] == ["unfinished_copy_ignored"]
 
 
 @pytest.mark.parametrize("daemon", DAEMONS)
@@ -317,5 +375,8 @@ def test_only_one_server_moves_into_a_shared_volume(container, monkeypatch, daem
 
     monkeypatch.setattr(volumes, "OWN", container.path("second"))
     container.fill(f"second/{daemon}")
+    with pytest.raises(DataDirectoryError, match="give each server its own volume"):
+        container.start(daemon)
+    container.mount("second")
     assert container.start(daemon) == f"second/{daemon}"
     assert [*container.warnings] == ["data_ignored"]

@@ -4,6 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from . import broker, follower, zookeeper
+from . import broker, follower, volume, zookeeper
 
-SCENARIOS: Final = broker.SCENARIOS | follower.SCENARIOS | zookeeper.SCENARIOS
+SCENARIOS: Final = broker.SCENARIOS | follower.SCENARIOS | zookeeper.SCENARIOS | volume.SCENARIOS
