@@ -10,12 +10,8 @@ from typing import Final
 
 from .errors import Code, RegistryError
 from .schemas import Json
-from .state import Record, State, schema_key, subject_key
+from .state import LEVELS, Record, State, schema_key, subject_key
 
-LEVELS: Final = (
-    *("NONE", "BACKWARD", "FORWARD", "FULL"),
-    *("BACKWARD_TRANSITIVE", "FORWARD_TRANSITIVE", "FULL_TRANSITIVE"),
-)
 MODES: Final = ("READWRITE", "READONLY", "READONLY_OVERRIDE", "IMPORT")
 _SETTINGS: Final = {
     "compatibility": str,
@@ -24,13 +20,35 @@ _SETTINGS: Final = {
     "compatibilityGroup": str,
     "validateNewSchemas": bool,
 }
+_UNSUPPORTED_FOR_NEW_VERSIONS: Final = (
+    "defaultMetadata",
+    "overrideMetadata",
+    "defaultRuleSet",
+    "overrideRuleSet",
+    "validateFields",
+)
 
 
 def check_writable(state: State, subject: str | None) -> None:
-    """Refuse a change in a read-only mode."""
-    if state.mode(subject).startswith("READONLY"):
-        name = "The registry" if subject is None else f"Subject {subject}"
+    """Refuse a change in a read-only mode, and in one that only Confluent's registry has."""
+    name = "The registry" if subject is None else f"Subject {subject}"
+    mode = state.mode(subject)
+    if mode not in MODES:
+        text = f"{name} is in the unsupported mode {mode}; set another one with PUT /mode"
+        raise RegistryError(Code.NOT_PERMITTED, text)
+    if mode.startswith("READONLY"):
         raise RegistryError(Code.NOT_PERMITTED, f"{name} is in read-only mode")
+
+
+def check_settings(state: State, subject: str) -> None:
+    """Refuse a new version that a copied setting would change or check, such as by a rule."""
+    config = state.config(subject)
+    for name in filter(config.get, _UNSUPPORTED_FOR_NEW_VERSIONS):
+        text = (
+            f"The stored setting {name!r} applies to subject {subject}, but is not supported; "
+            f'to register without it, remove it with PUT /config and {{"{name}": null}}'
+        )
+        raise RegistryError(Code.NOT_PERMITTED, text)
 
 
 def delete_subject(state: State, subject: str, permanent: bool) -> tuple[list[Record], list[int]]:
@@ -74,15 +92,18 @@ def _deletion(state: State, versions: list[Json], permanent: bool) -> list[Recor
     for each in state.referrers(versions, deleted=permanent):
         text = f"Version {each['version']} of '{each['subject']}' refers to '{subject}'"
         raise RegistryError(Code.REFERENCED, f"{text}; delete that version first")
-    if permanent:
-        return [state.highest_id_record(), *((schema_key(each), None) for each in versions)]
-    if len(versions) < len(state.versions(subject)):
+    if not permanent:
         return []
-    return [(subject_key(kind, subject), None) for kind in ("CONFIG", "MODE")]
+
+    # A subject keeps its settings until its last version is gone for good.
+    records = [state.highest_id_record(), *((schema_key(each), None) for each in versions)]
+    if len(versions) == len(state.versions(subject, deleted=True)):
+        records += [(subject_key(kind, subject), None) for kind in ("CONFIG", "MODE")]
+    return records
 
 
 def set_config(state: State, subject: str | None, body: Json) -> tuple[list[Record], Json]:
-    """Change the given settings and keep the others.
+    """Change the given settings, remove those that are null, and keep the others.
 
     Clients write back all that they have read: `compatibilityLevel`, which Confluent's registry
     ignores too, and unsupported settings that it has stored.
@@ -100,8 +121,13 @@ def set_config(state: State, subject: str | None, body: Json) -> tuple[list[Reco
             known = ", ".join(f"{n} ({kind.__name__})" for n, kind in _SETTINGS.items())
             text = f"The setting {name!r} is unsupported or has the wrong type; use {known}"
             raise RegistryError(Code.INVALID_REQUEST, text)
-    stored = {"subject": subject, **state.configs.get(subject, {}), **given}
-    if "compatibility" in given or not (given or body.get("compatibilityLevel")):
+
+    cleared = {name for name, value in body.items() if value is None} - {"compatibilityLevel"}
+    if "compatibility" in cleared:
+        cleared.add("compatibilityLevel")
+    kept = {n: value for n, value in state.configs.get(subject, {}).items() if n not in cleared}
+    stored = {"subject": subject, **kept, **given}
+    if "compatibility" in given or not (given or cleared or body.get("compatibilityLevel")):
         level = stored.pop("compatibility", "").upper()
         if level not in LEVELS:
             text = f"Invalid compatibility level {level!r}; use one of {', '.join(LEVELS)}"

@@ -8,13 +8,15 @@ from __future__ import annotations
 import contextlib
 from typing import Any, Final
 
-from .changes import check_writable
+from .changes import check_settings, check_writable
 from .errors import Code, RegistryError
 from .schemas import MAX_REFERENCES, MAX_SCHEMA_BYTES, TYPES, Json, Schema, resolve, type_of
 from .state import MAX_NUMBER, Record, State, guid_of, schema_key
 from .worker import Worker
 
 _CONTRACT: Final = ("metadata", "ruleSet")
+_PIN: Final = "confluent:version"
+"""A property that repeats the number of its version, so that programs can select that one."""
 _CACHED_DIGESTS: Final = 100_000
 
 
@@ -63,20 +65,33 @@ class Registrar:
     ) -> Json | None:
         """Return the latest of `versions` that has the schema of a candidate.
 
-        If none has the same references, an Avro schema without references also finds a version
-        whose inlined text it is.
+        One with exactly the candidate's metadata and rules comes first. If none has the same
+        references, an Avro schema without references also finds a version whose inlined text it is.
         """
         digest = await self._worker.call("digest", await schema_of(state, entry), normalize)
         alike = [each for each in reversed(versions) if type_of(each) == type_of(entry)]
+        alike.sort(key=lambda each: _contract(each) != _contract(entry))
         ordered = [each for each in alike if _targets(each) == _targets(entry)]
         if type_of(entry) == "AVRO" and not _targets(entry):
             ordered += filter(_targets, alike)
         for each in ordered:
-            if all(
-                entry[name] == _parts(each.get(name)) for name in _CONTRACT if name in entry
-            ) and digest == await self._stored_digest(state, each, normalize):
+            if _fits(entry, each) and digest == await self._stored_digest(state, each, normalize):
                 return each
         return None
+
+    async def check_unambiguous(self, state: State, uses: list[Json]) -> None:
+        """Refuse an id to which stored records, such as merged copies, give different schemas."""
+        first, *others = {guid_of(each): each for each in uses}.values()
+        for other in others:
+            digests = [await self._stored_digest(state, each, True) for each in (first, other)]
+            is_same_text = await schema_of(state, first) == await schema_of(state, other)
+            if not is_same_text and (None in digests or digests[0] != digests[1]):
+                names = [f"version {x['version']} of '{x['subject']}'" for x in (first, other)]
+                raise RegistryError(
+                    Code.STORE_FAILED,
+                    f"The id {first['id']} is stored with different schemas, as "
+                    f"{' and '.join(names)}; delete the wrong one permanently",
+                )
 
     async def check_new(self, state: State, subject: str, entry: Json) -> None:
         """Refuse the mistakes that only stored and imported schemas may have."""
@@ -134,16 +149,24 @@ class Registrar:
         inherited = {n: v[n] for v in live[-1:] for n in _CONTRACT if v.get(n)}
         if live and not body.get("schema") and any(body.get(n) is not None for n in _CONTRACT):
             body = body | {n: live[-1].get(n) for n in ("schema", "schemaType", "references")}
+
+        # An import keeps the text that its id has elsewhere.
+        is_import = state.mode(subject) == "IMPORT"
+        normalize = normalize and not is_import
         entry = await self.candidate(state, body, normalize)
-        same = await self.find(state, live, entry, normalize)
-        is_removing = any(entry.get(name) == {} and _parts(inherited[name]) for name in inherited)
+
+        # The version -1 asks for this schema to be the latest, even if an older version has it.
+        must_be_latest = body.get("version") == -1 and not is_import
+        known = live[-1:] if must_be_latest else [x for x in live if version in (0, x["version"])]
+        same = await self.find(state, known, entry, normalize)
+        is_removing = any(entry.get(n) == {} and _unpinned(inherited)[n] for n in inherited)
         if same and is_removing and not schema_id:
             # An older version without rules does not take them from the latest one.
             same = None if await self.find(state, live[-1:], _bare(entry), normalize) else same
-        if same and schema_id in (0, same["id"]) and version in (0, same["version"]):
+        if same and schema_id in (0, same["id"]):
             return [], same
+
         check_writable(state, subject)
-        is_import = state.mode(subject) == "IMPORT"
         if is_import != bool(schema_id):
             rule = (
                 "in import mode: an id is required"
@@ -157,8 +180,11 @@ class Registrar:
         else:
             if version not in (0, following):
                 raise _invalid(f"the next version must be {following}, not {version}")
+            check_settings(state, subject)
             await self.check_new(state, subject, entry)
             entry = inherited | entry
+            if version or must_be_latest or property_of(entry, _PIN) is not None:
+                entry = _pinned(entry, following)
             if problems := await self.problems(state, subject, live, entry):
                 level = state.config(subject)["compatibilityLevel"]
                 raise RegistryError(
@@ -181,7 +207,8 @@ class Registrar:
         self, state: State, entry: Json, schema_id: int, version: int, live: list[Json]
     ) -> None:
         owners = list(state.uses.get(schema_id, {}).values())
-        alike = [each for each in owners if _targets(each) == _targets(entry)]
+        same_parts = (_targets(entry), _contract(entry))
+        alike = [each for each in owners if (_targets(each), _contract(each)) == same_parts]
         if owners and not await self.find(state, alike, entry, False):
             raise RegistryError(Code.NOT_PERMITTED, f"Id {schema_id} belongs to another schema")
         if any(each["version"] == version and each["id"] != schema_id for each in live):
@@ -210,6 +237,36 @@ def _references(state: State, given: Any) -> list[Json]:
 def _parts(contract: Json | None) -> Json:
     """Return a `metadata` or `ruleSet` without its empty members."""
     return {key: value for key, value in (contract or {}).items() if value}
+
+
+def _contract(entry: Json) -> Json:
+    return {name: _parts(entry.get(name)) for name in _CONTRACT}
+
+
+def _unpinned(entry: Json) -> Json:
+    """Like `_contract`, without the property that repeats the version."""
+    contract = _contract(entry)
+    if property_of(entry, _PIN) is not None:
+        properties = {k: v for k, v in entry["metadata"]["properties"].items() if k != _PIN}
+        contract["metadata"] = _parts(entry["metadata"] | {"properties": properties})
+    return contract
+
+
+def _pinned(entry: Json, version: int) -> Json:
+    metadata = entry.get("metadata") or {}
+    properties = metadata.get("properties") or {}
+    if not isinstance(properties, dict):
+        raise _invalid("`metadata.properties` must be an object")
+    return entry | {"metadata": metadata | {"properties": properties | {_PIN: str(version)}}}
+
+
+def _fits(entry: Json, stored: Json) -> bool:
+    """Return whether a version has the metadata and rules of a candidate, where that has any."""
+    pin = property_of(entry, _PIN)
+    if pin is not None and str(pin) != str(property_of(stored, _PIN) or stored["version"]):
+        return False
+    wanted, found = _unpinned(entry), _unpinned(stored)
+    return all(wanted[name] == found[name] for name in _CONTRACT if name in entry)
 
 
 def _bare(entry: Json) -> Json:

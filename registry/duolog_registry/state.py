@@ -12,13 +12,24 @@ from collections.abc import Iterator
 from typing import Final
 
 from .errors import Code, RegistryError
-from .schemas import Json, type_of
+from .schemas import TYPES, Json, type_of
 
 Record = tuple[Json, Json | None]
 """Key and value; None is a tombstone."""
 HIGHEST_ID: Final = "__highest_id"
 """Subject of a NOOP record that keeps the highest id when compaction removes its schema."""
 MAX_NUMBER: Final = 2**31 - 1
+DEFAULT_CONTEXT: Final = ":.:"
+LEVELS: Final = (
+    "NONE",
+    "BACKWARD",
+    "FORWARD",
+    "FULL",
+    "BACKWARD_TRANSITIVE",
+    "FORWARD_TRANSITIVE",
+    "FULL_TRANSITIVE",
+)
+_KINDS: Final = ("SCHEMA", "CONFIG", "MODE", "DELETE_SUBJECT", "CLEAR_SUBJECT", "NOOP")
 
 
 def schema_key(entry: Json) -> Json:
@@ -39,6 +50,27 @@ def guid_of(entry: Json) -> str:
     return str(uuid.UUID(bytes=hashlib.sha256(text.encode()).digest()[:16]))
 
 
+def has_context(subject: str) -> bool:
+    """Return whether a subject is in one of Confluent's contexts, other than the default one."""
+    return subject.removeprefix(DEFAULT_CONTEXT).startswith(":.")
+
+
+def _check_version(version: int, value: Json) -> None:
+    """Raise TypeError or ValueError unless a stored version can be served as it was meant."""
+    if (type(value["id"]), type(value["schema"])) != (int, str):
+        raise TypeError("id or schema has the wrong type")
+    if not 0 < version <= MAX_NUMBER or not 0 <= value["id"] <= MAX_NUMBER:
+        raise ValueError(f"the version {version} or the id {value['id']} is out of range")
+    if type_of(value) not in TYPES:
+        raise ValueError(f"the schemaType {type_of(value)!r} is not supported")
+    if not all(isinstance(value.get(name), dict | None) for name in ("metadata", "ruleSet")):
+        raise TypeError("metadata or ruleSet is not an object")
+    for reference in value.get("references") or ():
+        types = [type(reference[name]) for name in ("name", "subject", "version")]
+        if types != [str, str, int]:
+            raise TypeError("a reference has the wrong type")
+
+
 class State:
     """All versions and settings. A version is the value of its record."""
 
@@ -55,20 +87,36 @@ class State:
         self.highest_id = 0
 
     def replay(self, key: Json, value: Json | None) -> None:
-        """Apply a record. Raises LookupError, TypeError or ValueError if it is invalid."""
+        """Apply a record. Raises LookupError, TypeError or ValueError if it must be skipped."""
         kind, subject = key["keytype"], key.get("subject")
+        if kind not in _KINDS:
+            raise ValueError(f"records of the type {kind!r} are not supported")
+
+        # Data may refer to the id of a skipped schema, so no new schema must get it.
+        if kind == "SCHEMA" and value is not None and type(value["id"]) is int:
+            self.highest_id = max(self.highest_id, min(value["id"], MAX_NUMBER))
+
+        if subject is not None:
+            if has_context(str(subject)):
+                raise ValueError(f"{subject!r} is in a context, which has ids of its own")
+            subject = str(subject).removeprefix(DEFAULT_CONTEXT) or None
+
         if kind == "SCHEMA":
-            self._put(str(key["subject"]), int(key["version"]), value)
+            if subject is None:
+                raise ValueError("the schema has no subject")
+            self._put(subject, int(key["version"]), value)
         elif value is None:
             if kind in ("CONFIG", "MODE"):
                 (self.configs if kind == "CONFIG" else self.modes).pop(subject, None)
         elif kind == "CONFIG":
             given = dict(value).items()
+            if value.get("compatibilityLevel") not in (None, *LEVELS):
+                raise ValueError(f"the level {value['compatibilityLevel']!r} is not supported")
             self.configs[subject] = {n: v for n, v in given if v is not None and n != "subject"}
         elif kind == "MODE":
             self.modes[subject] = str(value["mode"])
         elif kind == "DELETE_SUBJECT":
-            for each in self.versions(key["subject"]):
+            for each in self.versions(subject or ""):
                 each["deleted"] = each["version"] <= value["version"]
         elif kind == "CLEAR_SUBJECT":
             for each in list(self.entries(deleted=True)):
@@ -78,13 +126,15 @@ class State:
             self.highest_id = max(self.highest_id, int(value["id"]))
 
     def _put(self, subject: str, version: int, value: Json | None) -> None:
-        if value is not None and (type(value["id"]), type(value["schema"])) != (int, str):
-            raise TypeError("id or schema has the wrong type")
+        if value is not None:
+            _check_version(version, value)
         if old := self.subjects.get(subject, {}).pop(version, None):
-            del self.uses[old["id"]][subject, version]
-            if not self.uses[old["id"]]:
+            others, guid = self.uses[old["id"]], guid_of(old)
+            del others[subject, version]
+            if self.ids.get(guid) == old["id"] and guid not in map(guid_of, others.values()):
+                del self.ids[guid]
+            if not others:
                 del self.uses[old["id"]]
-                self.ids.pop(guid_of(old), None)
             if not self.subjects[subject]:
                 del self.subjects[subject]
         if value is not None:
@@ -92,7 +142,6 @@ class State:
             self.subjects.setdefault(subject, {})[version] = entry
             self.uses.setdefault(entry["id"], {})[subject, version] = entry
             self.ids[guid_of(entry)] = entry["id"]
-            self.highest_id = max(self.highest_id, entry["id"])
 
     def highest_id_record(self) -> Record:
         """Return the record that must accompany the removal or replacement of a version."""

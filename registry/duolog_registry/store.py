@@ -105,7 +105,12 @@ class Store:
         for position, header in iter_headers(data):
             if header.next_offset <= self._offset:
                 continue  # a concurrent call has replayed it
-            for each in decode_records(data, position, max_bytes=MAX_BATCH_BYTES):
+            records = (
+                []
+                if header.is_control
+                else decode_records(data, position, max_bytes=MAX_BATCH_BYTES)
+            )
+            for each in records:
                 try:
                     self.state.replay(json.loads(each.key), json.loads(each.value or "null"))
                 except (LookupError, TypeError, ValueError, RecursionError) as error:
