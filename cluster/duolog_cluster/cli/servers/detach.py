@@ -43,7 +43,7 @@ from .detached_state import (
 from .launch_options import LaunchOptions
 from .launcher import say
 from .projects import folder_id, forget_folder, project_of, remember_folder
-from .readiness import lost_files, silent_servers
+from .readiness import lost_files, require_whole_directory, silent_servers
 from .selection import nearest
 
 _ROTATION_SECONDS: Final = 1.0
@@ -74,9 +74,9 @@ def run_detached(
             own = nearest(clusters)
             cluster = _find(wanted, own, clusters)
             if cluster is None:
-                _remove_ended(wanted, own, clusters)
-                cluster, lock = add_cluster(wanted)
+                cluster, lock = _add_successor(wanted, own, clusters)
                 break
+        _require_same_project(wanted, cluster.record, is_own=cluster in own)
 
         # If that cluster is stopping, or its start fails, this command gets its own turn.
         if announcement := _until_ready(cluster, lambda: None):
@@ -149,6 +149,29 @@ def _find(
     return None
 
 
+def _add_successor(
+    wanted: ClusterRecord, own: list[DetachedCluster], clusters: list[DetachedCluster]
+) -> tuple[DetachedCluster, int]:
+    """Like `add_cluster`. It gets the temporary data of an ended cluster with the same options."""
+    ended = [cluster for cluster in own if not cluster.is_running]
+    same = [
+        x
+        for x in ended
+        if not (_differences(wanted, x.record) or _commands_not_run(wanted, x.record))
+    ]
+    resumed = next((cluster for cluster in reversed(same) if cluster.has_temporary_records()), None)
+    if resumed is not None:
+        wanted = wanted._replace(data=resumed.record.data, is_resumed=True)
+    if wanted.data:
+        require_whole_directory(wanted.data, is_temporary=wanted.is_resumed)
+
+    _remove_ended(wanted, own, clusters)
+    added = add_cluster(wanted)
+    if resumed is not None:
+        resumed.remove_folder()
+    return added
+
+
 def _remove_ended(
     wanted: ClusterRecord, own: list[DetachedCluster], clusters: list[DetachedCluster]
 ) -> None:
@@ -159,17 +182,18 @@ def _remove_ended(
         is_obsolete = record.is_dismissed and record.project == wanted.project
         if cluster.is_running or not (cluster in own or is_obsolete):
             continue
-        was_ready = bool(record.hosts)
+        was_ready = bool(record.hosts) or record.is_resumed
         if was_ready and not record.is_dismissed:
-            fate = _fate_of_records(wanted, record)
+            fate = _fate_of_records(wanted, cluster)
             say(f"the last cluster of {record.directory} ended without `duolog down`; {fate}")
 
         # One cluster cannot succeed several services, so each keeps the notice for its own start.
-        if record.is_dismissed or len(folders) == 1:
+        if record.is_dismissed or (len(folders) == 1 and not cluster.has_temporary_records()):
             cluster.remove()
 
 
-def _fate_of_records(wanted: ClusterRecord, ended: ClusterRecord) -> str:
+def _fate_of_records(wanted: ClusterRecord, cluster: DetachedCluster) -> str:
+    ended = cluster.record
     if any(map(ended.options.get, ("--faults", "--chaos", "--iam", "--worker"))):
         return "its records are gone"  # these options exclude --data
 
@@ -177,6 +201,8 @@ def _fate_of_records(wanted: ClusterRecord, ended: ClusterRecord) -> str:
     has_data = all(any(Path(ended.data).glob(f"{name}*/*")) for name in ("kbroker", "zkserver"))
     if ended.data == wanted.data and has_data:
         return f"resuming it from {ended.data}"
+    if cluster.has_temporary_records():
+        return f"its records stay until `duolog down`; to resume it, {ended.restart_advice}"
     if not ended.options.get("--data"):
         return "its records are gone, and --data DIR would have kept them"
     if not has_data:
@@ -235,20 +261,33 @@ def _require_same_cluster(
     raise UsageError("--detach", different or commands, rule)
 
 
+def _require_same_project(wanted: ClusterRecord, running: ClusterRecord, *, is_own: bool) -> None:
+    """Raise UsageError if another project's cluster has the port or the directory."""
+    if is_own or running.project == wanted.project:
+        return
+    port = (
+        f" --port {running.ports[0]}" if running.ports else f" --data {shlex.quote(running.data)}"
+    )
+    rule = (
+        f"{running} is already running, and belongs to another project: use other ports (--port 0 "
+        f"picks free ones) and another directory, or stop it with `duolog down{port}`"
+    )
+    raise UsageError("--detach", running.directory, rule)
+
+
 def _join(wanted: ClusterRecord, running: ClusterRecord, *, is_own: bool) -> None:
-    """Say whose cluster this is. Within a work tree, let this folder's commands mean it too."""
+    """Say which folder of the project has this cluster, and let this one's commands mean it too."""
     if is_own:
         say("the cluster is already running")
         return
     say(
-        f"WARNING: {running} is already running, so you share its data, and that project can "
+        f"WARNING: {running} is already running, so you share its data, and that folder can "
         "stop it. For a cluster of your own, use --port 0 and no shared --data"
     )
 
-    if running.project == wanted.project:
-        with listed_clusters() as clusters:
-            _remove_ended(running, nearest(clusters), clusters)
-            forget_folder(state_directory(), wanted.directory)
+    with listed_clusters() as clusters:
+        _remove_ended(running, nearest(clusters), clusters)
+        forget_folder(state_directory(), wanted.directory)
 
 
 def _restart_dead_servers(
@@ -303,7 +342,7 @@ def _watch_start(cluster: DetachedCluster, child: int, options: LaunchOptions) -
     status = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     with listed_clusters() as clusters:
         for listed in clusters:
-            if listed.folder == cluster.folder:
+            if listed.folder == cluster.folder and not listed.has_temporary_records():
                 listed.remove_temporary_data()
     if status not in (1, 2):  # these come with a message
         say("the cluster was stopped during its start")
